@@ -65,6 +65,14 @@ def permutation(seed: int, purpose: str, node: int | np.ndarray, step: int | np.
     return np.argsort(keys(seed, purpose, node, step, np.arange(size)), axis=-1)
 
 
+def permutations(seed: int, purpose: str, nodes: np.ndarray, steps: np.ndarray, sizes: np.ndarray) -> np.ndarray:
+    """Return the `permutation` of each of k nodes, steps and sizes, (k, largest size); larger numbers pad the rows."""
+    numbers = np.arange(sizes.max())
+    drawn = keys(seed, purpose, nodes[:, None], steps[:, None], numbers)
+    drawn[numbers >= sizes[:, None]] = _WORD
+    return np.argsort(drawn, axis=-1)
+
+
 def chosen(seed: int, purpose: str, size: int, count: int) -> list[int]:
     """Return `count` of the numbers 0..size-1, drawn without replacement, ascending."""
     return sorted(permutation(seed, purpose, 0, 0, size)[:count].tolist())

@@ -114,15 +114,18 @@ class Batches:
         return index
 
     def _shuffle(self, nodes: np.ndarray, epochs: np.ndarray) -> None:
-        """Draw the orders of the given epochs, one per node; shards of one size are drawn as one matrix."""
+        """Draw the orders of the given epochs, one per node; shards of similar size are drawn as one matrix."""
         stale = self._epochs[nodes] != epochs
         nodes, epochs = nodes[stale], epochs[stale]
-        for size in np.unique(self.sizes[nodes]).tolist():
-            equal = np.flatnonzero(self.sizes[nodes] == size)
-            for part in np.array_split(equal, -(-len(equal) * size // _INDICES)):
-                order = random.permutation(self.seed, "batch", nodes[part, None], epochs[part, None], size)
-                positions = self.starts[nodes[part], None]
-                self._orders[positions + np.arange(size)] = self.samples[positions + order]
+        _, octaves = np.frexp(self.sizes[nodes])
+        for octave in np.unique(octaves).tolist():
+            similar, at_once = np.flatnonzero(octaves == octave), max(1, _INDICES >> octave)
+            for start in range(0, len(similar), at_once):
+                part = similar[start : start + at_once]
+                sizes, starts = self.sizes[nodes[part]], self.starts[nodes[part], None]
+                order = random.permutations(self.seed, "batch", nodes[part], epochs[part], sizes)
+                held = order < sizes[:, None]
+                self._orders[(starts + np.arange(order.shape[1]))[held]] = self.samples[(starts + order)[held]]
         self._epochs[nodes] = epochs
 
     def _labels(self, nodes: np.ndarray, index: torch.Tensor) -> torch.Tensor:

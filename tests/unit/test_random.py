@@ -67,3 +67,10 @@ def test_generators_are_keyed_too() -> None:
         draws.append(torch.rand(3).tolist())
         torch.rand(key + 1)  # what others draw in between changes nothing
     assert draws[0] == draws[2] != draws[1]
+
+
+def test_orders_of_several_sizes_are_those_drawn_alone() -> None:
+    nodes, steps, sizes = np.array([4, 0, 9]), np.array([1, 1, 7]), np.array([5, 1, 40])
+    orders = random.permutations(3, "batch", nodes, steps, sizes)
+    for order, node, step, size in zip(orders, nodes, steps, sizes, strict=True):
+        assert order[:size].tolist() == random.permutation(3, "batch", node, step, size).tolist()
