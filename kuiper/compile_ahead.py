@@ -10,7 +10,8 @@ import numpy as np
 import torch
 
 from kuiper import aggregation
-from kuiper.attacks import alie
+from kuiper.aggregation.sums import partial_sum
+from kuiper.attacks import optimal_alie
 from kuiper.compression import QSGD, RandomK, SignNorm, TopK
 
 N, F, D = 10, 1, 1 << 16
@@ -23,7 +24,9 @@ def main() -> None:
         aggregation.make(name, F)(rows_nd)
     for name in aggregation.pre_names():
         aggregation.make("median", F, pre=name)(rows_nd)
-    alie(rows_nd, N // 2)
+    aggregation.make("krum", F)(rows_nd[:, :N])  # narrow rows have kernels of their own
+    optimal_alie(rows_nd[F:], F, rule=aggregation.make("median", F))
+    partial_sum(rows_nd, [1.0] * N)
     node = np.arange(1)
     for compressor in (TopK(), QSGD(), RandomK(), SignNorm()):
         compressor.decode(compressor.encode(rows_nd[:1], node, 1), node, 1, D)

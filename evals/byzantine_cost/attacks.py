@@ -2,9 +2,9 @@
 
     python evals/byzantine_cost/attacks.py [--runs 20] [--small]
 
-Prints a table and the machine, and writes them to attacks.md beside this file unless --small. A time is the least of
-all runs, in this process alone. A step is 25 gradients of 32 samples; an attack that searches against a rule may take
-5 % of it.
+Prints a table and the machine, and writes them to attacks.md beside this file unless --small. A step is 25 gradients of
+32 samples; an attack that searches against a rule may take 5 % of it. Gradients and the attack take turns, so that a
+machine whose speed changes slows both; a time is the median of all runs.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import argparse
 import os
 import platform
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -24,21 +24,21 @@ from torch.nn import functional
 from kuiper import aggregation, attacks
 from kuiper.models.mnist_cnn import mnist_cnn
 
-N, F, SAMPLES, LIMIT = 25, 5, 32, 0.05
+N, F, SAMPLES = 25, 5, 32
 RULES = ("krum", "trimmed_mean", "median", "bulyan", "geometric_median")
 SEARCHING = ("optimal_ipm", "optimal_alie", "small_perturbation")
 OTHERS = ("ipm", "alie", "min_max", "min_sum", "fang_krum", "fang_trimmed_mean")
 
 
-def least(function: Callable[[], object], runs: int) -> float:
-    """Return the seconds of the fastest of some runs, after one that compiles."""
-    function()
-    taken = []
-    for _ in range(runs):
+def in_turn(functions: Sequence[Callable[[], object]], runs: int) -> np.ndarray:
+    """Return the median seconds of each function; the run before each timed one compiles, or fills the caches."""
+    taken = np.empty((runs, len(functions)))
+    for run, which in np.ndindex(taken.shape):
+        functions[which]()
         begun = time.perf_counter()
-        function()
-        taken.append(time.perf_counter() - begun)
-    return min(taken)
+        functions[which]()
+        taken[run, which] = time.perf_counter() - begun
+    return np.median(taken, axis=0)
 
 
 def gradients() -> tuple[torch.Tensor, Callable[[], torch.Tensor]]:
@@ -62,15 +62,11 @@ def main() -> None:
     arguments = parser.parse_args()
     runs = 3 if arguments.small else arguments.runs
     rows, gradient = gradients()
-    step = N * least(gradient, runs)
     lines = [
-        f"{platform.platform()}, {os.cpu_count()} cores, {torch.get_num_threads()} threads, least of {runs} runs",
+        f"{platform.platform()}, {os.cpu_count()} cores, {rows.shape[1]:,} parameters, medians of {runs} runs",
         "",
-        f"A step of {N} gradients with {rows.shape[1]:,} parameters: {1e3 * step:.0f} ms; "
-        f"{100 * LIMIT:.0f} % of it are {1e3 * LIMIT * step:.0f} ms.",
-        "",
-        "| attack | against | ms | of a step |",
-        "|---|---|---|---|",
+        "| attack | against | 1 thread: ms | a step | share | 2 threads: ms | a step | share |",
+        "|---|---|---|---|---|---|---|---|",
     ]
     print("\n".join(lines), flush=True)
     for name, spec in [*((name, spec) for spec in RULES for name in SEARCHING), *((name, "") for name in OTHERS)]:
@@ -78,8 +74,11 @@ def main() -> None:
         if rule is not None:
             rule(rows)  # as in the step before: the attack tries code that is compiled
         adversary = attacks.make(name, N, F, rule).adversary
-        seconds = least(partial(adversary.replaced, np.arange(N), rows, {}, 1), runs)
-        lines.append(f"| {name} | {spec} | {1e3 * seconds:.1f} | {100 * seconds / step:.1f} % |")
+        lines.append(f"| {name} | {spec} |")
+        for threads in (1, 2):
+            torch.set_num_threads(threads)
+            attack, one = in_turn([partial(adversary.replaced, np.arange(N), rows, {}, 1), gradient], runs)
+            lines[-1] += f" {1e3 * attack:.1f} | {1e3 * N * one:.0f} | {100 * attack / (N * one):.1f} % |"
         print(lines[-1], flush=True)
     if not arguments.small:
         (Path(__file__).parent / "attacks.md").write_text("\n".join(lines) + "\n")

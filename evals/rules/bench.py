@@ -18,7 +18,7 @@ from typing import Any
 
 from evals.rules.pairs import PAIRS, Pair
 from evals.rules.report import report
-from kuiper.aggregation.kernels.multiply import LANES
+from kuiper.aggregation.kernels.vectors import LANES
 
 RESULT = Path(__file__).with_name("avx512" if LANES == 8 else "avx2")
 SIZES = [(25, 1_000_000, 5), (100, 100_000, 20)]

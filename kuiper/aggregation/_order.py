@@ -47,7 +47,7 @@ def statistic(
     """
     n = len(rows_nd) if chosen is None else len(chosen)
     low, high = (n - 1) // 2 if low is None else low, n // 2 if high is None else high
-    compute = kernels.statistic if rows_nd.device.type == "cpu" else in_blocks
+    compute = kernels.statistic if rows_nd.is_cpu else in_blocks
     result = compute(rows_nd, what, f, low, high, (), chosen)
     if result is None:
         result = compute(rows_nd, what, f, low, high, infinitely_far(rule, rows_nd, f), chosen)

@@ -12,6 +12,7 @@ from kuiper.errors import SpecError
 
 
 @in_n_space
+@on_one_thread
 def caf(view: GramView, f: int) -> Weights:
     """Covariance filter (Allouah et al. 2025, "Towards trustworthy federated learning with untrusted
     participants", algorithm 2; the idea is Diakonikolas et al.'s).
@@ -49,7 +50,6 @@ def caf(view: GramView, f: int) -> Weights:
     return best_m
 
 
-@on_one_thread
 def top_projections(gram_mm: np.ndarray, weights_m: np.ndarray) -> tuple[float, np.ndarray]:
     """Top eigenvalue of the weighted covariance of some vectors, and their squared projections on its vector.
 
@@ -70,6 +70,7 @@ def top_projections(gram_mm: np.ndarray, weights_m: np.ndarray) -> tuple[float, 
 
 
 @in_n_space
+@on_one_thread
 def dnc(
     view: GramView,
     f: int,

@@ -75,7 +75,8 @@ class GramView:
     @cached_property
     def _products(self) -> tuple[np.ndarray, np.ndarray]:
         """Inner products of the points about the centre, (p, p), and which rows are infinitely far, (n,)."""
-        gram_pp = gram(self.rows_nd, self.centre_d, self.median_of)
+        # Mixtures may be equal by definition, as the norms of clipped rows are: float32 would tell them apart.
+        gram_pp = gram(self.rows_nd, self.centre_d, self.median_of, exact=self.mixture_mn is not None)
         bad_n = ~np.isfinite(gram_pp.diagonal()[:-1])
         if bad_n.any():
             bad_n = _not_finite(self.rows_nd)
@@ -219,9 +220,9 @@ class GramView:
         """Index of the row that each vector is; None where a vector is a mixture."""
         if self.mixture_mn is None:
             return list(range(len(self)))
-        picked_m = self.mixture_mn.argmax(1)
-        is_one_row = np.count_nonzero(self.mixture_mn) == len(picked_m) and (self.mixture_mn.max(1) == 1).all()
-        return picked_m.tolist() if is_one_row else None
+        vectors, picked = (indices.tolist() for indices in (self.mixture_mn == 1).nonzero())
+        is_one_row = vectors == list(range(len(self))) and np.count_nonzero(self.mixture_mn) == len(picked)
+        return picked if is_one_row else None
 
 
 Applied = tuple[Tensor, np.ndarray | None]
@@ -364,10 +365,12 @@ def _between(points_mp: np.ndarray, gram_pp: np.ndarray) -> np.ndarray:
     return points_mp @ gram_pp @ points_mp.T
 
 
-def gram(rows_nd: Tensor, centre_d: Tensor | None, median_of: int = 1, far: Sequence[int] = ()) -> np.ndarray:
+def gram(
+    rows_nd: Tensor, centre_d: Tensor | None, median_of: int = 1, far: Sequence[int] = (), exact: bool = False
+) -> np.ndarray:
     """Return the inner products of the points about a centre, (p, p) float64; see `kernels.gram`."""
     if rows_nd.device.type == "cpu":
-        return kernels.gram(rows_nd, centre_d, median_of, far)
+        return kernels.gram(rows_nd, centre_d, median_of, far, exact)
     n = len(rows_nd)
     if centre_d is None:
         centre_d = statistic("gram", "median", rows_nd[:median_of], median_of)

@@ -144,7 +144,7 @@ class Rule:
         self.weights = None
         if weights is not None and view.n == n:
             share = view.of(weights[None])[0]
-            self.weights = share / share.sum() if share.sum() else share
+            self.weights = share / (share.sum() or 1.0)
 
     def __str__(self) -> str:
         return registry.names([*self.pre_confs, self.conf])
@@ -203,7 +203,7 @@ class Rule:
             given["state"] = _PartState(self, role)
         if "min_rows" in taken:
             given["min_rows"] = following
-        return partial(part, **given)
+        return partial(part, **given) if given else part
 
 
 @lru_cache(maxsize=256)

@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import numpy as np
 
+from kuiper.aggregation._blas import on_one_thread
 from kuiper.aggregation.gram import GramView, Weights, in_n_space, majority
 from kuiper.errors import JobFailed, SpecError
 
 SEARCHES = ("exact", "nearest")
 LIMIT, NARROW_LIMIT = 200_000, 20_000_000
 """Branches that a search takes before it gives up, ten seconds or so: of MDA and MVA, and of SMEA."""
+_FEW = 100_000
+"""Sets that SMEA searches in less time than a better start takes."""
+_AT_ONCE = 1 << 20
+"""Entries of the matrices of sets that are measured in one call."""
 TIED = 1e-12
 """Measures that differ by a smaller part are equal."""
 ROUNDING = 1e-10
 """More than the rounding error of a Cholesky factor: a set within it is measured again exactly."""
+Measure = Callable[[np.ndarray], np.ndarray]
+"""Sets of k indices (s, k) -> their sizes (s,)."""
 
 
 @in_n_space
@@ -44,17 +52,17 @@ def mda(view: GramView, f: int, *, search: str = "exact", limit: int = LIMIT) ->
 
     Laws: permutation, translation, scale, orthogonal (where the best set is unique), identical rows, hull.
     """
+    from kuiper.aggregation.kernels.search import diameters
+
     majority("mda", len(view), f)
     squared, kept = view.squared_mm, len(view) - f
 
-    def diameter(chosen: np.ndarray) -> float:
-        return float(squared[np.ix_(chosen, chosen)].max())
-
+    diameter = partial(diameters, squared)
     if not _exact("mda", search):
         return _of(_neighbourhood(view, kept, diameter), len(view))
     budget = _Budget("mda", len(view), f, limit)
     levels = np.unique(squared)
-    low, high = 0, int(np.searchsorted(levels, diameter(_neighbourhood(view, kept, diameter))))
+    low, high = 0, int(np.searchsorted(levels, diameter(_neighbourhood(view, kept, diameter)[None])[0]))
     while low < high:
         middle = (low + high) // 2
         apart = squared > levels[middle]
@@ -83,6 +91,9 @@ def _first_subset(apart: np.ndarray, f: int, budget: _Budget) -> Weights:
     for vertex in range(len(apart)):
         if degree[vertex] < 0:
             continue
+        if degree[vertex] == 0:
+            kept.append(vertex)
+            continue
         others = np.flatnonzero(apart[vertex] & (degree >= 0))
         without = degree.copy()
         for other in others:
@@ -106,17 +117,19 @@ def mva(view: GramView, f: int, *, search: str = "exact", limit: int = LIMIT) ->
     majority("mva", len(view), f)
     n, kept, squared = len(view), len(view) - f, view.squared_mm
 
+    def variances(sets: np.ndarray) -> np.ndarray:
+        return _within(squared, sets).sum((-2, -1))
+
     def variance(chosen: Sequence[int] | np.ndarray) -> float:
-        index = np.asarray(chosen, np.intp)
-        return float(squared[np.ix_(index, index)].sum())
+        return float(variances(np.asarray(chosen, np.intp)))
 
     def lower_bound(chosen: list[int], others: np.ndarray, missing: int) -> float:
         """Return a lower bound on the variance of sets with `chosen` and `missing` of the others."""
-        to_chosen = np.sort(squared[np.ix_(others, np.asarray(chosen, np.intp))].sum(1))[:missing].sum()
-        to_others = np.sort(squared[np.ix_(others, others)], axis=1)[:, :missing].sum(1)
+        to_chosen = np.sort(squared[others[:, None], chosen].sum(1))[:missing].sum()
+        to_others = np.sort(_within(squared, others), axis=1)[:, :missing].sum(1)
         return variance(chosen) + 2 * to_chosen + float(np.sort(to_others)[:missing].sum())
 
-    best = _improved(_neighbourhood(view, kept, variance), n, variance)
+    best = _improved(_neighbourhood(view, kept, variances), n, variances)
     if not _exact("mva", search):
         return _of(best, n)
     smallest, budget, remote = variance(best), _Budget("mva", n, f, limit), _remote(view, kept)
@@ -151,10 +164,12 @@ def smea(view: GramView, f: int, *, search: str = "exact", limit: int = NARROW_L
     majority("smea", len(view), f)
     n, kept, gram, far = len(view), len(view) - f, view.gram_mm, view.far
 
-    def top(chosen: np.ndarray) -> float:
-        return math.inf if far[chosen].any() else top_eigenvalue(gram[np.ix_(chosen, chosen)])
+    def top(sets: np.ndarray) -> np.ndarray:
+        return np.where(far[sets].any(-1), np.inf, top_eigenvalue(_within(gram, sets)))
 
-    best = _improved(_neighbourhood(view, kept, top), n, top)
+    best = _neighbourhood(view, kept, top)
+    if search != "exact" or math.comb(n, f) > _FEW:
+        best = _improved(best, n, top)
     if not _exact("smea", search):
         return _of(best, n)
     from kuiper.aggregation.kernels.search import narrow
@@ -172,10 +187,22 @@ def smea(view: GramView, f: int, *, search: str = "exact", limit: int = NARROW_L
     return _of(best, n)
 
 
-def top_eigenvalue(gram: np.ndarray) -> float:
-    """Of the scatter of some points about their mean, from their inner products."""
-    mean = gram.mean(0)
-    return float(np.linalg.eigvalsh(gram - mean - mean[:, None] + mean.mean())[-1])
+@on_one_thread
+def top_eigenvalue(gram: np.ndarray) -> np.ndarray:
+    """Of the scatter of k points about their mean, from their inner products: (..., k, k) -> (...)."""
+    mean = gram.mean(-2, keepdims=True)
+    return np.linalg.eigvalsh(gram - mean - mean.swapaxes(-1, -2) + mean.mean(-1, keepdims=True))[..., -1]
+
+
+def _within(matrix_nn: np.ndarray, sets: np.ndarray) -> np.ndarray:
+    """The rows and columns of each set: (..., k) -> (..., k, k)."""
+    return matrix_nn[sets[..., None], sets[..., None, :]]
+
+
+def _measured(sets: np.ndarray, measure: Measure) -> np.ndarray:
+    """The sizes (s,) of sets (s, k), in bounded memory."""
+    step = max(1, _AT_ONCE // sets.shape[1] ** 2)
+    return np.concatenate([measure(sets[start : start + step]) for start in range(0, len(sets), step)])
 
 
 def _remote(view: GramView, kept: int) -> np.ndarray:
@@ -184,26 +211,22 @@ def _remote(view: GramView, kept: int) -> np.ndarray:
     return np.argsort(-np.sort(view.squared_mm, axis=1)[:, :kept].sum(1), kind="stable")
 
 
-def _neighbourhood(view: GramView, kept: int, measure: Callable[[np.ndarray], float]) -> np.ndarray:
+def _neighbourhood(view: GramView, kept: int, measure: Measure) -> np.ndarray:
     """Of the n sets of a vector and its nearest, the one of smallest measure."""
-    sets = np.argsort(view.squared_mm, axis=1, kind="stable")[view.near][:, :kept]
-    return min((np.sort(one) for one in sets), key=measure)
+    sets = np.sort(np.argsort(view.squared_mm, axis=1, kind="stable")[view.near][:, :kept])
+    return sets[_measured(sets, measure).argmin()]
 
 
-def _improved(chosen: np.ndarray, n: int, measure: Callable[[np.ndarray], float]) -> np.ndarray:
+def _improved(chosen: np.ndarray, n: int, measure: Measure) -> np.ndarray:
     """The set after exchanges of one vector, for as long as one makes it better."""
-    smallest, better = measure(chosen), True
-    while better:
-        better = False
-        for out in chosen:
-            for into in np.setdiff1d(np.arange(n), chosen):
-                other = np.sort(np.append(chosen[chosen != out], into))
-                size = measure(other)
-                if size < smallest * (1 - TIED):
-                    chosen, smallest, better = other, size, True
-                    break
-            if better:
-                break
+    smallest, out = measure(chosen[None])[0], 0
+    while out < len(chosen) < n:
+        sets = np.repeat(chosen[None], n - len(chosen), axis=0)
+        sets[:, out] = np.flatnonzero(_of(chosen, n) == 0)
+        sets.sort()
+        sizes, out = _measured(sets, measure), out + 1
+        if len(better := np.flatnonzero(sizes < smallest * (1 - TIED))):
+            chosen, smallest, out = sets[better[0]], sizes[better[0]], 0
     return chosen
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import numpy as np
 import torch
+
+from kuiper.aggregation import kernels
 
 _BLOCK = 65_536  # columns whose float64 accumulator stays in the cache
 _GRID = 2.0**-40  # below the resolution of float32 at 1e-5
@@ -47,6 +50,10 @@ def partial_sum(rows_md: torch.Tensor, weights: Sequence[float], total: torch.Te
     """
     if total is None:
         total = torch.zeros(rows_md.shape[1], dtype=torch.float64, device=rows_md.device)
+    is_native = rows_md.device.type == "cpu" and rows_md.dtype in kernels.NATIVE and rows_md.stride(1) == 1
+    if is_native and rows_md.shape[1] >= _BLOCK:  # narrower rows do not pay for the import of Numba
+        kernels.add_on_grid(rows_md, np.array(weights, float).reshape(len(rows_md)), _TO_GRID, total)
+        return total
     wide, to_grid = torch.empty_like(total[:_BLOCK]), total.new_tensor(_TO_GRID)
     for start in range(0, rows_md.shape[1], _BLOCK):
         part = total[start : start + _BLOCK]

@@ -31,6 +31,13 @@ def mean_and_deviation(honest_hd: Tensor) -> tuple[Tensor, Tensor]:
     return mean_d, deviation_d
 
 
+def shifted(mean_d: Tensor, along_d: Tensor, factor: float, dtype: torch.dtype) -> Tensor:
+    """Return mean + factor along, of vectors (d,) float64, in a dtype."""
+    if mean_d.device.type == "cpu" and dtype == torch.float32:
+        return kernels.shifted(mean_d, along_d, factor)
+    return (mean_d + factor * along_d).to(dtype)
+
+
 def _moments(honest_hd: Tensor, count: int) -> Tensor:
     """Return the first moments, (count, d): one read of the rows on a CPU."""
     if not len(honest_hd):

@@ -7,7 +7,7 @@ from statistics import NormalDist
 
 from torch import Tensor
 
-from kuiper.attacks._moments import mean_and_deviation
+from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.errors import SpecError
 
 
@@ -57,5 +57,4 @@ def alie(honest_hd: Tensor, count: int, *, z: float | None = None, n: int | None
     mean_d, deviation_d = mean_and_deviation(honest_hd)
     if z is None:
         z = largest_hidden_z(len(honest_hd) + count if n is None else n, count)
-    sent_d = mean_d - z * deviation_d
-    return sent_d.to(honest_hd.dtype).expand(count, -1)
+    return shifted(mean_d, deviation_d, -z, honest_hd.dtype).expand(count, -1)

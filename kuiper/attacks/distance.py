@@ -8,7 +8,7 @@ from collections.abc import Callable
 import numpy as np
 from torch import Tensor
 
-from kuiper.attacks._moments import mean_and_deviation
+from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import products_about_mean
 from kuiper.errors import SpecError
 
@@ -76,7 +76,7 @@ def _pushed(honest_hd: Tensor, count: int, direction: str, largest: Largest) -> 
     a_h, b_h = products.diagonal()[:h], -products[:h, -1]
     squared_hh = a_h[:, None] + a_h - 2 * products[:h, :h]
     gamma = largest(squared_hh, b_h, a_h, c) if c > 0 else 0.0
-    return (mean_d - gamma * along_d).to(honest_hd.dtype).expand(count, -1)
+    return shifted(mean_d, along_d, -gamma, honest_hd.dtype).expand(count, -1)
 
 
 def _root(c: float, b: float, excess: float) -> float:

@@ -35,7 +35,7 @@ def fang_krum(honest_hd: Tensor, count: int, *, threshold: float = 1e-5) -> Tens
     if not count:
         return honest_hd.new_empty((0, honest_hd.shape[1]))
     h, size = len(honest_hd), float(sign_d.count_nonzero())
-    about = gram(honest_hd, sign_d.to(honest_hd.dtype))  # then rows and the origin are x - s and -s
+    about = gram(honest_hd, sign_d.to(honest_hd.dtype), exact=True)  # then rows and the origin are x - s and -s
     if not np.isfinite(about).all():  # an honest node diverged, and no distance means anything
         return (-threshold * sign_d).to(honest_hd.dtype).expand(count, -1)
     products = about[:h, :h] - about[:h, h:] - about[h, :h] + about[h, h]

@@ -19,7 +19,7 @@ from torch import Tensor
 from kuiper import registry
 from kuiper.aggregation import kernels
 from kuiper.aggregation.gram import GramView, gram
-from kuiper.attacks._moments import mean_and_deviation
+from kuiper.attacks._moments import shifted
 from kuiper.errors import JobFailed
 
 if TYPE_CHECKING:
@@ -29,9 +29,6 @@ if TYPE_CHECKING:
 SAMPLED = 1024
 """Columns in a sample; of four times as many or fewer all are taken."""
 
-_JUDGED = 4
-"""Honest rows whose variance decides which columns a sample has."""
-
 
 class Line:
     """Attackers at mu + t v, or at t v; and what a rule makes of them and the honest rows.
@@ -40,7 +37,7 @@ class Line:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
         rule: the receiver's; only copies of its state are touched.
-        mean_d, along_d: mu and v, (d,) float64.
+        mean_d, deviation_d, along_d: mu, the honest rows' deviation from it, and v, (d,) float64.
         from_origin: the line leads through the origin, not through mu.
     """
 
@@ -50,11 +47,14 @@ class Line:
         count: int,
         rule: Rule | SplitRule,
         mean_d: Tensor,
+        deviation_d: Tensor,
         along_d: Tensor,
         from_origin: bool = False,
     ) -> None:
         parts = rule.parts(honest_hd.shape[1]) if hasattr(rule, "parts") else [(rule, slice(None))]
-        self._parts = [Part(honest_hd[:, c], count, one, mean_d[c], along_d[c], from_origin) for one, c in parts]
+        self._parts = [
+            Part(honest_hd[:, c], count, one, mean_d[c], deviation_d[c], along_d[c], from_origin) for one, c in parts
+        ]
 
     def moved(self, t: float) -> float:
         """Return the distance of the rule's result from mu; -inf where the rule refuses the rows."""
@@ -80,12 +80,13 @@ class Part:
         count: int,
         rule: Rule,
         mean_d: Tensor,
+        deviation_d: Tensor,
         along_d: Tensor,
         from_origin: bool,
     ) -> None:
         registry.require_defined(rule.pre_confs, rule.conf, len(honest_hd) + count, rule.f)
-        self.honest_hd, self.count, self.rule = honest_hd, count, rule
-        self.mean_d, self.along_d = mean_d, along_d
+        self.honest_hd, self.honest, self.count, self.rule = honest_hd, len(honest_hd), count, rule
+        self.mean_d, self.deviation_d, self.along_d = mean_d, deviation_d, along_d
         self.from_origin = from_origin
 
     @np.errstate(over="ignore", invalid="ignore")
@@ -99,11 +100,12 @@ class Part:
         weights_p = np.append(weights_n, 1 - weights_n.sum())
         return max(float(weights_p @ view.products @ weights_p), 0.0)
 
+    @np.errstate(over="ignore", invalid="ignore")
     def influence(self, t: float) -> float | None:
         rule = self._rule()
         if rule.of_mixture(LineView(self, t))[0] is not None:
             return None
-        return rule.influence(range(len(self.honest_hd), len(self.honest_hd) + self.count))
+        return rule.influence(range(self.honest, self.honest + self.count))
 
     def _rule(self) -> Rule:
         """Return a copy of the rule, with a state of so many columns."""
@@ -116,11 +118,10 @@ class Part:
             }
         return rule
 
-    @np.errstate(over="ignore", invalid="ignore")
     def rows(self, t: float) -> Tensor:
         """Return sampled columns of the rows (n, w), which the next call changes."""
         rows_nw, mean_w, along_w = self._sampled
-        rows_nw[len(self.honest_hd) :] = t * along_w if self.from_origin else mean_w + t * along_w
+        rows_nw[self.honest :] = (t * along_w if self.from_origin else mean_w + t * along_w).astype(rows_nw.dtype)
         return torch.from_numpy(rows_nw)
 
     @cached_property
@@ -147,11 +148,8 @@ class Part:
         """
         if len(self.mean_d) <= 4 * SAMPLED:
             return None
-        total_d = kernels.cumulated_shares(mean_and_deviation(self.honest_hd[:_JUDGED])[1], self.along_d)
-        places = (np.arange(SAMPLED) + 0.5) / SAMPLED * total_d[-1]
-        columns = np.searchsorted(total_d, places)
-        shares = total_d[columns] - np.where(columns > 0, total_d[columns - 1], 0)
-        return columns, np.sqrt(total_d[-1] / (SAMPLED * shares))
+        columns, shares = kernels.sampled_columns(self.deviation_d, self.along_d, SAMPLED)
+        return columns, 1 / np.sqrt(SAMPLED * shares)
 
     @cached_property
     def _given(self) -> np.ndarray:
@@ -167,7 +165,7 @@ class Part:
     @cached_property
     def _powers(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Inner products of the points about mu as a polynomial of t: those with t^0, t^1 and t^2, (p, p) each."""
-        given, h, n = self._given, len(self.honest_hd), len(self.honest_hd) + self.count
+        given, h, n = self._given, self.honest, self.honest + self.count
         fixed, moving = np.zeros((n + 1, h + 2)), np.zeros((n + 1, h + 2))  # points = (fixed + t moving) @ those given
         fixed[np.r_[:h, n], np.r_[:h, h]] = 1
         fixed[h:n, h], moving[h:n, h + 1] = self.from_origin, 1
@@ -187,7 +185,7 @@ def products_about_mean(honest_hd: Tensor, mean_d: Tensor, along_d: Tensor) -> n
     the rows are from each other: beside a much longer one their distances have fewer digits.
     """
     h = len(honest_hd)
-    about = gram(honest_hd, (mean_d + along_d).to(honest_hd.dtype))
+    about = gram(honest_hd, shifted(mean_d, along_d, 1, honest_hd.dtype))
     to_mean = np.vstack([np.eye(h + 1), np.zeros(h + 1)])
     to_mean[:, :h] -= 1 / h
     with np.errstate(invalid="ignore"):
@@ -202,8 +200,9 @@ class LineView(GramView):
     def __init__(self, part: Part, t: float, mixture_mn: np.ndarray | None = None, f: int | None = None) -> None:
         self.part, self.t, self.mixture_mn = part, t, mixture_mn
         self.f, self.rule = part.rule.f if f is None else f, part.rule.conf["_name_"]
-        self.centre_d, self.n = None, len(part.honest_hd) + part.count
+        self.centre_d, self.n = None, part.honest + part.count
         self.median_of = self.n
+        self.far = np.zeros(len(self), bool)
 
     @cached_property
     def rows_nd(self) -> Tensor:  # type: ignore[override]
@@ -217,6 +216,10 @@ class LineView(GramView):
     @cached_property
     def _products(self) -> tuple[np.ndarray, np.ndarray]:
         return self.products, np.zeros(self.n, bool)
+
+    @cached_property
+    def gram_mm(self) -> np.ndarray:
+        return self.products[:-1, :-1].copy() if self.mixture_mn is None else super().gram_mm
 
     def mixed(self, weights_km: np.ndarray, f: int) -> LineView:
         return LineView(self.part, self.t, self.of(weights_km), f)

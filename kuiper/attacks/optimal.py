@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from torch import Tensor
 
-from kuiper.attacks._moments import mean, mean_and_deviation
+from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 
 if TYPE_CHECKING:
@@ -38,12 +38,12 @@ def optimal_ipm(honest_hd: Tensor, count: int, *, rule: Rule, limit: float = 10.
     Raises:
         JobFailed: there is no honest row.
     """
-    mean_d = mean(honest_hd)
+    mean_d, deviation_d = mean_and_deviation(honest_hd)
     if not count:
         return honest_hd.new_empty((0, honest_hd.shape[1]))
-    line = Line(honest_hd, count, rule, mean_d, mean_d, from_origin=True)
+    line = Line(honest_hd, count, rule, mean_d, deviation_d, mean_d, from_origin=True)
     eps = maximum(lambda eps: line.moved(-eps), limit, evaluations, float(mean_d.norm()))
-    return mean_d.mul_(-eps).to(honest_hd.dtype).expand(count, -1)
+    return shifted(mean_d, mean_d, -1 - eps, honest_hd.dtype).expand(count, -1)
 
 
 def optimal_alie(honest_hd: Tensor, count: int, *, rule: Rule, limit: float = 10.0, evaluations: int = 32) -> Tensor:
@@ -54,9 +54,9 @@ def optimal_alie(honest_hd: Tensor, count: int, *, rule: Rule, limit: float = 10
     mean_d, deviation_d = mean_and_deviation(honest_hd)
     if not count:
         return honest_hd.new_empty((0, honest_hd.shape[1]))
-    line = Line(honest_hd, count, rule, mean_d, deviation_d)
+    line = Line(honest_hd, count, rule, mean_d, deviation_d, deviation_d)
     z = maximum(lambda z: line.moved(-z), limit, evaluations, float(deviation_d.norm()))
-    return mean_d.sub_(deviation_d, alpha=z).to(honest_hd.dtype).expand(count, -1)
+    return shifted(mean_d, deviation_d, -z, honest_hd.dtype).expand(count, -1)
 
 
 def maximum(value: Callable[[float], float], limit: float, evaluations: int, steepest: float) -> float:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import torch
 from torch import Tensor
 
-from kuiper.attacks._moments import mean_and_deviation
+from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 from kuiper.attacks.optimal import maximum
 from kuiper.errors import SpecError
@@ -67,9 +67,9 @@ def small_perturbation(
         along_d = torch.full_like(mean_d, unit)
     else:
         along_d = torch.zeros_like(mean_d)
-        along_d[int(deviation_d.argmax()) if coordinate is None else coordinate] = unit
-    gamma = _edge(Line(honest_hd, count, rule, mean_d, along_d), evaluations, unit) if unit else 0.0
-    return mean_d.add_(along_d, alpha=gamma).to(honest_hd.dtype).expand(count, -1)
+        along_d[int(deviation_d.cpu().numpy().argmax()) if coordinate is None else coordinate] = unit
+    gamma = _edge(Line(honest_hd, count, rule, mean_d, deviation_d, along_d), evaluations, unit) if unit else 0.0
+    return shifted(mean_d, along_d, gamma, honest_hd.dtype).expand(count, -1)
 
 
 def _edge(line: Line, evaluations: int, steepest: float) -> float:

@@ -252,7 +252,8 @@ def test_a_line_gives_what_the_rule_gives() -> None:
         rule = aggregation.make(spec, f=3, pre="nnm" if spec == "krum" else ())
         for t in (-0.5, 1.5):
             expected = (rule(torch.cat([honest, (mean + t * deviation).expand(3, -1)])) - mean).norm()
-            assert Line(honest, 3, rule, mean, deviation).moved(t) == pytest.approx(float(expected), rel=near, abs=1e-6)
+            line = Line(honest, 3, rule, mean, deviation, deviation)
+            assert line.moved(t) == pytest.approx(float(expected), rel=near, abs=1e-6)
 
 
 @pytest.mark.parametrize("name", ["optimal_ipm", "optimal_alie", "small_perturbation", "fang_krum", "fang_trimmed_mean"])

@@ -9,83 +9,18 @@ Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.aggregation.kernels.chunks import NATIVE, Part, parts, written
-from kuiper.aggregation.kernels.network import network, ranks
+from kuiper.aggregation.kernels.chunks import NATIVE, Part, chunk_size, parts, written
+from kuiper.aggregation.kernels.inner_products import gram as gram
+from kuiper.aggregation.kernels.statistics import STATISTICS as STATISTICS
+from kuiper.aggregation.kernels.statistics import statistic as statistic
 
-STATISTICS = ("median", "trimmed_mean", "meamed", "phocas")
-_IN_REGISTERS, _WORTH_IT = 128, 1 << 16
 _DENSE = 0.2
 """Share of non-zero weights from which on zero weights are multiplied too."""
-_COMPILED: set[tuple[object, ...]] = set()
-"""Statistics whose code for registers there is: small inputs take it, too."""
-
-
-def statistic(
-    rows_nd: Tensor,
-    what: str,
-    f: int,
-    low: int,
-    high: int,
-    last: Sequence[int] = (),
-    chosen: Sequence[int] | None = None,
-) -> Tensor | None:
-    """A statistic of every column, (d,) in the rows' dtype; None where a row not in `last` is not finite.
-
-    Args:
-        what: one of STATISTICS.
-        f: what a mean trims at each end, or leaves out.
-        low, high: ranks whose midpoint is the median.
-        last: rows that are ordered after all others in every column (the non-finite ones).
-        chosen: rows that are looked at, once or more often; None for all.
-    """
-    picked = np.arange(len(rows_nd)) if chosen is None else np.asarray(chosen, np.int64)
-    result = torch.empty(rows_nd.shape[1], dtype=rows_nd.dtype)
-    for part in parts(rows_nd, last, np.inf):
-        with written(result, part) as out:
-            finite = _statistic(part, picked, out, f, STATISTICS.index(what), low, high, rows_nd.shape[1])
-        if not (finite or last):
-            return None
-    return result
-
-
-def gram(rows_nd: Tensor, centre_d: Tensor | None, median_of: int = 1, far: Sequence[int] = ()) -> np.ndarray:
-    """Inner products of the rows and the origin (in this order) less a centre, (n + 1, n + 1) float64.
-
-    Entries of a row that is not finite, and of one that overflows, are not finite.
-
-    Args:
-        centre_d: in the rows' dtype; None for the coordinate median of the first rows, all of them finite.
-        median_of: how many.
-        far: rows to leave at zero.
-    """
-    from kuiper.aggregation.kernels import compiled, order
-
-    n = len(rows_nd)
-    points = -(-(n + 1) // compiled.TILE) * compiled.TILE
-    first, low, high = np.arange(median_of), (median_of - 1) // 2, median_of // 2
-    total = np.zeros((points, points))
-    for part in parts(rows_nd, far, 0):
-        totals = np.zeros((part.chunks, points, points))
-        median, centre = 0, np.empty(0, part.values.dtype)
-        if centre_d is not None:
-            centre = part.vector(centre_d)
-        elif _in_registers(median_of, rows_nd.shape[1]):
-            median = order.in_registers(part.values.dtype, median_of, 0, 0, low, high).address
-        else:
-            centre = np.empty(part.values.shape[1], part.values.dtype)
-            _statistic(part, first, centre, 0, 0, low, high, rows_nd.shape[1])
-        part.share(compiled.products, part.values, centre, first, median, totals)
-        with np.errstate(invalid="ignore", over="ignore"):
-            for one in totals:
-                total += one
-    upper = np.triu(total[: n + 1, : n + 1])
-    return upper + np.triu(upper, 1).T
 
 
 def combine(rows_nd: Tensor, weights_mn: np.ndarray, divisors_m: np.ndarray) -> Tensor:
@@ -204,47 +139,43 @@ def moments(rows_nd: Tensor, count: int = 2) -> Tensor:
     result = np.empty((count, rows_nd.shape[1]))
     for part in parts(rows_nd):
         out = np.empty((count, part.values.shape[1])) if part.is_copy else result
-        part.share(compiled.moments, part.values, out)
+        part.share(compiled.moments, part.values, np.ones(len(rows_nd)), np.arange(len(rows_nd)), out)
         if part.is_copy:
             result[:, part.columns] = out[:, : part.width]
     return torch.from_numpy(result)
 
 
-def cumulated_shares(first_d: Tensor, second_d: Tensor) -> np.ndarray:
-    """Shares of columns, added up from the left, (d,).
+def add_on_grid(rows_nd: Tensor, weights_n: np.ndarray, to_grid: float, total_d: Tensor) -> None:
+    """Add (to_grid + weight row) - to_grid of every row to total_d, (d,) float64, in one read.
 
-    A column's share is 1/d, and its parts in the squares of two vectors (d,) float64.
+    Args:
+        rows_nd: float32 or float64, with unit stride along a row.
     """
     from kuiper.aggregation.kernels import compiled
 
-    result = np.empty(len(first_d))
-    compiled.cumulated_shares(first_d.contiguous().cpu().numpy(), second_d.contiguous().cpu().numpy(), result)
+    compiled.add_on_grid(rows_nd.numpy(), weights_n, np.arange(len(rows_nd)), np.array([to_grid]), total_d.numpy())
+
+
+def shifted(point_d: Tensor, along_d: Tensor, factor: float) -> Tensor:
+    """Return point + factor along as float32 in one pass, of contiguous vectors (d,) float64."""
+    from kuiper.aggregation.kernels import compiled
+
+    result = torch.empty(len(point_d), dtype=torch.float32)
+    whole = Part(result.numpy(), slice(0, len(result)), 0, chunk_size(8), False)
+    whole.share(compiled.shifted, point_d.numpy(), along_d.numpy(), float(factor), whole.values)
     return result
 
 
-def _statistic(part: Part, chosen: np.ndarray, out: np.ndarray, f: int, what: int, low: int, high: int, d: int) -> bool:
-    """Write the statistic to `out`, compiled for registers where that pays (same bits); True if all is finite."""
-    from kuiper.aggregation.kernels import order
+def sampled_columns(first_d: Tensor, second_d: Tensor, count: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the columns (count,) at equal steps of their cumulated shares, and the share of each; all sum to 1.
 
-    n, bad = len(chosen), np.empty(part.chunks)
-    code = part.values.dtype, n, f, what, low, high
-    if _in_registers(n, d) or code in _COMPILED:
-        _COMPILED.add(code)
-        function = order.in_registers(*code).address
-        part.share(order.by_registers, part.values, chosen, out, bad, function)
-    else:
-        part.share(order.in_cache, part.values, chosen, out, bad, _steps(n, f, what, low, high), what, f, low, high)
-    return not bad.any()
+    A column's share is the mean of 1/d and its parts in the squares of two vectors (d,) float64.
+    """
+    from kuiper.aggregation.kernels import compiled
 
-
-@lru_cache(maxsize=64)
-def _steps(n: int, f: int, what: int, low: int, high: int) -> np.ndarray:
-    """Return the network's compare-exchanges, (s, 2) int32."""
-    return np.array(network(n, *ranks(n, f, what, low, high)), np.int32).reshape(-1, 2)
-
-
-def _in_registers(n: int, d: int) -> bool:
-    return n <= _IN_REGISTERS and n * d >= _WORTH_IT
+    columns, shares = np.empty(count, np.int64), np.empty(count)
+    compiled.sampled_columns(*(one.contiguous().cpu().numpy() for one in (first_d, second_d)), columns, shares)
+    return columns, shares
 
 
 def empty(count: int, rows_nd: Tensor) -> Tensor:

@@ -64,7 +64,7 @@ class Part:
         """
         from kuiper.aggregation.kernels.openmp import HAS_OPENMP
 
-        threads = torch.get_num_threads() if self.chunks > 1 else 1
+        threads = torch.get_num_threads() if self.width > self.size else 1
         stop = self.values.shape[1] if self.is_copy else self.first + self.width
         cut = self.chunks, self.first, stop, self.size
         done = np.zeros(2, np.int64)

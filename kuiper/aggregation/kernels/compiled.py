@@ -12,67 +12,17 @@ from __future__ import annotations
 import numpy as np
 from numba import njit
 
-from kuiper.aggregation.kernels.emit import LANES, apply
 from kuiper.aggregation.kernels.memory import zeros
-from kuiper.aggregation.kernels.multiply import LANES as LANES_64
-from kuiper.aggregation.kernels.multiply import PANEL, TILE, dots, panel
+from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel
 from kuiper.aggregation.kernels.openmp import ALLOCATES, INNER, OPTIONS, share
-from kuiper.aggregation.kernels.stream import SEVERAL, WIDE, count_signs, differences, squares, weighted_sum
-from kuiper.aggregation.kernels.stream import moments as column_moments
+from kuiper.aggregation.kernels.stream import ON_GRID, SQUARED, WEIGHTED, WIDE, add_rows, count_signs, squares
 
 BLOCK = 512
 """Columns that are worked on at a time, in the cache."""
 PITCH = BLOCK + 8
 """Values from one row of a block to the next: at 4096 bytes all rows would share the same few cache lines."""
-NARROW, GROUP = 256, 3
-"""Columns, and rows of tiles, of which products are made at a time."""
-
-
-@njit(**OPTIONS)
-def products(threads, done, cut, *arguments):
-    share(_products, arguments, threads, done, cut)
-
-
-@njit(**ALLOCATES)
-def _products(chunk, start, stop, rows, centre, chosen, median, totals):
-    """totals[chunk] = the inner products of rows and origin less a centre, over a chunk's columns.
-
-    GROUP rows of tiles at a time, whose rows stay in the first-level cache.
-
-    Args:
-        centre: (d,) in the rows' dtype; not looked at where there is a `median`.
-        median: the address of `order.in_registers`, for the median of the rows `chosen`, or 0.
-        totals: (q, p, p) float64 zeros, p being n + 1 rounded up to TILE; the upper triangles, by tiles.
-    """
-    begin = 0  # the column that centre[0] is for
-    if median != 0:
-        begin = min(start, stop - LANES)
-        centre = zeros((stop - begin,), rows.dtype)
-        apply(median, rows, begin, chosen, centre, 0, stop - begin)
-    n, points = rows.shape[0], totals.shape[1]
-    tiles = points // TILE
-    block = zeros((points, NARROW + 8), np.float64)
-    sums = zeros((tiles * tiles, TILE * TILE * LANES_64), np.float64)
-    for column in range(start, stop, NARROW):
-        width, offset = min(NARROW, stop - column), column - begin
-        even = width - width % LANES_64
-        for i in range(n):
-            differences(rows, i, column, even, centre, offset, block)
-            for k in range(even, width):
-                block[i, k] = np.float64(rows[i, column + k]) - np.float64(centre[offset + k])
-            for k in range(width, NARROW):
-                block[i, k] = 0
-        for k in range(NARROW):
-            block[n, k] = -np.float64(centre[offset + k]) if k < width else 0.0
-        for first in range(0, tiles, GROUP):
-            for j in range(first, tiles):
-                for i in range(first, min(first + GROUP, j + 1)):
-                    dots(block, i * TILE, j * TILE, n + 1 - j * TILE, width, sums, i * tiles + j)
-    for i in range(points):
-        for j in range(points):
-            lanes = (i % TILE * TILE + j % TILE) * LANES_64
-            for lane in range(lanes, lanes + LANES_64):
-                totals[chunk, i, j] += sums[i // TILE * tiles + j // TILE, lane]
+LONG = 4096
+"""Columns of a row that are read in one go, where only their sums have to stay in the cache."""
 
 
 @njit(**OPTIONS)
@@ -80,7 +30,7 @@ def combine(threads, done, cut, *arguments):
     share(_combine, arguments, threads, done, cut)
 
 
-@njit(**INNER)
+@njit(**ALLOCATES)
 def _combine(chunk, start, stop, rows, weights, used, counts, divisors, out):
     """out[v, k] = sum over i of weights[v, i] rows[i, k], over divisors[v], in float64, row after row.
 
@@ -90,14 +40,21 @@ def _combine(chunk, start, stop, rows, weights, used, counts, divisors, out):
         counts, divisors: (m,) int64 and float64, how many those are, and what their sum is divided by.
         out: (m, d) in the rows' dtype.
     """
-    for column in range(start, stop, BLOCK):
-        last = min(column + BLOCK, stop)
-        wide = last - (last - column) % WIDE
+    room = zeros((min(LONG, stop - start),), np.float64)
+    for column in range(start, stop, LONG):
+        sums = room[: stop - column]
         for v in range(len(weights)):
-            for k in range(column, wide, WIDE):
-                weighted_sum(rows, k, weights, used, counts, divisors, v, out, WIDE)
-            for k in range(wide, last):
-                weighted_sum(rows, k, weights, used, counts, divisors, v, out, 1)
+            add_rows(WEIGHTED, rows, column, weights[v], used[v, : counts[v]], sums, sums)
+            result, divisor = out[v, column:], divisors[v]
+            for k in range(len(sums)):
+                result[k], sums[k] = sums[k] / divisor, 0
+
+
+@njit(**OPTIONS)
+def add_on_grid(rows, weights, used, to_grid, total):
+    """total[k] += sum over i of (to_grid[0] + weights[i] rows[i, k]) - to_grid[0]; used: 0..n-1."""
+    for column in range(0, len(total), LONG):
+        add_rows(ON_GRID, rows, column, weights, used, to_grid, total[column : column + LONG])
 
 
 @njit(**OPTIONS)
@@ -149,8 +106,8 @@ def norms(threads, done, cut, *arguments):
 def _norms(chunk, start, stop, rows, centre, distances):
     """distances[chunk, i] = squared distance of rows[i] from centre (d,), in float64; distances: (q, n)."""
     distances[chunk] = 0
-    for column in range(start, stop, BLOCK):
-        last = min(column + BLOCK, stop)
+    for column in range(start, stop, LONG):
+        last = min(column + LONG, stop)
         wide = last - (last - column) % WIDE
         for i in range(rows.shape[0]):
             total = squares(rows, i, column, wide - column, centre)
@@ -176,8 +133,8 @@ def signs(threads, done, cut, *arguments):
 def _signs(chunk, start, stop, rows, counts):
     """counts[chunk, i] = the numbers of values of rows[i] above 0, and below; counts: (q, n, 2) int64."""
     counts[chunk] = 0
-    for column in range(start, stop, BLOCK):
-        last = min(column + BLOCK, stop)
+    for column in range(start, stop, LONG):
+        last = min(column + LONG, stop)
         wide = last - (last - column) % WIDE
         for i in range(rows.shape[0]):
             above, below = count_signs(rows, i, column, wide - column)
@@ -239,30 +196,70 @@ def moments(threads, done, cut, *arguments):
 
 
 @njit(**INNER)
-def _moments(chunk, start, stop, rows, out):
+def _moments(chunk, start, stop, rows, ones, used, out):
     """out[0, k] = mean of rows[:, k], out[1, k] = their deviation with ddof 1, if there is such a row; in row order.
 
     Args:
+        ones, used: (n,) ones, and 0..n-1.
         out: (1, d) or (2, d) float64.
     """
-    wide = stop - (stop - start) % SEVERAL
-    for column in range(start, wide, SEVERAL):
-        column_moments(rows, len(rows), column, out, SEVERAL)
-    for column in range(wide, stop):
-        column_moments(rows, len(rows), column, out, 1)
+    width = LONG if len(out) == 1 else BLOCK
+    for column in range(start, stop, width):
+        means = out[0, column : min(column + width, stop)]
+        for k in range(len(means)):
+            means[k] = 0
+        add_rows(WEIGHTED, rows, column, ones, used, means, means)
+        for k in range(len(means)):
+            means[k] /= len(rows)
+        if len(out) > 1:
+            sums = out[1, column : column + len(means)]
+            for k in range(len(sums)):
+                sums[k] = 0
+            add_rows(SQUARED, rows, column, ones, used, means, sums)
+            for k in range(len(sums)):
+                sums[k] = np.sqrt(sums[k] / max(len(rows) - 1, 1))
 
 
 @njit(**OPTIONS)
-def cumulated_shares(first, second, out):
-    """out[k] = sum over columns up to k of 1/d and of the column's parts in the squares of `first` and of `second`."""
-    d = len(out)
-    size_1 = size_2 = 0.0
-    for k in range(d):
-        size_1 += first[k] * first[k]
-        size_2 += second[k] * second[k]
-    scale_1 = 1 / size_1 if 0 < size_1 < np.inf else 0.0
-    scale_2 = 1 / size_2 if 0 < size_2 < np.inf else 0.0
-    total = 0.0
-    for k in range(d):
-        total += 1 / d + scale_1 * first[k] * first[k] + scale_2 * second[k] * second[k]
-        out[k] = total
+def shifted(threads, done, cut, *arguments):
+    share(_shifted, arguments, threads, done, cut)
+
+
+@njit(**INNER)
+def _shifted(chunk, start, stop, point, along, factor, out):
+    """out[k] = point[k] + factor along[k], computed in float64."""
+    point, along, out = point[start:stop], along[start:stop], out[start:stop]
+    for k in range(len(out)):
+        out[k] = point[k] + factor * along[k]
+
+
+@njit(**{**OPTIONS, "_nrt": True})
+def sampled_columns(first, second, columns, shares):
+    """Write the columns at equal steps of the cumulated shares, and their shares; see `kernels.sampled_columns`."""
+    d = len(first)
+    groups = d // WIDE
+    sizes, scales, origin = zeros((2, groups), np.float64), zeros((2,), np.float64), zeros((WIDE,), np.float64)
+    whole = 1.0
+    for which, vector in enumerate((first, second)):
+        size, grouped = 0.0, vector[: groups * WIDE].reshape(groups, WIDE)
+        for group in range(groups):
+            sizes[which, group] = squares(grouped, group, 0, WIDE, origin)
+            size += sizes[which, group]
+        for k in range(groups * WIDE, d):
+            size += vector[k] * vector[k]
+        if 0 < size < np.inf:
+            scales[which], whole = 1 / size, whole + 1
+    group, before = 0, 0.0
+    for turn in range(len(columns)):
+        wanted = (turn + 0.5) / len(columns) * whole
+        while group < groups:
+            part = WIDE / d + scales[0] * sizes[0, group] + scales[1] * sizes[1, group]
+            if not before + part < wanted:
+                break
+            group, before = group + 1, before + part
+        reached = before
+        for k in range(min(group * WIDE, d - 1), d):
+            part = 1 / d + scales[0] * first[k] * first[k] + scales[1] * second[k] * second[k]
+            columns[turn], shares[turn], reached = k, part / whole, reached + part
+            if not reached < wanted:
+                break

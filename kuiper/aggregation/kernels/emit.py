@@ -17,11 +17,12 @@ from numba.core import cgutils
 from numba.extending import intrinsic
 
 from kuiper.aggregation.kernels.network import network, ranks
+from kuiper.aggregation.kernels.vectors import VECTOR_BYTES
 
-LANES = 16
-"""Columns at a time: one AVX-512 register of float32, two of AVX2."""
-AHEAD = 4
-"""How many columns' worth of LANES is fetched ahead."""
+LANES = VECTOR_BYTES // 4
+"""Columns at a time: one register of float32."""
+AHEAD = 64
+"""Columns ahead of the current one that are prefetched."""
 MEDIAN, TRIMMED, MEAMED, PHOCAS = range(4)
 _BYTES = ir.IntType(8).as_pointer()
 _I32, _I64, _F64 = ir.IntType(32), ir.IntType(64), ir.DoubleType()
@@ -116,7 +117,7 @@ class _Emitter:
             index = builder.load(builder.gep(chosen, [ir.Constant(_I64, row)]))
             address = builder.add(base, builder.mul(stride, index))
             value = builder.load(builder.inttoptr(address, self.vector.as_pointer()), align=self.bytes)
-            prefetch(builder, builder.add(address, ir.Constant(_I64, AHEAD * LANES * self.bytes)))
+            prefetch(builder, builder.add(address, ir.Constant(_I64, AHEAD * self.bytes)))
             bad = builder.fadd(bad, builder.fmul(value, zero, flags=["contract"]), flags=["contract"])
             values.append(value)
         return values, bad

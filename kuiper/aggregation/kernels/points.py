@@ -32,7 +32,7 @@ def weiszfeld(gram, squared, near, alpha, floor, iterations, tolerance):
         tolerance: length of a step, relative to the median distance, at which it ends before; below 0 for never.
     """
     n = len(gram)
-    weights, before, along = zeros((n,), np.float64), zeros((n,), np.float64), zeros((n,), np.float64)
+    weights, before, along = zeros((n,), np.float64), zeros((2, n), np.float64), zeros((n,), np.float64)
     distance, ascending = zeros((n,), np.float64), zeros((n,), np.int64)
     for turn in range(iterations):
         total, here = 0.0, False
@@ -48,16 +48,15 @@ def weiszfeld(gram, squared, near, alpha, floor, iterations, tolerance):
             total += weights[i]
         for i in range(n):
             weights[i] /= total
-        if turn > 0 and tolerance >= 0:
+        size, moved, farthest = _times(gram, weights, along), 0.0, 0.0
+        for i in range(n):
+            moved += (weights[i] - before[0, i]) * (along[i] - before[1, i])
+            before[0, i], before[1, i], farthest = weights[i], along[i], max(farthest, distance[i])
+        if turn > 0 and tolerance >= 0 and moved <= (tolerance * farthest) ** 2:
             _sort(distance, ascending)
             least = tolerance * (distance[ascending[(n - 1) // 2]] + distance[ascending[n // 2]]) / 2
-            for i in range(n):
-                before[i] = weights[i] - before[i]
-            if _times(gram, before, along) <= least * least:
+            if moved <= least * least:
                 break
-        for i in range(n):
-            before[i] = weights[i]
-        size = _times(gram, weights, along)
         for i in range(n):
             squared[i] = max(gram[i, i] - 2 * along[i] + size, 0.0) if near[i] else np.inf
     return weights
@@ -68,7 +67,12 @@ def _times(gram, vector, along):
     """along = gram @ vector, row after row; returns vector @ gram @ vector."""
     for i in range(len(gram)):
         along[i] = 0
-    for j in range(len(gram)):
+    whole = len(gram) - len(gram) % 4
+    for j in range(0, whole, 4):  # four rows for each time that a sum is loaded and stored
+        a, b, c, d = vector[j], vector[j + 1], vector[j + 2], vector[j + 3]
+        for i in range(len(gram)):
+            along[i] = along[i] + a * gram[j, i] + b * gram[j + 1, i] + c * gram[j + 2, i] + d * gram[j + 3, i]
+    for j in range(whole, len(gram)):
         for i in range(len(gram)):
             along[i] += vector[j] * gram[j, i]
     total = 0.0
@@ -103,49 +107,49 @@ def krum_in_turn(squared, nearest, counted, kept, bits):
     """
     n = len(squared)
     gone, scores, weights = zeros((n,), np.int64), zeros((n,), np.float64), zeros((len(counted), n), np.float64)
-    order, ascending = zeros((n, nearest), np.int64), zeros((n,), np.int64)
+    ranked, rank_of = zeros((n, n), np.float64), zeros((n, n), np.int64)  # a column for each point; -1: it is gone
+    ascending, left = zeros((n,), np.int64), zeros((n,), np.int64)
     for i in range(n):
         for j in range(n):
             scores[j] = _rounded(squared[i, j], bits)
         scores[i] = -1
         _sort(scores, ascending)
-        for j in range(nearest):
-            order[i, j] = ascending[j + 1]
+        for rank in range(n):
+            ranked[rank, i], rank_of[ascending[rank], i] = squared[i, ascending[rank]], rank
     for turn in range(len(counted)):
         for i in range(n):
-            if not gone[i]:
-                scores[i] = _rounded(_score(squared[i], order[i], gone, counted[turn]), bits)
-            else:
-                scores[i] = np.inf  # as of a point that is infinitely far: there are always enough others
+            scores[i], left[i] = 0, counted[turn]
+        for rank in range(nearest):
+            distances = ranked[rank + 1]
+            for i in range(n):
+                distance = distances[i]
+                counts = (distance >= 0) & (left[i] > 0)
+                scores[i] += distance if counts else 0.0
+                left[i] -= counts
+        for i in range(n):  # one that is gone is as if infinitely far: there are always enough others
+            scores[i] = np.inf if gone[i] else _rounded(scores[i], bits)
         _sort(scores, ascending)
         for i in range(kept[turn]):
             weights[turn, ascending[i]] = 1 / kept[turn]
         gone[ascending[0]] = 1
+        for i in range(n):
+            ranked[rank_of[ascending[0], i], i] = -1
     return weights
 
 
 @njit(**INNER)
 def _sort(values, ascending):
-    """Write the indices of values (n,) in ascending order, equal ones by index, by insertion."""
+    """Write the indices of values (n,) in ascending order, equal ones by index; by counting, which has no branch."""
     for i in range(len(values)):
-        position = i
-        while position > 0 and values[ascending[position - 1]] > values[i]:
-            ascending[position] = ascending[position - 1]
-            position -= 1
-        ascending[position] = i
-
-
-@njit(**INNER)
-def _score(squared, order, gone, most):
-    score, counted = 0.0, 0
-    for j in order:
-        if not gone[j] and counted < most:
-            score += squared[j]
-            counted += 1
-    return score
+        rank, value = 0, values[i]
+        for j in range(len(values)):
+            rank += (values[j] < value) | ((values[j] == value) & (j < i))
+        ascending[rank] = i
 
 
 @njit(**INNER)
 def _rounded(score, bits):
-    mantissa, exponent = math.frexp(score)
-    return math.ldexp(np.rint(math.ldexp(mantissa, bits)), exponent - bits)
+    """Round to so many bits, a half to the even neighbour."""
+    word, dropped = np.float64(score).view(np.int64), 53 - bits
+    word += (1 << (dropped - 1)) - 1 + ((word >> dropped) & 1)
+    return np.int64(word >> dropped << dropped).view(np.float64)

@@ -4,7 +4,25 @@ from __future__ import annotations
 
 import math
 
+import numpy as np
 from numba import njit
+
+from kuiper.aggregation.kernels.memory import zeros
+
+
+@njit(nogil=True, cache=True, error_model="numpy")
+def diameters(squared, sets):
+    """Return the largest of the squared distances (n, n) within each of the sets (s, k), (s,)."""
+    found, farthest = zeros((len(sets),), np.float64), zeros((len(sets), len(squared)), np.float64)
+    for one in range(len(sets)):
+        to_set = farthest[one]
+        for i in sets[one]:
+            row = squared[i]
+            for j in range(len(row)):
+                to_set[j] = max(to_set[j], row[j])
+        for i in sets[one]:
+            found[one] = max(found[one], to_set[i])
+    return found
 
 
 @njit(nogil=True, cache=True, error_model="numpy")
