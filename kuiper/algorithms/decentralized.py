@@ -161,8 +161,9 @@ class Learn(RobustPeers):
         return math.ceil(math.log2(step + 1)) if self.non_iid else 0
 
     async def work(self, link: Link) -> None:
-        link.expect(self.aggregate_of, lambda tick: self.all)
-        link.expect(self.models, lambda step: self.all)
+        first = self.job.checkpoints.step + 1
+        link.expect(self.aggregate_of, lambda tick: self.all, rounds_before(first) + 1)
+        link.expect(self.models, lambda step: self.all, first)
         answering = asyncio.create_task(self.answer(link))
         try:
             await super().work(link)

@@ -148,8 +148,12 @@ class Link(ABC):
         """
 
     @abstractmethod
-    def expect(self, channel: Channel, along: Callable[[int], Exchange]) -> None:
-        """Declare the edges on which this block gathers rows that it does not ask for: a pure function of the step."""
+    def expect(self, channel: Channel, along: Callable[[int], Exchange], first: int = 1) -> None:
+        """Declare the edges on which this block gathers rows that it does not ask for: a pure function of the step.
+
+        Args:
+            first: the step of its first gather, where rows of that may come before others that it waits for.
+        """
 
     @abstractmethod
     async def gather(

@@ -125,7 +125,7 @@ class LocalLink(Link):
             await asyncio.sleep(0)  # let its receivers take it now: peers do not run ahead of their observer
         return lambda: rows
 
-    def expect(self, channel: Channel, along: Callable[[int], Exchange]) -> None:
+    def expect(self, channel: Channel, along: Callable[[int], Exchange], first: int = 1) -> None:
         """Do nothing: rows that are sent here are already in memory."""
 
     async def gather(

@@ -238,6 +238,7 @@ class RemoteLink(Link):
         table = np.stack([columns[name] for name in channel.columns], axis=1) if columns else None
         sent = SentRows(channel, step, nodes, rows, along, table)
         if channel.reply is None:
+            self._reach(channel, step)
             self._send_to(self._connected_ranks(), sent, 1 if channel.newest else keep)
             return received
         self._attendance.readmit(step)
@@ -309,11 +310,17 @@ class RemoteLink(Link):
                     break  # it does not wait for the rest
                 yield Request(request.step, request.asker, request.nodes[start : start + chunk_size], row)
 
-    def expect(self, channel: Channel, along: Callable[[int], Exchange]) -> None:
+    def expect(self, channel: Channel, along: Callable[[int], Exchange], first: int = 1) -> None:
         if (channel.number, ANY) in self._mailboxes:
             self._mailboxes[channel.number, ANY].expect(lambda step: along(step).senders_to(self.nodes))
         for node in self.nodes.tolist() if channel.to_one else ():
             self._mailboxes[channel.number, node].expect(partial(_senders_to_one, along, node))
+        self._reach(channel, first)
+
+    def _reach(self, channel: Channel, step: int) -> None:
+        for receiver in self.nodes.tolist() if channel.to_one else (ANY,):
+            if (channel.number, receiver) in self._mailboxes:
+                self._mailboxes[channel.number, receiver].reach(step)
 
     async def gather(
         self,

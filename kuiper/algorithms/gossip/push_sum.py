@@ -12,7 +12,7 @@ import torch
 
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
-from kuiper.link import Received
+from kuiper.link import Link, Received
 from kuiper.optim import State
 from kuiper.topology import Exchange, Mixing
 
@@ -65,6 +65,11 @@ class OSGP(SGP):
     def init(self, thetas: torch.Tensor, edges: Exchange) -> State:
         ones = thetas.new_ones(len(thetas), dtype=torch.float64)
         return super().init(thetas, edges) | {"sent numerator": thetas, "sent weight": ones, "sent at": 0 * ones}
+
+    def begin(self, role: str, link: Link, fresh: State) -> State:
+        if "sent at" in fresh:  # a link may keep the times of more nodes than its own
+            fresh = fresh | {"sent at": torch.zeros(len(link.times()), dtype=torch.float64)}
+        return super().begin(role, link, fresh)
 
     async def start(self, block: Block, state: State) -> None:
         """Send again, at its time, what was on its way when the checkpoint was written."""

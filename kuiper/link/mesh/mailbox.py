@@ -47,7 +47,7 @@ class Mailbox:
         self.loop: asyncio.AbstractEventLoop | None = None
         self._expected: Callable[[int], np.ndarray] | None = None
         self.closed_step = 0
-        self._gathering = 0
+        self._reached = 0
         self.asked_step: int | None = None  # of answers: nothing is due before it is asked for
         self._asked_at = 0.0
         self._live = live
@@ -94,7 +94,7 @@ class Mailbox:
     def _due(self, step: int) -> bool:
         """True if this process has come far enough to take rows of a step."""
         ahead = _AHEAD if self.channel.width else _AHEAD_WITHOUT_ROWS
-        return self._expected is not None and step <= max(self.closed_step + ahead, self._gathering)
+        return self._expected is not None and step <= max(self.closed_step + ahead, self._reached)
 
     def arrived(self, header: Header, nodes: np.ndarray, columns: np.ndarray | None) -> None:
         """Take note that a frame is complete in the memory that `buffers` gave."""
@@ -140,6 +140,12 @@ class Mailbox:
             self._expected = senders
             self._changed.notify_all()
 
+    def reach(self, step: int) -> None:
+        """Take rows up to a step, however long ago the last gather was: a frame that waits holds up all behind it."""
+        with self._changed:
+            self._reached = max(self._reached, step)
+            self._changed.notify_all()
+
     def ask(self, step: int, senders: np.ndarray) -> None:
         """Open a step on a channel of answers: from now on rows of it are due from `senders`."""
         with self._changed:
@@ -170,8 +176,7 @@ class Mailbox:
         self.loop = asyncio.get_running_loop()
         wake = self._wake = asyncio.Event()
         with self._changed:
-            self._gathering = step
-            self._changed.notify_all()
+            self.reach(step)
             slot = self._slot(step)
         ends = inf if deadline is None else self.loop.time() + deadline
         while True:
