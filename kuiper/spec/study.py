@@ -88,12 +88,12 @@ class Study:
 
     def excluding(self, rule: Mapping[str, Any]) -> int:
         """Return how many combinations a part of `exclude` matches."""
-        return sum(_matches(rule, cell.settings) for cell in self._every())
+        return sum(matches(rule, cell.settings) for cell in self._every())
 
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        return [cell for cell in self._every() if not any(_matches(rule, cell.settings) for rule in self.exclude)]
+        return [cell for cell in self._every() if not any(matches(rule, cell.settings) for rule in self.exclude)]
 
     def _every(self) -> list[Cell]:
         labels, words = self.labels(), short_keys(self.keys)
@@ -147,7 +147,7 @@ def _without(choice: Mapping[str, Any], parameter: str) -> dict[str, Any]:
     }
 
 
-def _matches(rule: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
+def matches(rule: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
     """Tell if a cell has all the values of a part of `exclude`; a name matches that choice with any parameters."""
     return all(
         any(_same(one, settings[key]) for one in (wanted if isinstance(wanted, list) else [wanted]))

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from kuiper.spec import schema
 from kuiper.spec.schema import STUDY, TUNE, Key
 from kuiper.spec.source import Document, KeyPath
-from kuiper.spec.study import MAX_CELLS, Axis, Study, seeds
+from kuiper.spec.study import MAX_CELLS, Axis, Study, matches, seeds
 
 BLOCK = "study"
 
@@ -36,6 +36,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
             reader.problem((BLOCK, "together", index), message, "write {num_byzantine: [2, 4], f: [2, 4]}")
         elif axis := _axis(reader, item, ("together", index)):
             axes.append(axis)
+    fixed = {key: job_conf.get(key) for axis in axes if _fixed(reader, axis) for key in axis.values}
     given, axes = len(axes), [axis for axis in axes if not _fixed(reader, axis)]
     if isinstance(job_conf.get("seed"), list) and (axis := _seeds(reader, job_conf)):
         axes.append(axis)
@@ -55,26 +56,37 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
             f"cut its {len(longest)} values, or make several studies",
         )
         return None
-    return _narrowed(reader, study, known)
+    return _narrowed(reader, study, known, fixed)
 
 
-def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any]) -> Study | None:
-    """Return the study without what is excluded, with its choice."""
+def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Mapping[str, Any]) -> Study | None:
+    """Return the study without what is excluded, with its choice.
+
+    Args:
+        fixed: values of the axes that options have taken out.
+    """
     exclude = []
     for index, rule in enumerate(known["exclude"]):
         at = (BLOCK, "exclude", index)
-        unknown = [key for key in rule if key not in study.keys] if isinstance(rule, dict) else []
+        unknown = [key for key in rule if key not in (*study.keys, *fixed)] if isinstance(rule, dict) else []
         if not isinstance(rule, dict) or not rule:
             reader.problem(at, f"is {schema.shown(rule)}, and must be keys with their values", "write {attack: none}")
         elif unknown:
             message = f"names {unknown[0]}, which is no key of this study"
             reader.problem(at, message, schema.nearest(unknown[0], study.keys))
+        elif taken_out := {key: rule[key] for key in rule if key in fixed}:
+            if matches(taken_out, fixed):
+                exclude.append({key: rule[key] for key in rule if key not in fixed})
         elif not study.excluding(rule):
             shown = ", ".join(f"{key}: {schema.shown(value)}" for key, value in rule.items())
             reader.problem(at, f"leaves nothing out: no job has {shown}", "write values as they stand in the grid")
         else:
             exclude.append(rule)
     tune = reader.table((BLOCK, "tune"), TUNE, known["tune"]) if known["tune"] else None
+    if tune and tune["worst_over"] in fixed:
+        tune["worst_over"] = None
+    if tune and tune["over"] in fixed:
+        tune = None
     for name in ("over", "worst_over"):
         key = (tune or {}).get(name)
         if key is not None and key not in study.keys:

@@ -58,6 +58,14 @@ def test_options_fix_an_axis_or_lay_another_over_it(tmp_path: Path) -> None:
         "aggregator=krum", "aggregator=multi_krum.3"]
 
 
+def test_exclude_and_tune_follow_an_axis_that_is_fixed(tmp_path: Path) -> None:
+    block = {"grid": {"f": [0, 1], "optimizer.lr": [0.1, 0.2]}, "exclude": [{"f": 1, "optimizer.lr": 0.2}],
+             "tune": {"over": "optimizer.lr", "by": "top_1", "worst_over": "f"}}
+    by_option = {option: spec(tmp_path, block, option) for option in ("f=0", "f=1", "optimizer.lr=0.2")}
+    assert [names(one) for one in by_option.values()] == [["lr=0.1", "lr=0.2"], ["lr=0.1"], ["f=0"]]
+    assert by_option["f=0"].study.tune["worst_over"] is None and by_option["optimizer.lr=0.2"].study.tune is None
+
+
 @pytest.mark.parametrize(("study", "says", "remedy"), [
     ({"grid": {"seed": list(range(1000)), "batch_size": list(range(1, 1001))}},
      "1,000,000 jobs (1000 batch_size x 1000 seed), and it may have 10,000", "cut its 1000 values"),

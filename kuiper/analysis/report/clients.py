@@ -10,6 +10,7 @@ import numpy as np
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import entries, score_named
 from kuiper.analysis.report.document import Grid
+from kuiper.analysis.report.units import number
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.record.metrics import read_metrics
@@ -34,9 +35,9 @@ def participation_grid(runs: Runs) -> Grid | None:
         counts = np.concatenate([updates for _, updates, _ in taken])
         late = sum(stragglers for _, _, stragglers in taken)
         cells = [
-            f"{np.mean([rounds for rounds, _, _ in taken]):.3g}",
+            number(float(np.mean([rounds for rounds, _, _ in taken]))),
             f"{np.mean([np.count_nonzero(updates) for _, updates, _ in taken]):.4g} of {len(taken[0][1])}",
-            f"{counts.mean():.3g}",
+            number(counts.mean()),
             " / ".join(f"{value:g}" for value in np.percentile(counts, (0, 50, 100))),
             f"{100 * late / max(1, late + counts.sum()):.3g} %",
         ]

@@ -15,7 +15,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
-from kuiper.analysis.report.units import duration, size
+from kuiper.analysis.report.units import duration, number, size
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.analysis.style import Width
@@ -161,7 +161,7 @@ def _costs(runs: Sequence[Run], target: float) -> list[str]:
     """Return how many runs of one configuration got there, and their mean steps, clock, wall time and bytes."""
     reached = [(run, index) for run in runs if (index := _reached(run, target)) is not None]
     texts = [f"{len(reached)} of {len(runs)}"]
-    for x, form in ((X.ROUND, "{:.3g}".format), (X.TIME, duration), (X.WALL, duration), (X.BYTES, size)):
+    for x, form in ((X.ROUND, number), (X.TIME, duration), (X.WALL, duration), (X.BYTES, size)):
         known = reached and all(run.along(x) for run, _ in reached)
         texts.append(form(float(np.mean([run.along(x)[index] for run, index in reached]))) if known else "–")
     return texts

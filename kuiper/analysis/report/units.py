@@ -17,3 +17,8 @@ def size(count: float) -> str:
         if count >= length:
             return f"{count / length:.3g} {unit}"
     return f"{count:.0f} B"
+
+
+def number(count: float) -> str:
+    """Return a mean of counts, such as steps: three digits, or all whole ones."""
+    return f"{count:,.0f}" if count >= 100 else f"{count:.3g}"
