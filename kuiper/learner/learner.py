@@ -89,7 +89,7 @@ class Learner:
         """
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> np.ndarray:
-            points = thetas if thetas.dim() == 1 else thetas[torch.from_numpy(indices)]
+            points = thetas if thetas.dim() == 1 or len(indices) == len(nodes) else thetas[torch.from_numpy(indices)]
             return self._engine.gradients(points, nodes[indices], numbers.start, out)
 
         return self._rows(nodes, range(batch, batch + 1), compute, thetas.device, out)

@@ -58,7 +58,7 @@ class WorkerMomentum:
         if self.clip is None:
             return rows
         norms = torch.linalg.vector_norm(rows, dim=1, keepdim=True, dtype=torch.float64)
-        return torch.where(norms > self.clip, rows * (self.clip / norms).to(rows.dtype), rows)
+        return rows * torch.where(norms > self.clip, self.clip / norms, 1.0).to(rows.dtype)
 
 
 @dataclass(frozen=True)
@@ -80,8 +80,9 @@ class Damped(WorkerMomentum):
         rows = self._clipped(rows)
         if not self.beta:
             return rows
-        state["momentum"][index] = self.beta * state["momentum"][index] + self._fresh(rows)
-        return state["momentum"][index]
+        momentum = state["momentum"].index_select(0, index).mul_(self.beta).add_(self._fresh(rows))
+        state["momentum"][index] = momentum
+        return momentum
 
     def _fresh(self, rows: Tensor) -> Tensor:
         return (1 - self.beta) * rows
@@ -129,8 +130,8 @@ class Storm(WorkerMomentum):
         kept = torch.tensor([1 - self._beta(t) for t in sent.tolist()], dtype=rows.dtype, device=rows.device)
         again = kept.nonzero().squeeze(1)
         if len(again):
-            earlier = self._clipped(gradients(state["point"][index[again]], again))
-            correction = (state["corrected"][index[again]] - earlier).mul_(kept[again, None])
+            earlier = self._clipped(gradients(state["point"].index_select(0, index[again]), again))
+            correction = state["corrected"].index_select(0, index[again]).sub_(earlier).mul_(kept[again, None])
             rows = fresh.index_add(0, again, correction)
         state["corrected"][index] = rows
         state["point"][index] = points
