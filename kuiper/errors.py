@@ -98,3 +98,7 @@ class PartlyDone(KuiperError):
     """Some hosts could not be reached; the rest was done."""
 
     exit_code = 104
+
+
+FINAL = (SpecError, ConflictError, JobFailed)
+"""Errors after which a process is not started again."""

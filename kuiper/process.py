@@ -20,7 +20,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.code_digest import imported, running
 from kuiper.config.build import Builder
 from kuiper.environment import environment
-from kuiper.errors import JobFailed, QuorumLost
+from kuiper.errors import FINAL, JobFailed, QuorumLost
 from kuiper.learner.device import device_of, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.link.clock import VirtualClock
@@ -39,6 +39,7 @@ from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
 from kuiper.record.metrics import read_metrics
 from kuiper.roles import SERVER, WORKER
+from kuiper.rollback import Rollback
 from kuiper.run_data import RunData
 
 REPORT_SECONDS = 60.0
@@ -94,7 +95,8 @@ class Process:
         self.listener = listener
         self.has_server = registry.has_server(self.conf["algorithm"])
         self.placement = Placement.of(self.plan, self.conf["num_workers"], self.has_server)
-        self.resume = resume
+        self.rolls_back = bool(config["job"]["retry"]) and len(self.plan) > 1 and registry.rolls_back(self.conf)
+        self.resume = resume or self.rolls_back  # also at its first attempt: others may be at their second
         self.attempt = attempt
         self.pool = pool
         self.queued = queued
@@ -207,8 +209,9 @@ class Process:
             elif self.attempt and not self.has_server:
                 await self.rejoin(link, job)
             await (algorithm.serve(link) if serves else algorithm.work(link))
-        except BaseException:
-            await link.close(failed=True)
+        except BaseException as error:
+            if not self.rolls_back or isinstance(error, FINAL):  # else the others have to take it for a loss
+                await link.close(failed=True)
             raise
         await link.close()
 
@@ -220,7 +223,8 @@ class Process:
             channels = tuple(replace(channel, asynchronous=channel.reply is not None) for channel in channels)
         common = (adversary, self.notify, job.theta.device)
         patience, reassigns = float(conf["join_timeout"]), self.has_server and algorithm.reassigns
-        failures = FailurePolicy(about["tolerate"], about["retry"], patience, self.ended, reassigns)
+        attempt, retry = (0, 0) if self.rolls_back else (self.attempt, about["retry"])  # a rollback makes a new mesh
+        failures = FailurePolicy(about["tolerate"], retry, patience, self.ended, reassigns)
         idle = self.has_server and algorithm.stateful
         if conf["transport"] == "collective":
             channels = announcements(channels)
@@ -243,11 +247,13 @@ class Process:
             link,
             about["run_id"],
             tls,
-            self.attempt,
+            attempt,
             about["retry"],
             self.data.holding,
             int(conf.get("silence", SILENCE_SECONDS)),
         )  # older runs do not have it
+        if self.rolls_back:
+            link.mesh.on_end = Rollback(about["retry"] - self.attempt).ended
         if self.rank and reassigns:
             link.mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
         return link
@@ -286,13 +292,13 @@ class Process:
             self.start(job)
 
     def first_step(self) -> int:
-        """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.
+        """Return 0 if the job has not trained yet or is rolled back, so that it can begin again without a checkpoint.
 
         Raises:
             JobFailed: the job has trained. Its record stays.
         """
         trained = [event["step"] for event in read_metrics(self.recorder.metrics.path) if event.get("event") == "step"]
-        if trained:
+        if trained and not self.attempt:
             raise JobFailed(
                 f"it ended at {self.unit} {trained[-1]}, and no checkpoint of it can be used: none is there "
                 "and undamaged at every process (see above)",

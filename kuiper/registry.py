@@ -64,6 +64,13 @@ def has_server(algorithm: Conf) -> bool:
     return algorithm.get("_server_", not algorithm.get("_peers_", False))
 
 
+def rolls_back(conf: Conf) -> bool:
+    """Return True if a restarted process cannot join a job that runs, so that all go back to a checkpoint."""
+    if has_server(conf["algorithm"]):
+        return servers(conf) > 1
+    return not conf["algorithm"].get("_rejoins_") or conf["clock"] == "virtual"
+
+
 def servers(conf: Mapping[str, Any]) -> int:
     """Return the number of servers of a resolved job; older runs do not have the key."""
     return (conf.get("num_servers") or 1) if has_server(conf["algorithm"]) else 0

@@ -217,7 +217,7 @@ ON_FAILURE: dict[str, Key] = {
     ),
     "retry": Key(
         "int",
-        "how often a worker process that died is started again",
+        "how often a worker process that died is started again, alone or with all others from a checkpoint",
         low=0,
         high=1000,
         default=0,

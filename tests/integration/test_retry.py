@@ -102,9 +102,9 @@ def test_two_peers_killed_at_once_join_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("conf", "why"), [({"algorithm": "choco"}, "cannot join again"), ({"algorithm": "d_psgd"}, "at a checkpoint")]
+    ("conf", "why"), [({"algorithm": "choco"}, "go back to a checkpoint"), ({"algorithm": "d_psgd"}, "at a checkpoint")]
 )
-def test_peers_that_cannot_join_again(conf: dict[str, Any], why: str, tmp_path: Path) -> None:
+def test_peers_need_checkpoints_to_come_back(conf: dict[str, Any], why: str, tmp_path: Path) -> None:
     settings = {key: value for key, value in LONG.items() if key != "f"} | conf
     spec = write_spec(tmp_path, "peers", settings, 2, on_failure={"retry": 1})
     refused = manager("check", str(spec))

@@ -58,7 +58,8 @@ LAYERS: dict[str, str] = {
     # the data plane's way in
     "config.build": f"{_MATHS} registry {_PURE} algorithms link learner record config.instantiate",
     "run_data": "errors user_paths link.mesh.holding record.data",
-    "process": f"{_MATHS} registry {_PURE} algorithms link learner record config.build pool run_data code_digest environment",
+    "rollback": "link.mesh.frames",
+    "process": f"{_MATHS} registry {_PURE} algorithms link learner record config.build pool rollback run_data code_digest environment",
     "pool": "config.build learner yaml_text",
     "trial": "errors registry data learner record config.build config.bounds config.sizes",
     "run": "errors record.atomic record.log process pool yaml_text",

@@ -22,7 +22,7 @@ from kuiper.cluster.runs.paths import RunPaths
 from kuiper.cluster.staging.own_environment import guarded
 from kuiper.cluster.staging.prepared_hosts import PreparedHost
 from kuiper.cluster.staging.snapshot import SPEC
-from kuiper.errors import ConflictError, JobFailed, SpecError
+from kuiper.errors import FINAL
 from kuiper.roles import WORKER
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -190,6 +190,7 @@ def agent_order(
     env |= {"PYTHONPATH": str(prepared.code), "PYTHONSAFEPATH": "1"}
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
     setup = guarded(spec.setup_commands, env) if on_own_machine else spec.setup_commands
+    restarted = process.rank or (len(job.processes) > 1 and registry.rolls_back(config["conf"]))
     return {
         "run_id": job.run_id, "process": process.name,
         **turn(job, prepared, env),
@@ -197,8 +198,8 @@ def agent_order(
         "argv": argv, "env": env, "cwd": str(prepared.code),
         "setup_commands": setup, "choose_python": not spec.python_of(process.host),
         "duration": duration, "grace": spec.limits.grace,
-        "retry": spec.on_failure["retry"] if process.rank else 0,
-        "final_codes": [SpecError.exit_code, ConflictError.exit_code, JobFailed.exit_code],
+        "retry": spec.on_failure["retry"] if restarted else 0,
+        "final_codes": [error.exit_code for error in FINAL],
         "secrets": spec.secrets,
         "log_bytes": 64 << 20, "log_keep": 3,
     }  # fmt: skip

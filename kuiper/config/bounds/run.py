@@ -69,28 +69,18 @@ def clock(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
 
 
 def retry(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that lost processes can join again."""
-    if registry.servers(conf) > 1 and spec.on_failure["retry"] and not simulate:
-        report(
-            "num_servers",
-            f"is {conf['num_servers']}, and on_failure.retry is {spec.on_failure['retry']}: in this version a process "
-            "can join one server again, not several",
-            "leave on_failure.retry out; `resume` goes on after a failure",
-        )
-    if registry.has_server(conf["algorithm"]) or not spec.on_failure["retry"] or simulate:
+    """Check that there are checkpoints where a restarted process needs them."""
+    again = spec.on_failure["retry"]
+    if simulate or not again or conf["checkpoint_interval"] is not None:
         return
-    name, again = conf["algorithm"]["_name_"], f"on_failure.retry is {spec.on_failure['retry']}"
-    without = "leave on_failure.retry out; `resume` goes on after a failure"
-    if not conf["algorithm"].get("_rejoins_"):
-        report("algorithm", f"is {name}, whose peers cannot join again, and {again}", without)
-    elif conf["checkpoint_interval"] is None:
-        report(
-            "checkpoint_interval",
-            f"is empty, and {again}: peers join again at a checkpoint",
-            "write one, such as `checkpoint_interval: 100`",
-        )
-    elif conf["clock"] == "virtual":
-        report("clock", f"is virtual, on which peers cannot join again, and {again}", without)
+    if registry.rolls_back(conf):
+        why = "after a loss all processes of this job go back to a checkpoint"
+    elif not registry.has_server(conf["algorithm"]):
+        why = "peers join again at a checkpoint"
+    else:
+        return
+    remedy = "write one, such as `checkpoint_interval: 100`"
+    report("checkpoint_interval", f"is empty, and on_failure.retry is {again}: {why}", remedy)
 
 
 def buffers(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

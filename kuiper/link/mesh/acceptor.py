@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import select
 import socket
 import ssl
 import threading
@@ -61,7 +62,8 @@ class Acceptor:
         """Connections in their handshake, oldest first."""
         self._unknown_peers = RateLimitedLog(log)
         self._known_peers = [RateLimitedLog(log) for _ in handshaker.names]
-        self._listener: socket.socket | None = None
+        self._wake: socket.socket | None = None
+        """Ends the wait for connections. The listener is not shut down: the agent keeps it for the next attempt."""
         self._thread: threading.Thread | None = None
         self._closing = False
         self._changed = threading.Condition()
@@ -91,8 +93,10 @@ class Acceptor:
 
     def accept(self, listener: socket.socket) -> None:
         """Admit processes through a listening socket, which the acceptor owns from now on."""
-        self._listener, self.port = listener, listener.getsockname()[1]
-        self._thread = threading.Thread(target=self._serve, args=(listener,), name="kuiper-accept", daemon=True)
+        self.port = listener.getsockname()[1]
+        self._wake, woken = socket.socketpair()
+        listener.setblocking(False)
+        self._thread = threading.Thread(target=self._serve, args=(listener, woken), name="kuiper-accept", daemon=True)
         self._thread.start()
 
     def give_up(self, ranks: Iterable[int]) -> list[int]:
@@ -109,15 +113,19 @@ class Acceptor:
             for connection in self._greeting:
                 handshake.shut(connection)
             self._changed.notify_all()
-        if self._listener is not None:
-            handshake.shut(self._listener)
+        if self._wake is not None:
+            handshake.shut(self._wake)
+            self._wake.close()
         if self._thread is not None:
             self._thread.join()
         for limited in (self._unknown_peers, *self._known_peers):
             limited.close()
 
-    def _serve(self, listener: socket.socket) -> None:
-        while not self._closing:
+    def _serve(self, listener: socket.socket, woken: socket.socket) -> None:
+        waiting = select.poll()
+        for one in (listener, woken):
+            waiting.register(one, select.POLLIN)
+        while waiting.poll() and not self._closing:
             try:
                 raw, (host, *_) = listener.accept()
                 host = host.removeprefix(IPV4_MAPPED)  # others reach it by this address, and may have no IPv6
@@ -137,6 +145,7 @@ class Acceptor:
                     handshake.shut(oldest)
             threading.Thread(target=self._greet, args=(connection, host), name="kuiper-greet", daemon=True).start()
         listener.close()
+        woken.close()
 
     def _greet(self, connection: socket.socket, host: str) -> None:
         """Handle one accepted connection, until it is part of a peer or refused."""

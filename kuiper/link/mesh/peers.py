@@ -58,6 +58,7 @@ class Mesh:
     Attributes:
         bytes_in, bytes_out: of the channels' frames, headers included, by rank of the peer.
         drained: frames that were received and thrown away, by rank of the peer.
+        on_end: called with the name of a peer whose streams have ended, and the reason, before the handler is.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class Mesh:
         self.blocks = [block.astype(np.uint32) for block in placement.blocks]
         self.roles = placement.roles
         self.handler = handler
+        self.on_end: Callable[[str, str], None] = lambda name, reason: None
         self.bytes_in = dict.fromkeys(range(len(names)), 0)
         self.bytes_out = dict.fromkeys(range(len(names)), 0)
         self.drained = dict.fromkeys(range(len(names)), 0)
@@ -303,13 +305,15 @@ class Mesh:
 
     def ended(self, peer: Peer, reason: str) -> None:
         """Remove a peer whose streams have ended, and report it."""
+        if not self._closing:
+            log.log(logging.INFO if reason == LEFT else logging.WARNING, "%s %s", self.names[peer.rank], reason)
+            self.on_end(self.names[peer.rank], reason)
         with self._changed:
             if self._peers.get(peer.rank) is peer:
                 del self._peers[peer.rank]
             self._changed.notify_all()
             if self._closing:
                 return
-        log.log(logging.INFO if reason == LEFT else logging.WARNING, "%s %s", self.names[peer.rank], reason)
         self.settle(peer.rank)
         self.handler.gone(peer.rank, reason)
 

@@ -1,0 +1,70 @@
+"""Jobs that a process cannot join again go back to a checkpoint as a whole, and end with the same bits."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
+
+pytestmark = pytest.mark.cluster
+
+CONF = {"dataset": "digits", "model": "softmax", "engine": "sequential", "num_workers": 4, "steps": 40, "batch_size": 8,
+        "eval_interval": 10, "checkpoint_interval": 10, "schedule": "faulty"}
+# In its attempt i, process `at` brings about fault i once it has reached that step: an error, or the death of a process.
+FAULTY = """
+import json, os, pathlib, threading
+
+from kuiper.errors import JobFailed
+
+def faulty(step, steps):
+    attempt = int(os.environ.get("KUIPER_ATTEMPT", 0))
+    for when, what in {faults}[attempt : attempt + 1] if os.environ.get("KUIPER_PROCESS") == {at!r} else ():
+        if step >= when:
+            if what in ("error", "failure"):
+                raise (RuntimeError if what == "error" else JobFailed)("of the test")
+            [proc] = pathlib.Path({logs!r}).glob(f"*/{{os.environ['KUIPER_RUN']}}/{{what}}/proc.json")
+            os.kill(json.loads(proc.read_text())["pid"], 9)
+            threading.Event().wait()
+    return 1.0
+"""
+ONCE = [(25, "worker_2")]
+JOBS: dict[str, tuple[dict[str, Any], list[tuple[int, str]]]] = {
+    "choco": ({"algorithm": "choco", "compressor": "top_k"}, [(3, "worker_1"), (15, "error"), (25, "ps")]),
+    "relay_sgd": ({"algorithm": "relay_sgd", "topology": "chain"}, ONCE),
+    # These send on two channels, and wait for the second while rows of the first are there.
+    "gradient_tracking": ({"algorithm": {"gradient_tracking": {"period": 3}}}, ONCE),
+    "learn": ({"algorithm": "learn"}, ONCE),
+    "osgp": ({"algorithm": "osgp", "clock": "virtual"}, ONCE),
+    "all_reduce": ({"algorithm": "all_reduce"}, ONCE),
+    "byzsgd": ({"algorithm": "byzsgd", "num_servers": 2, "aggregator": "median"}, ONCE),
+}
+
+
+def faulty(folder: Path, conf: dict[str, Any], faults: list[tuple[int, str]], retry: int) -> Path:
+    servers = {"ps_ip": ["localhost:2"]} if "num_servers" in conf else {}
+    source = FAULTY.format(faults=faults, at="ps_2" if servers else "worker_2", logs=str(folder / "logs"))
+    own_choice(folder, "schedule", "faulty", source)
+    return write_spec(folder, "back", CONF | conf, 2, on_failure={"retry": retry}, allow=["faulty"], **servers)
+
+
+def attempts(job: dict[str, Any]) -> int:
+    return json.loads((Path(job["run_dir"]) / "ps" / "exit.json").read_text())["attempts"]
+
+
+@pytest.mark.parametrize("name", JOBS)
+def test_a_loss_changes_no_bit(name: str, tmp_path: Path) -> None:
+    conf, faults = JOBS[name]
+    spec = faulty(tmp_path, conf, faults, retry=len(faults))
+    job = follow(spec)
+    assert attempts(job) == len(faults) + 1 and events(job["run_dir"], "resumed")[-1]["step"] == 20
+    assert trajectory(job["run_dir"]) == trajectory(follow(spec, "--simulate", "-o", "job_name=alone")["run_dir"])
+
+
+@pytest.mark.parametrize(("faults", "begun"), [([(15, "worker_2"), (25, "worker_2")], 2), ([(15, "failure")], 1)])
+def test_a_loss_too_many_and_a_failure_end_the_job(faults: list[tuple[int, str]], begun: int, tmp_path: Path) -> None:
+    done = manager("submit", str(faulty(tmp_path, {"algorithm": "choco"}, faults, retry=1)), "--follow", "--json")
+    assert done.returncode == 100 and "worker_2" in only(done)["reason"] and attempts(only(done)) == begun
