@@ -11,5 +11,5 @@ job_conf:
   dataset: mnist
   optimizer: {sgd: {lr: 0.01}}
   batch_size: 32
-  steps: 40
-  eval_interval: 40
+  steps: 100000
+  eval_interval: 100000

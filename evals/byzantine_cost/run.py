@@ -1,9 +1,10 @@
 """Cost of robustness in a whole step: rules against the plain average, and several servers against one.
 
-    KUIPER_DATA=FOLDER python evals/byzantine_cost/run.py [--rounds 3] [--small]     # FOLDER has MNIST/raw
+    KUIPER_DATA=FOLDER python evals/byzantine_cost/run.py [--turns 8] [--small]     # FOLDER has MNIST/raw
 
-Runs cost.yml as real processes, each setting once a round, and prints a table, which it also writes to results.md
-beside this file, with the machine. Seconds a step are medians over all rounds, without the first five steps of each.
+Runs cost.yml as real processes with each setting, beside a job with the average. The two take turns of three steps
+while the other's processes are stopped, so that a machine whose speed changes slows both. Prints a table of medians,
+and writes it to results.md beside this file, with the machine.
 """
 
 from __future__ import annotations
@@ -12,11 +13,14 @@ import argparse
 import json
 import os
 import platform
+import signal
 import statistics
 import subprocess
 import sys
 import tempfile
-from itertools import pairwise
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -49,22 +53,30 @@ SERVERS = {
     for count in (1, 3, 5)
 }
 SMALL = ("average", "median", "ctma of median", "nnm, then median", "byzsgd, 3 servers")
-"""Settings of a run that only shows that all works, with as many steps:"""
-SMALL_STEPS = 10
+"""Settings of a run that only shows that all works."""
+LIMITED = ("average", "multi_krum", "bulyan")
+"""Settings that have to be known to a percent or two; the average beside itself shows the noise."""
+HEAD = (
+    "| | seconds a step | more than average | a server's | a worker's | both, more than average "
+    "| ms for the rule | MB a step | by formula |",
+    "|---|---|---|---|---|---|---|---|---|",
+)
+TURN, PATIENCE = 3, 300.0
+"""Steps that are timed in a turn, and the seconds after which a job that takes none is given up."""
 
 
 class Measured(NamedTuple):
-    """What one run took.
+    """Means over the steps of a turn.
 
     Attributes:
-        steps: seconds of each step.
-        aggregating: seconds of each that the first server spent on its rule.
-        moved: bytes that the servers sent and received in a step.
-        server, worker: processor seconds of a step, of the server and of the worker process that took most.
+        step: seconds.
+        aggregating: seconds that the first server spent on its rule.
+        moved: bytes that the servers sent and received.
+        server, worker: processor seconds of the server and of the worker process that took most.
     """
 
-    steps: list[float]
-    aggregating: list[float]
+    step: float
+    aggregating: float
     moved: float
     server: float
     worker: float
@@ -75,32 +87,62 @@ def servers_of(name: str) -> int:
     return int(name.split()[-2]) if name in SERVERS else 1
 
 
-def run(settings: list[str], servers: int, folder: Path) -> Measured:
-    """Run the job of cost.yml with other settings."""
-    options = [word for setting in settings for word in ("-o", setting)]
+@contextmanager
+def started(name: str, settings: list[str], servers: int, folder: Path) -> Iterator[Path]:
+    """Yield the run directory of the job of cost.yml with other settings, held after its first steps."""
+    options = [word for setting in [*settings, f"job_name={name}"] for word in ("-o", setting)]
     conf = yaml.safe_load((HERE / "cost.yml").read_text())
     spec = folder / "cost.yml"
     spec.write_text(yaml.safe_dump(conf | {"ps_ip": [f"localhost:{servers}"], "log_path": str(folder / "logs")}))
-    words = [sys.executable, "manager.py", "submit", str(spec), "--follow", "--json", *options]
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise SystemExit(done.stdout + done.stderr)
-    [job] = json.loads(done.stdout)
-    steps = [line for line in read_metrics(Path(job["run_dir"], "ps", "metrics.jsonl")) if line["event"] == "step"]
-    clocks = [line["clock"] for line in steps[FIRST:]]
-    moved = statistics.median(line["bytes_in"] + line["bytes_out"] for line in steps[FIRST:])
-    aggregating = [line["aggregate"] for line in steps[FIRST:]]
-    server, worker = (max(map(processor_seconds, Path(job["run_dir"]).glob(f"{role}*"))) for role in ("ps", "worker"))
-    return Measured([after - before for before, after in pairwise(clocks)], aggregating, moved, server, worker)
+    manager = [sys.executable, "manager.py"]
+    [job] = json.loads(subprocess.check_output([*manager, "submit", str(spec), "--json", "-q", *options]))
+    try:
+        advance(Path(job["run_dir"]), FIRST)
+        yield Path(job["run_dir"])
+    finally:
+        tell(Path(job["run_dir"]), signal.SIGCONT)
+        subprocess.check_output([*manager, "stop", job["run_id"]])
 
 
-def processor_seconds(process: Path) -> float:
-    """Return the processor seconds that the process of a folder took for a step, the median."""
-    taken: dict[int, float] = {}
-    for line in read_metrics(process / "metrics.jsonl"):
-        if line["event"] == "step" and line["step"] > FIRST:  # a worker writes a line for each answer
-            taken[line["step"]] = taken.get(line["step"], 0.0) + line["cpu"]
-    return statistics.median(taken.values())
+def tell(run_dir: Path, number: int) -> None:
+    """Send a signal to the processes of a run."""
+    for file in run_dir.glob("*/proc.json"):
+        with suppress(ProcessLookupError):
+            os.kill(json.loads(file.read_text())["pid"], number)
+
+
+def advance(run_dir: Path, steps: int) -> None:
+    """Let a job take so many steps, and hold it."""
+
+    def taken() -> int:
+        file = run_dir / "ps" / "metrics.jsonl"
+        return file.read_bytes().count(b'"event": "step"') if file.exists() else 0
+
+    wanted, deadline = taken() + steps, time.monotonic() + PATIENCE
+    tell(run_dir, signal.SIGCONT)
+    while taken() < wanted:
+        if (run_dir / "ps" / "exit.json").exists() or time.monotonic() > deadline:
+            raise SystemExit(f"the job takes no step:\n{(run_dir / 'ps' / 'log').read_text()}")
+        time.sleep(0.1)
+    tell(run_dir, signal.SIGSTOP)
+
+
+def turn(run_dir: Path) -> Measured:
+    """Let a job end the step in which it was held, and time the next ones."""
+    advance(run_dir, 1 + TURN)
+    lines = {
+        file.parent.name: [line for line in read_metrics(file) if line["event"] == "step"]
+        for file in run_dir.glob("*/metrics.jsonl")
+    }
+    before, *timed = lines["ps"][-1 - TURN :]
+    steps = {line["step"] - 1 for line in timed}  # every process has recorded these; a worker each of its answers
+    cpu = {name: sum(line["cpu"] for line in some if line["step"] in steps) / TURN for name, some in lines.items()}
+    return Measured(
+        (timed[-1]["clock"] - before["clock"]) / TURN,
+        statistics.mean(line["aggregate"] for line in timed),
+        statistics.median(line["bytes_in"] + line["bytes_out"] for line in timed),
+        *(max(cpu[name] for name in cpu if name.startswith(role)) for role in ("ps", "worker")),
+    )
 
 
 def formula(servers: int) -> int:
@@ -118,43 +160,32 @@ def formula(servers: int) -> int:
 def main() -> None:
     raw = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=raw)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--small", action="store_true", help=f"{SMALL_STEPS} steps of a few settings; writes nothing")
+    parser.add_argument("--turns", type=int, default=8, help=f"five times as many of {', '.join(LIMITED)}")
+    parser.add_argument("--small", action="store_true", help="two turns of a few settings; writes nothing")
     arguments = parser.parse_args()
-    settings, rounds = RULES | SERVERS, arguments.rounds
-    if arguments.small:
-        settings, rounds = {name: [*settings[name], f"steps={SMALL_STEPS}"] for name in SMALL}, 1
-    measured: dict[str, list[Measured]] = {}
-    with tempfile.TemporaryDirectory() as folder:
-        for _ in range(rounds):
-            for name, options in settings.items():
-                measured.setdefault(name, []).append(run(options, servers_of(name), Path(folder)))
-                print(f"{name}: {statistics.median(measured[name][-1].steps):.3f} s a step", flush=True)
-    text = "\n".join([f"{platform.platform()}, {os.cpu_count()} cores, {rounds} rounds", "", *table(measured)]) + "\n"
-    print(text)
+    settings = {name: options for name, options in (RULES | SERVERS).items() if name in SMALL or not arguments.small}
+    lines = [f"{platform.platform()}, {os.cpu_count()} cores, --turns {arguments.turns}", "", *HEAD]
+    print("\n".join(lines), flush=True)
+    with tempfile.TemporaryDirectory() as folder, started("cost-average", RULES["average"], 1, Path(folder)) as plain:
+        for name, options in settings.items():
+            turns = 2 if arguments.small else arguments.turns * (5 if name in LIMITED else 1)
+            with started("cost", options, servers_of(name), Path(folder)) as other:
+                lines.append(row(name, [(turn(other), turn(plain)) for _ in range(turns)]))
+            print(lines[-1], flush=True)
     if not arguments.small:
-        (HERE / "results.md").write_text(text)
+        (HERE / "results.md").write_text("\n".join(lines) + "\n")
 
 
-def table(measured: dict[str, list[Measured]]) -> list[str]:
-    """Return the lines of a table with a row for each setting; the first is what others are compared with."""
-    lines = [
-        "| | seconds a step | more than average | a server's | a worker's | both | more than average "
-        "| ms for the rule | MB a step | by formula |",
-        "|---|---|---|---|---|---|---|---|---|---|",
-    ]
-    least = least_alone = 0.0
-    for name, runs in measured.items():
-        step = statistics.median(seconds for one in runs for seconds in one.steps)
-        rule = statistics.median(seconds for one in runs for seconds in one.aggregating)
-        server = statistics.median(one.server for one in runs)
-        worker = statistics.median(one.worker for one in runs)
-        alone = server + worker
-        least, least_alone = least or step, least_alone or alone
-        took = f"{step:.3f} | {100 * (step / least - 1):+.0f} % | {server:.3f} | {worker:.3f} "
-        took += f"| {alone:.3f} | {100 * (alone / least_alone - 1):+.0f} % | {1e3 * rule:.1f}"
-        lines.append(f"| {name} | {took} | {runs[-1].moved / 1e6:.3f} | {formula(servers_of(name)) / 1e6:.3f} |")
-    return lines
+def row(name: str, turns: list[tuple[Measured, Measured]]) -> str:
+    """Return the line of a setting, from its turns and those of the average."""
+    usual = Measured(*map(statistics.median, zip(*(one for one, _ in turns), strict=True)))
+    longer = statistics.median(one.step / plain.step for one, plain in turns) - 1
+    busier = statistics.median((one.server + one.worker) / (plain.server + plain.worker) for one, plain in turns) - 1
+    return (
+        f"| {name} | {usual.step:.3f} | {100 * longer:+.1f} % | {usual.server:.3f} | {usual.worker:.3f} "
+        f"| {100 * busier:+.1f} % | {1e3 * usual.aggregating:.1f} | {usual.moved / 1e6:.3f} "
+        f"| {formula(servers_of(name)) / 1e6:.3f} |"
+    )
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ def in_registers(dtype: np.dtype, n: int, f: int, what: int, low: int, high: int
     """`in_cache` for one n and statistic, with columns in registers: four times as fast, but compiled for each.
 
     Returns:
-        Compiled code, whose `address` kernels take; see `emit.apply`. At least LANES columns.
+        Compiled code, whose `address` kernels take; see `emit.apply`. At least LANES columns, a register of them.
     """
     size = dtype.itemsize
     bits = 8 * size
