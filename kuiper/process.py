@@ -33,6 +33,7 @@ from kuiper.link.mesh.peers import Mesh
 from kuiper.link.placement import Placement
 from kuiper.link.remote import CONSULT, RemoteLink, reduce_channels
 from kuiper.link.virtual_peers import VirtualPeers
+from kuiper.link.virtual_quorums import VirtualQuorums, stamped
 from kuiper.pool import Pool
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
@@ -160,14 +161,18 @@ class Process:
             if not self.attempt:
                 self.recorder.metrics.cut(0)  # of a run that begins again
             self.start(job)
-        job.learner.gradients(job.theta, job.nodes[:1], batch=1)  # the first call is slow: not on the job's clock
-        if self.rank == 0:
-            builder.algorithm(job, records=False).warm_up()
+        self.warm_up(builder.algorithm(job, records=False))
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         asyncio.run(role(builder, job, adversary))
         self.recorder.end(job.steps)
         write_json(self.folder / "code.json", {"files": imported()})
+
+    def warm_up(self, algorithm: Algorithm) -> None:
+        """Make the first calls, which import and compile, before the job's clock starts."""
+        algorithm.warm_up_rows()
+        if self.rank == 0:
+            algorithm.warm_up()
 
     def terminate(self, leave: Callable[[], None]) -> None:
         """End the process; a simulation with checkpoints first writes one, at the end of its step.
@@ -233,7 +238,10 @@ class Process:
             if not self.has_server:
                 channels += reduce_channels(job.learner.size, len(self.placement.ranks(WORKER)), job.row_dtype)
             clock = builder.clock()
-            if self.has_server or not isinstance(clock, VirtualClock):
+            if isinstance(clock, VirtualClock) and algorithm.several_quorums:
+                channels = stamped(channels)
+                link = VirtualQuorums(clock, self.rank, self.placement, channels, *common, failures)
+            elif self.has_server or not isinstance(clock, VirtualClock):
                 first = clock if self.rank == 0 else None
                 link = RemoteLink(self.rank, self.placement, channels, *common, failures, idle, first)
             else:

@@ -67,7 +67,7 @@ def has_server(algorithm: Conf) -> bool:
 def rolls_back(conf: Conf) -> bool:
     """Return True if a restarted process cannot join a job that runs, so that all go back to a checkpoint."""
     if has_server(conf["algorithm"]):
-        return servers(conf) > 1
+        return servers(conf) > 1 or (uses(conf["algorithm"], "servers") and conf["clock"] == "virtual")
     return not conf["algorithm"].get("_rejoins_") or conf["clock"] == "virtual"
 
 
@@ -122,8 +122,8 @@ def chosen(group: str, word: Any) -> dict[str, Any]:
 def elsewhere(group: str, name: Any) -> str:
     """Return what to write for the name that another library, or another spelling, gives a choice; "" if none does.
 
-    >>> elsewhere("aggregator", "TrMean"), elsewhere("attack", "GaussianAttack")
-    ('write `trimmed_mean`', 'write `random: {distribution: gaussian, scale: 200.0}`')
+    >>> elsewhere("aggregator", "TrMean"), elsewhere("attack", "NoiseAttack")
+    ('write `trimmed_mean`', 'write `random: {distribution: gaussian}`')
     """
     word = plain(str(name))
     for choice, conf in table(group).items():

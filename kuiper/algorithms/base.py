@@ -121,7 +121,12 @@ class Algorithm(ABC):
     Args:
         job: its parts.
         records: True if this role records a line per step; in a simulation only `serve` does.
+
+    Attributes:
+        several_quorums: True if several nodes each gather from all senders, with a quorum of their own.
     """
+
+    several_quorums = False
 
     def __init__(self, job: JobParts, records: bool = True) -> None:
         self.job = job
@@ -142,7 +147,7 @@ class Algorithm(ABC):
     @property
     def reassigns(self) -> bool:
         """True if any process may answer for the workers of a lost one: simulated nodes, and clients."""
-        return self.job.counts_known and not self.stateful
+        return self.job.counts_known and not (self.stateful or self.several_quorums)
 
     @property
     def corrects_errors(self) -> bool:
@@ -160,6 +165,10 @@ class Algorithm(ABC):
     @abstractmethod
     async def work(self, link: Link) -> None:
         """Run a block of workers, until the servers end or the steps do."""
+
+    def warm_up_rows(self) -> None:
+        """Compute a row before the clock starts, in every process: the first one is slow."""
+        self.job.learner.gradients(self.job.theta, self.job.nodes[:1], batch=1)
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""

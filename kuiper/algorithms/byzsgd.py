@@ -45,6 +45,8 @@ class ByzSGD(Algorithm):
             and leaves out the steps before it.
     """
 
+    several_quorums = True
+
     def __init__(
         self,
         job: JobParts,
@@ -65,8 +67,8 @@ class ByzSGD(Algorithm):
         self.fewest = min(n - job.f, self.quorum or n), servers - job.f_servers
         self.rule_of = {node: job.rule.copy() for node in job.servers.tolist()}
         self.model_rule_of = {node: job.model_rule.copy() for node in job.servers.tolist()}
-        self.servers_lag = self.models_wanted is not None and job.f_servers > 0
-        self.lag = self.servers_lag or (self.quorum or n) < n
+        self.servers_lag = self.models_wanted is not None and job.f_servers > 0 and not job.counts_known
+        self.lag = self.servers_lag or ((self.quorum or n) < n and not job.counts_known)
         self.reached = 0
         self.active = np.setdiff1d(job.servers, job.silent_servers)
         self.star = Exchange.complete(self.active, job.senders)
@@ -77,13 +79,17 @@ class ByzSGD(Algorithm):
             self._warn(n, servers)
 
     def _warn(self, workers: int, servers: int) -> None:
-        f, f_servers = self.job.f, self.job.f_servers
-        for name, count, bound in (("workers", workers, 3 * f), ("servers", servers, 3 * f_servers + 1)):
-            if f and f_servers and count <= bound:
+        for name, count, f, plus in (("workers", workers, self.job.f, 0), ("servers", servers, self.job.f_servers, 1)):
+            if f and count <= 3 * f + plus:
                 self.job.recorder.log.warning(
-                    "%d %s, %d and %d of workers and servers Byzantine: the asynchronous guarantee needs more than %d",
-                    count, name, f, f_servers, bound,
+                    "%d of %d %s may be Byzantine: the asynchronous guarantee needs more than %d %s",
+                    f, count, name, 3 * f + plus, name,
                 )  # fmt: skip
+
+    @property
+    def stateful(self) -> bool:
+        """True where workers have a time of their own, which decides whose rows are first."""
+        return self.at_median and self.job.counts_known
 
     @cached_property
     def gradient(self) -> Channel:
@@ -115,7 +121,7 @@ class ByzSGD(Algorithm):
     def channels(self) -> tuple[Channel, ...]:
         return (self.model, self.gradient, self.models, self.report, self.snapshot)
 
-    def rules(self, role: str, nodes: np.ndarray) -> dict[str, Rule | SplitRule]:
+    def stateful_parts(self, role: str, nodes: np.ndarray) -> dict[str, Rule | SplitRule]:
         return {
             f"{RULE}{kind} {node} ": rules[node]
             for kind, rules in (("of gradients", self.rule_of), ("of models", self.model_rule_of))
@@ -149,6 +155,7 @@ class ByzSGD(Algorithm):
             if len(mine) and step >= self.reached:
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
             nodes = await self.record_servers(link, step, mine, thetas, seen)
+            nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
     async def step(
@@ -250,12 +257,15 @@ class ByzSGD(Algorithm):
         nodes = np.intersect1d(link.nodes, job.senders)
         job.attacked_model_rules.update(dict.fromkeys(nodes.tolist(), make("median", f=0)))
         link.expect(self.model, lambda step: self.star)
+        link.set_times(self.begin("work", link, {"times": torch.from_numpy(link.times())})["times"].numpy())
         done = 0
         for step in self.steps() if len(nodes) else ():
             if step <= done:
                 continue
+            before = torch.from_numpy(link.times())
             with phase("wait"):
                 models = await link.gather(self.model, step, self.star, self.models_wanted, minimum=self.fewest[1])
+            self.keep("work", link, step - 1, {"times": before})
             step = done = reached(step, models.gathered, nodes, job.f_servers)
             with phase("compute"):
                 points = torch.stack([median(models.of(node).rows, 0) for node in nodes.tolist()])

@@ -33,6 +33,8 @@ class RobustPeers(PeerAlgorithm):
             leaves out the steps before it.
     """
 
+    several_quorums = True
+
     def __init__(self, job: JobParts, *, asynchronous: bool = False, **base: Any) -> None:
         super().__init__(job, **base)
         if job.rule is None:
@@ -149,7 +151,8 @@ class Learn(RobustPeers):
         return self._published("models", 4, last=self.job.steps)
 
     def _published(self, name: str, number: int, last: int) -> Channel:
-        job, newest = self.job, self.quorum is not None and self.quorum < len(self.job.nodes)
+        job = self.job
+        newest = self.quorum is not None and self.quorum < len(job.nodes) and not job.counts_known
         return Channel(name, number, job.learner.size, WORKER, WORKER, dtype=job.row_dtype, newest=newest, last=last)
 
     @property

@@ -146,6 +146,11 @@ class FedAvg(Algorithm):
         if self.job.rule is not None and not self.job.averages:
             self._warm_up(self.wanted, self._declared(self.wanted))
 
+    def warm_up_rows(self) -> None:
+        super().warm_up_rows()
+        if self.job.averages:
+            self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
+
     # -- what a variant changes ---------------------------------------------------------------
 
     def server_state(self) -> State:

@@ -46,6 +46,12 @@ class VirtualPeers(RemoteLink):
         """Continue from what `times` returned, or from one time for all nodes."""
         self.clock.times[:] = times if len(times) == len(self.clock.times) else times.max()
 
+    async def reduce(
+        self, step: int, nodes: np.ndarray, rows: torch.Tensor, dtype: torch.dtype, finite: bool = False
+    ) -> torch.Tensor:
+        self.clock.all_reduce(rows.shape[1] * dtype.itemsize, self._placement.nodes_of(WORKER))
+        return await super().reduce(step, nodes, rows, dtype, finite)
+
     async def send(
         self,
         channel: Channel,

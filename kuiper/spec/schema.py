@@ -348,7 +348,7 @@ VALUES: dict[str, Key] = {
     ),
     "clock": Key(
         "text",
-        "auto: virtual in a simulation, else wall; processes with a server can be virtual too",
+        "auto: virtual in a simulation, else wall; processes can be virtual too",
         choices=("auto", "virtual", "wall"),
     ),
     "transport": Key(

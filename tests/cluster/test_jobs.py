@@ -41,14 +41,20 @@ from tests.integration import forked
 from tests.integration.jobs import events, manager, trajectory, write_spec
 from tests.integration.test_faults import wait_for
 from tests.integration.test_parity import COMMON, FAMILIES
+from tests.integration.test_virtual import ATTACKED, QUORUMS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 COMPARED = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 5, "batch_size": 2}
+MORE = {
+    "byzsgd_quorums": {**QUORUMS["byzsgd_median"], "clock": "virtual"},
+    "ctma_mu2": {**ATTACKED, "algorithm": "parameter_server", "aggregator": {"ctma": {"base": "median"}},
+                 "worker_momentum": "mu2", "optimizer": "anytime", "clock": "virtual"},
+}
 
 
-@pytest.mark.parametrize("family", ["parameter_server", "elastic_gossip", "fedavg", "byzsgd"])
+@pytest.mark.parametrize("family", ["parameter_server", "elastic_gossip", "fedavg", "byzsgd", *MORE])
 def test_hosts_change_no_bit(family: str, lab: Lab, tmp_path: Path) -> None:
-    conf = {**COMMON, **FAMILIES[family]}
+    conf = {**COMMON, **(FAMILIES | MORE)[family]}
     simulated = forked.follow(write_spec(tmp_path, "simulated", conf, 0), simulate=True)
     servers = [{"host": host.address, "port": host.port, "processes": 2} for host in lab.hosts[:2]]
     several = {"ps_ip": servers} if "num_servers" in conf else {}

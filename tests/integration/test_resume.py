@@ -128,7 +128,8 @@ def dying_spec(folder: Path, conf: dict[str, Any], processes: int, step: int) ->
     """A spec whose job is killed whole at a step, the first time that it gets there."""
     own_choice(folder, "schedule", "dying", DYING.replace("{folder}", str(folder)))
     (folder / "die_at").write_text(str(step))
-    return write_spec(folder, "job", {**conf, "schedule": "dying"}, processes, allow=["dying"])
+    servers = {"ps_ip": ["localhost:2"]} if processes and "num_servers" in conf else {}
+    return write_spec(folder, "job", {**conf, "schedule": "dying"}, processes, allow=["dying"], **servers)
 
 
 def killed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:

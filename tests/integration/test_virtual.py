@@ -37,6 +37,16 @@ STARS = {
         "model": "softmax", "num_workers": 300, "devices": {"phones": {"ms_per_sample": 5000}}, "availability": "diurnal",
         "algorithm": {"fedbuff": {"buffer": 5, "concurrency": 24, "max_staleness": 3, "local_steps": 2}}, "rounds": 8},
 }  # fmt: skip
+ATTACKED = {**SLOW, "model": "softmax", "num_workers": 6, "num_byzantine": 1, "attack": {"ipm": {"eps": 0.5}}, "steps": 10,
+            "aggregator": {"centered_clipping": {"tau": 0.5}}, "checkpoint_interval": 2}
+SERVERS = {**ATTACKED, "num_servers": 4, "num_byzantine_servers": 1, "server_attack": {"ipm": {"eps": 0.5}}}
+QUORUMS = {
+    "byzsgd": {**SERVERS, "algorithm": {"byzsgd": {"model_rule": "median", "gather_period": 3}}},
+    "byzsgd_median": {**SERVERS, "algorithm": {"byzsgd": {"model_rule": "median", "variant": "median"}}},
+    "learn": {**ATTACKED, "algorithm": {"learn": {"asynchronous": True, "non_iid": True}}},
+    "collectives": {**ATTACKED, "algorithm": {"collectives": {"asynchronous": True}}},
+    "all_reduce": {**SLOW, "algorithm": "all_reduce", "model": "softmax", "num_workers": 3, "steps": 10, "checkpoint_interval": 2},
+}  # fmt: skip
 
 
 def course(run_dir: str | Path) -> list[dict[str, Any]]:
@@ -55,6 +65,17 @@ def test_spread_over_processes_a_simulation_is_the_same(star: str, tmp_path: Pat
     assert sum(step["late"] for step in expected), "nobody was late"
     assert course(spread) == expected
     assert trajectory(spread) == trajectory(simulated)
+
+
+@pytest.mark.parametrize("name", QUORUMS)
+def test_each_server_and_peer_has_the_quorums_of_a_simulation(name: str, tmp_path: Path) -> None:
+    """Also after a resume, with what their rules keep."""
+    conf = {**COMMON, **QUORUMS[name]}
+    whole = forked.follow(write_spec(tmp_path, "whole", conf, 0), simulate=True)
+    spread = killed_and_resumed(tmp_path, {**conf, "clock": "virtual"}, 2, 8)
+    expected, found = ([(step["clock"], step["rows"], step["late"]) for step in course(one)] for one in (whole, spread))
+    assert name == "all_reduce" or all(late for *_, late in expected)
+    assert events(spread, "resumed") and found == expected and trajectory(spread) == trajectory(whole)
 
 
 def test_state_at_the_nodes_goes_on_with_the_same_bits(tmp_path: Path) -> None:

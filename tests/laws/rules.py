@@ -126,6 +126,7 @@ RULES = [
     _row("aksel-n-f", {"aksel": {"keep": "n-f"}}),
     _row("condense", trusts=True),
     _row("monna", trusts=True, orthogonal=True),
+    _row("nearest_neighbor_average", trusts=True, orthogonal=True),
     _row("monna-n-2f", {"monna": {"keep": "n-2f"}}, trusts=True, orthogonal=True),
     _row("clipped_gossip", trusts=True, inside=False, orthogonal=True),
     _row("clipped_gossip-tau", {"clipped_gossip": {"tau": 1.0}}, trusts=True, inside=False, scale=False, odd=False,

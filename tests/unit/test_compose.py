@@ -114,7 +114,6 @@ def test_ways_to_set_a_parameter(job, form):
         ({"epochs": 2}, "epochs", "so is steps"),
         ({"algorithm": "fedavg"}, "steps", "counts in rounds"),
         ({"rounds": 3, "steps": ...}, "rounds", "counts in steps or epochs"),
-        ({"clock": "virtual", "algorithm": "all_reduce"}, "clock", "--simulate"),
         ({"clock": "virtual", "transport": "collective"}, "clock", "transport: mesh"),
         ({"quorum": 11}, "quorum", "at most 10"),
         ({"quorum": 0}, "quorum", "n-f"),

@@ -60,7 +60,6 @@ REFUSED = {
         {"algorithm": {"byzsgd": {"model_rule": "krm"}}}, "algorithm.model_rule", "there is no such aggregator"),
     "gradients of too few workers": ({"num_workers": 4, "num_byzantine": 2}, "num_byzantine", "asynchronous: n - f, 4 - 2"),
     "retry": ({"failure": {"retry": 1}}, "checkpoint_interval", "on_failure.retry is 1"),
-    "a virtual clock": ({"clock": "virtual"}, "clock", "processes keep it only for one server"),
 }
 
 

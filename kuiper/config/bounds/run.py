@@ -47,24 +47,7 @@ def cohort(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
 
 def clock(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that the processes can keep a virtual clock."""
-    if conf["clock"] != "virtual" or simulate:
-        return
-    if registry.uses(conf["algorithm"], "topology"):
-        return
-    if not registry.has_server(conf["algorithm"]):
-        report(
-            "clock",
-            f"is virtual, and processes keep it only for a server with workers or clients, and for gossip on a graph; "
-            f"{conf['algorithm']['_name_']} is neither",
-            "write `clock: auto`, or run it with --simulate",
-        )
-    elif registry.servers(conf) > 1:
-        report(
-            "clock",
-            f"is virtual, and processes keep it only for one server; num_servers is {conf['num_servers']}",
-            "write `clock: auto`, or run it with --simulate",
-        )
-    elif conf["transport"] == "collective":
+    if conf["clock"] == "virtual" and conf["transport"] == "collective" and not simulate:
         report("clock", "is virtual, and transport collective has only the real time", "write `transport: mesh`")
 
 

@@ -5,7 +5,6 @@ _trusts_: true
 _breakdown_: f < n/2, reference honest
 _cost_: n d
 _source_: Farhadkhani et al. 2023
-_also_: {nearest_neighbor_average: {}}
 _choices_: {keep: [n-f, n-2f]}
 _bounds_: {reference: [0, null]}
 _most_: {reference: {n: 1, plus: -1}}

@@ -2,7 +2,7 @@ _target_: kuiper.attacks.own.random_row
 _doc_: noise, uniform in [0, scale) or gaussian of deviation scale
 _acts_on_: rows
 _source_: Garfield (Guerraoui et al. 2021)
-_also_: {gaussian: {distribution: gaussian, scale: 200.0}, noise: {distribution: gaussian}}
+_also_: {noise: {distribution: gaussian}}
 _choices_: {distribution: [uniform, gaussian]}
 _bounds_: {scale: [0, null]}
 distribution: uniform

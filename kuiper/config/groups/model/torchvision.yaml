@@ -3,9 +3,7 @@ _doc_: any classifier of torchvision by name, untrained
 _engine_: sequential
 _image_: {}
 _also_:
-  resnet18: {name: resnet18}
   resnet34: {name: resnet34}
-  resnet50: {name: resnet50}
   resnet101: {name: resnet101}
   resnet152: {name: resnet152}
   vgg16: {name: vgg16}

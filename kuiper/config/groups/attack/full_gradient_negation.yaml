@@ -1,0 +1,10 @@
+_target_: kuiper.attacks.ipm.ipm
+_doc_: a large multiple of the gradient, negated; the honest mean stands in for that of all data
+_acts_on_: gather
+_beside_: [knowledge, batches]
+_source_: Blanchard et al. 2017
+_bounds_: {eps: [0, null], batches: [1, null]}
+_choices_: {knowledge: [omniscient, own]}
+eps: 100.0
+knowledge: omniscient
+batches: 8
