@@ -6,6 +6,7 @@ import asyncio
 import gc
 import json
 import socket
+import threading
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -99,6 +100,10 @@ class Process:
         self.rolls_back = bool(config["job"]["retry"]) and len(self.plan) > 1 and registry.rolls_back(self.conf)
         self.resume = resume or self.rolls_back  # also at its first attempt: others may be at their second
         self.attempt = attempt
+        self.rollback = Rollback(config["job"]["retry"] - attempt)
+        self._early: list[tuple[str, dict[str, Any]]] | None = [] if self.resume else None
+        """Events from before the record is cut back to a checkpoint; None once it is."""
+        self._events = threading.Lock()
         self.pool = pool
         self.queued = queued
         self.folder = run_dir / self.plan[rank]["name"]
@@ -261,7 +266,7 @@ class Process:
             int(conf.get("silence", SILENCE_SECONDS)),
         )  # older runs do not have it
         if self.rolls_back:
-            link.mesh.on_end = Rollback(about["retry"] - self.attempt).ended
+            link.mesh.on_end = self.rollback.ended
         if self.rank and reassigns:
             link.mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
         return link
@@ -298,15 +303,21 @@ class Process:
         else:
             self.recorder.metrics.cut(0)
             self.start(job)
+        with self._events:
+            for event, values in self._early or ():
+                self.recorder.metrics.event(event, **values)
+            self._early = None
 
     def first_step(self) -> int:
-        """Return 0 if the job has not trained yet or is rolled back, so that it can begin again without a checkpoint.
+        """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.
+
+        So does one that is rolled back before its second checkpoint: the first may not be whole.
 
         Raises:
             JobFailed: the job has trained. Its record stays.
         """
         trained = [event["step"] for event in read_metrics(self.recorder.metrics.path) if event.get("event") == "step"]
-        if trained and not self.attempt:
+        if trained and not (self.attempt and trained[-1] < 2 * self.conf["checkpoint_interval"]):
             raise JobFailed(
                 f"it ended at {self.unit} {trained[-1]}, and no checkpoint of it can be used: none is there "
                 "and undamaged at every process (see above)",
@@ -318,6 +329,7 @@ class Process:
         """Agree on the newest step of which every process has an undamaged checkpoint; 0 before the first.
 
         A process without a part in a step (it was gone, or too slow for the quorum) needs no checkpoint of it.
+        They also agree on the rollbacks that are left.
 
         Raises:
             JobFailed: there is no such step, and the job has trained.
@@ -326,24 +338,25 @@ class Process:
         mine = checkpoints.undamaged()
 
         def choose(offers: dict[int, list[float]]) -> list[float]:
+            restarts = min(self.rollback.restarts, *(offer[0] for offer in offers.values()))
             for step in mine:
                 if (part := checkpoints.load(step)) is None:
                     continue
                 saved = part[0]["serve"]
                 lacking = [
                     self.plan[rank]["name"]
-                    for rank, steps in offers.items()
+                    for rank, (_, *steps) in offers.items()
                     if (stateful or self.placement.roles[rank] == SERVER)
                     and step not in steps
                     and np.isin(self.placement.blocks[rank], saved["present"]).any()
                 ]
                 if not lacking:
-                    return [step, max(saved["times"])]
+                    return [step, max(saved["times"]), restarts]
                 self.recorder.log.warning("%s %d is not whole at %s", self.unit, step, ", ".join(lacking))
-            return [self.first_step(), 0.0]
+            return [self.first_step(), 0.0, restarts]
 
         offered = (mine + [-1] * KEPT)[:KEPT]
-        step, elapsed, *_ = await link.consult(1, offered, choose)
+        step, elapsed, self.rollback.restarts, _ = await link.consult(1, [self.rollback.restarts, *offered], choose)
         link.set_times(np.full(len(link.nodes), elapsed))
         return int(step)
 
@@ -396,4 +409,8 @@ class Process:
         """Report an event to the user, in the log and among the metrics."""
         named = ((self.unit if name == "step" else name, value) for name, value in values.items())
         self.recorder.log.warning("%s: %s", event, ", ".join(f"{name} {value}" for name, value in named))
-        self.recorder.metrics.event(event, **values)
+        with self._events:
+            if self._early is None:
+                self.recorder.metrics.event(event, **values)
+            else:
+                self._early.append((event, values))

@@ -17,17 +17,18 @@ log = logging.getLogger(__name__)
 class Rollback:
     """Ends this process when another one is lost.
 
-    Args:
-        restarts: that this process has left.
+    Attributes:
+        restarts: that this process has left; once all have agreed, the fewest that any has.
     """
 
-    def __init__(self, restarts: int) -> None:
-        self._possible = restarts > 0
+    def __init__(self, restarts: float) -> None:
+        self.restarts = restarts
+        self._possible = True
 
     def ended(self, name: str, reason: str) -> None:
         """Handle the end of a peer, in a thread of the mesh and before any role learns of it."""
         if reason in (LEFT, FAILED):  # it is not started again
             self._possible = False
-        if self._possible:
+        if self._possible and self.restarts > 0:
             log.warning("%s is lost: all processes go back to their last checkpoint", name)
             os._exit(os.EX_TEMPFAIL)

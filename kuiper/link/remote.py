@@ -34,7 +34,7 @@ from kuiper.link.sent_rows import Content, SentRows
 from kuiper.roles import OBSERVER, SERVER, WORKER
 from kuiper.topology import Exchange
 
-OFFER = Channel("offer", 300, 0, sender=None, receiver=None, columns=("first", "second", "third"), charged=False)
+OFFER = Channel("offer", 300, 0, sender=None, receiver=None, columns=tuple("abcd"), charged=False)
 ANSWER = replace(OFFER, name="answer", number=301)
 CONSULT = (OFFER, ANSWER)
 """Channels of `RemoteLink.consult`: from every process to process 0, and back to all."""
@@ -475,10 +475,10 @@ class RemoteLink(Link):
         """
 
         def choose(offers: dict[int, list[float]]) -> list[float]:
-            ranks = {returned for _, returned, _ in offers.values()}
+            ranks = {returned for _, returned, *_ in offers.values()}
             return [step, ranks.pop() if len(ranks) == 1 else 0]
 
-        _, returned, _ = await self.consult(step + 1, [step, self._attendance.returned], choose)  # 1: at the start
+        _, returned, *_ = await self.consult(step + 1, [step, self._attendance.returned], choose)  # 1: at the start
         if returned:
             self._attendance.readmit(step + 1, int(returned))
             if not self._rank:
@@ -487,13 +487,13 @@ class RemoteLink(Link):
 
     async def rejoin(self) -> tuple[int, float]:
         """Wait until the others let this restarted peer take part; return the step that they have reached, and when."""
-        step, now, _ = await self._answer(1)
+        step, now, *_ = await self._answer(1)
         return int(step), now
 
     async def consult(
         self, number: int, numbers: Sequence[float], answer: Callable[[dict[int, list[float]]], Sequence[float]]
     ) -> list[float]:
-        """Send up to three numbers to process 0, from every live process; it sends one answer to all.
+        """Send up to four numbers to process 0, from every live process; it sends one answer to all.
 
         Args:
             number: of the consultation: later ones have larger numbers.
@@ -510,10 +510,10 @@ class RemoteLink(Link):
         reply = answer(dict(zip(self._attendance.rank_of[offers.nodes].tolist(), table, strict=True)))
         for rank in np.flatnonzero(self._attendance.alive)[1:].tolist():
             self._tell(rank, ANSWER, number, reply)
-        return [*reply, 0.0, 0.0, 0.0][:3]
+        return _padded(reply)
 
     def _tell(self, rank: int, channel: Channel, number: int, values: Sequence[float]) -> None:
-        table = np.array([[*values, 0.0, 0.0, 0.0][:3]])
+        table = np.array([_padded(values)])
         self._post(rank, channel, number, Content(self.nodes[:1], torch.empty(1, 0), table))
 
     async def _answer(self, number: int) -> list[float]:
@@ -531,6 +531,11 @@ class RemoteLink(Link):
         if channel.charged and self._chooser is None:
             self.traffic.add(bytes_out=frame_bytes(channel, len(nodes)))
         self.mesh.post(rank, channel, step, nodes.astype(np.uint32), rows.cpu().contiguous(), columns, other, keep)
+
+
+def _padded(numbers: Sequence[float]) -> list[float]:
+    """Return the numbers of a consultation, with zeros for its other columns."""
+    return [*map(float, numbers), *[0.0] * (len(OFFER.columns) - len(numbers))]
 
 
 def _senders_to_one(along: Callable[[int], Exchange], node: int, step: int) -> np.ndarray:

@@ -68,3 +68,11 @@ def test_a_loss_changes_no_bit(name: str, tmp_path: Path) -> None:
 def test_a_loss_too_many_and_a_failure_end_the_job(faults: list[tuple[int, str]], begun: int, tmp_path: Path) -> None:
     done = manager("submit", str(faulty(tmp_path, {"algorithm": "choco"}, faults, retry=1)), "--follow", "--json")
     assert done.returncode == 100 and "worker_2" in only(done)["reason"] and attempts(only(done)) == begun
+
+
+def test_all_go_by_the_process_with_the_fewest_restarts(tmp_path: Path) -> None:
+    """worker_1 spends its restart before it joins. So nobody goes back when worker_2 is lost, and osgp goes on."""
+    once = """setup_commands=['test "$KUIPER_PROCESS $KUIPER_ATTEMPT" != "worker_1 0"']"""
+    job = follow(faulty(tmp_path, {"algorithm": "osgp"}, ONCE, retry=1), "-o", once)
+    assert attempts(job) == 1 and {gone["rank"] for gone in events(job["run_dir"], "gone")} == {2}
+    assert only(manager("status", "back", "--json"))["processes"][1]["reason"] == "started 2 times"

@@ -165,7 +165,8 @@ def _state(facts: Mapping[str, Any], alive: bool, boot_id: str) -> tuple[State, 
             return State.QUEUED, "after " + " ".join(facts["after"].split("/")[-2:])
         if proc is None:
             return State.STARTING, ""
-        return State.RUNNING, "" if facts["agent_alive"] else "its agent died: nothing supervises it"
+        again = _restarts(proc.get("attempt"))
+        return State.RUNNING, again if facts["agent_alive"] else "its agent died: nothing supervises it"
     if proc or agent:
         if (proc or agent)["boot_id"] != boot_id:
             return State.LOST, "the host was rebooted"
@@ -175,11 +176,15 @@ def _state(facts: Mapping[str, Any], alive: bool, boot_id: str) -> tuple[State, 
     return (State.STAGED if facts["staged"] else State.PLANNED), ""
 
 
+def _restarts(attempts: int | None) -> str:
+    return f"started {attempts} times" if attempts and attempts > 1 else ""
+
+
 def _ended(ended: Mapping[str, Any]) -> tuple[State, str]:
     if ended["reason"] == "stopped":
         return State.STOPPED, ""
     if ended["code"] == 0:
-        return State.SUCCEEDED, ""
+        return State.SUCCEEDED, _restarts(ended.get("attempts"))
     how = f"signal {ended['signal']}" if ended["signal"] else f"exit code {ended['code']}"
     how = ended["reason"] if ended["reason"] in ("duration", "not started") else how
     return State.FAILED, f"{how}: {ended['first_error']}" if ended["first_error"] else how
