@@ -96,7 +96,7 @@ class ByzSGD(Algorithm):
         learner, layout = self.job.learner, NODE if self.at_median else EDGE
         common: dict[str, Any] = {"dtype": self.job.row_dtype, "columns": ("loss",), "work": learner.batch_size}
         common |= {"newest": self.at_median and self.lag, "last": self.job.steps}
-        return Channel("gradient", 2, learner.size, WORKER, SERVER, layout, **common)
+        return Channel("gradient", 2, learner.size, WORKER, SERVER, layout, compressor=self.job.compressor, **common)
 
     @cached_property
     def model(self) -> Channel:

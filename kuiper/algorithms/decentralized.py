@@ -99,8 +99,8 @@ class Collectives(RobustPeers):
 
     @cached_property
     def gradient(self) -> Channel:
-        learner = self.job.learner
-        return Channel("gradient", 1, learner.size, WORKER, WORKER, dtype=self.job.row_dtype)
+        job = self.job
+        return Channel("gradient", 1, job.learner.size, WORKER, WORKER, dtype=job.row_dtype, compressor=job.compressor)
 
     @property
     def channels(self) -> tuple[Channel, ...]:
@@ -136,7 +136,7 @@ class Learn(RobustPeers):
     def gradient(self) -> Channel:
         learner, job = self.job.learner, self.job
         common: dict[str, Any] = {"dtype": job.row_dtype, "columns": ("loss",), "work": learner.batch_size}
-        return Channel("gradient", 2, learner.size, WORKER, WORKER, EDGE, **common)
+        return Channel("gradient", 2, learner.size, WORKER, WORKER, EDGE, compressor=job.compressor, **common)
 
     @cached_property
     def asking(self) -> Channel:

@@ -288,9 +288,16 @@ class FedAvg(Algorithm):
         own = states.of(request.nodes)
         rows, columns = self.train(request.row, request.nodes, request.step, own)
         rows = self.local_dp.privatise(rows, self.job.seed, request.nodes, request.step)
-        self.learn_from(rows, request.row, request.step, own)
+        self.learn_from(self.counted(rows, request) if own else rows, request.row, request.step, own)
         states.keep(request.nodes, own)
         return rows, columns
+
+    def counted(self, rows: torch.Tensor, request: Request) -> torch.Tensor:
+        """Return what the server gets of updates (k, d): with error feedback all, sooner or later."""
+        if self.job.compressor is None or self.corrects_errors:
+            return rows
+        encoded = self.update.encoded(rows, request.nodes, request.step)
+        return self.update.decoded(encoded, request.nodes, request.step, rows.device)
 
     def summed(self, request: Request, states: ClientStates) -> Updates:
         """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""

@@ -57,6 +57,8 @@ METADATA: dict[str, Key] = {
     ),
     "_sends_models_": Key("bool", "true if nodes send their models, which others mix, and not changes of them"),
     "_only_changes_": Key("bool", "true if a compressor leaves out so much that it suits changes of models only"),
+    "_diverges_with_": Key("mapping", "compressor: the reason why an algorithm diverges with it"),
+    "_no_feedback_": Key("bool", "true if an algorithm's nodes cannot keep what a compressor leaves out"),
     "_attacks_": Key("list", "values of _acts_on_ of the attacks that an algorithm supports", items="text"),
     "_needs_": Key("mapping", "{f: a, plus: b}: a rule needs n >= a f + b rows"),
     "_most_": Key("mapping", "parameter: {n: a, f: b, plus: c}, at most a n + b f + c"),

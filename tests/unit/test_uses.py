@@ -130,7 +130,7 @@ def test_worker_momentum_is_checked(more, says, tmp_path: Path) -> None:
 
 
 def test_nothing_set_is_nothing_refused(tmp_path: Path) -> None:
-    conf = composed(tmp_path, {}, algorithm="all_reduce", aggregator=None, quorum=None, pre_aggregator=[])["conf"]
+    conf = composed(tmp_path, {}, algorithm="no_comm", aggregator=None, quorum=None, pre_aggregator=[])["conf"]
     assert set(GROUPS) & set(conf) == set(EVERY_JOB)
 
 

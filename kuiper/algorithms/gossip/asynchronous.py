@@ -28,6 +28,7 @@ class ADPSGD(GossipMethod):
     """
 
     events: Events
+    as_sent = True
 
     async def serve(self, link: Link) -> None:
         self.events = self.events_of(link)
@@ -67,7 +68,7 @@ class ADPSGD(GossipMethod):
         for number, tick in enumerate(events.ticks, events.first):
             if np.isin(tick.mixing.exchange.senders, block.nodes).any():
                 await block.send(x, step=number)
-                x = x + block.weighted_differences(x, await block.gather(step=number), tick.mixing)
+                x = x + block.weighted_differences(block.own(x), await block.gather(step=number), tick.mixing)
             here = np.isin(tick.nodes, block.nodes)
             x = block.moved_some(x, state["gradient"], tick.nodes[here], state["usable"])
             self.compute(block, x, tick.nodes[here], tick.turns[here] + 1, state)

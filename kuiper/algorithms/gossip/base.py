@@ -48,12 +48,15 @@ class GossipMethod(PeerAlgorithm):
         layout: of these rows; `EDGE` where they differ from receiver to receiver.
         remembers: True if nodes keep what they got from their neighbours before. Then the loss of a node ends the job,
             which can be resumed; else its neighbours go on without it.
+        as_sent: True if a node compares its neighbours' rows with its own as they get it, rounded or compressed. Then
+            an exchange keeps the mean of all, whatever the rows lose on their way.
     """
 
     sends: tuple[str, ...] = ("parameters",)
     columns: tuple[str, ...] = ()
     layout = NODE
     remembers = False
+    as_sent = False
 
     def __init__(
         self,

@@ -25,6 +25,7 @@ class Method(Protocol):
     job: JobParts
     policy: NonFinitePolicy
     remembers: bool
+    as_sent: bool
 
     @property
     def exchanged(self) -> Mapping[str, Channel]: ...
@@ -55,7 +56,7 @@ class Block:
         self._method = method
         self._job = method.job
         self._usable = np.ones(len(link.nodes), bool)
-        self._sent: set[str] = set()
+        self._sent: dict[str, AsReceived] = {}
         self.step = 0
         self.mixing = Mixing.none()
 
@@ -136,14 +137,22 @@ class Block:
             A function that returns the rows as the neighbours get them; columns that are not sent are as they were.
         """
         channel, step = self._method.exchanged[name], self.step if step is None else step
-        self._sent.add(name)
         keep = None if self._job.deadline is None else KEPT_STEPS
         edges = self._method.edges(step)
         with self._job.recorder.phase("communicate"):
             sent = await self.link.send(
                 channel, step, self.nodes, rows[:, : channel.width], along=edges, columns=columns, keep=keep
             )
-        return sent if channel.width == rows.shape[1] else lambda: torch.cat([sent(), rows[:, channel.width :]], 1)
+        whole = channel.width == rows.shape[1]
+        self._sent[name] = sent if whole else lambda: torch.cat([sent(), rows[:, channel.width :]], 1)
+        return self._sent[name]
+
+    def own(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
+        """Return the rows (k, d) that nodes compare their neighbours' with, once they have sent x; see `as_sent`."""
+        if not self._method.as_sent or self._method.exchanged[name].wire_dtype == torch.float32:
+            return x
+        lies = torch.from_numpy(np.isin(self.nodes, self._job.byzantine)).to(x.device)
+        return torch.where(lies[:, None], x, self._sent[name]())
 
     async def gather(self, name: str = "parameters", step: int | None = None) -> Received:
         """Wait for the rows of the neighbours, in this step's exchange or an earlier one."""
@@ -164,7 +173,7 @@ class Block:
             await self.send(x, name)
         received = await self.gather(name)
         with self._job.recorder.phase("aggregate"):
-            return self.weighted_differences(x, received, self.mixing)
+            return self.weighted_differences(self.own(x, name), received, self.mixing)
 
     async def mixed(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
         """Send x (k, d), unless that is done, and return W x (k, d)."""

@@ -20,6 +20,7 @@ class D2(GossipMethod):
     """
 
     remembers = True
+    as_sent = True  # an error of the mean would be added again in every later step
 
     def init(self, thetas: torch.Tensor, edges: Exchange) -> State:
         return {"adapted": thetas, "mixed": thetas}
@@ -48,6 +49,7 @@ class GradientTracking(GossipMethod):
 
     sends = ("parameters", "tracker")
     remembers = True
+    as_sent = True  # an error of the mean of q would stay for ever
 
     def init(self, thetas: torch.Tensor, edges: Exchange) -> State:
         return {"tracker": torch.zeros_like(thetas), "gradient": torch.zeros_like(thetas)}

@@ -28,6 +28,14 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
             f"is {name}, and transport collective moves rows as they are",
             "leave it out, or write `transport: mesh`",
         )
+    if reason := algorithm.get("_diverges_with_", {}).get(name):
+        report("compressor", f"is {name}, with which {algorithm['_name_']} diverges: {reason}", "choose top_k or qsgd")
+    if conf["compressor"].get("error_feedback") and algorithm.get("_no_feedback_"):
+        report(
+            "compressor",
+            f"is {name} with error_feedback, and the nodes of {algorithm['_name_']} keep no errors",
+            f"write `compressor: {{{name}: {{error_feedback: false}}}}`, or choose qsgd, which needs none",
+        )
     if conf["compressor"].get("_only_changes_") and algorithm.get("_sends_models_"):
         suits = [one["_name_"] for one in registry.table("compressor").values() if not one.get("_only_changes_")]
         others = [

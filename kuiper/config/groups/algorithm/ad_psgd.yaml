@@ -1,11 +1,12 @@
 _target_: kuiper.algorithms.gossip.ADPSGD
 _doc_: pairs of neighbours average when one has a gradient; none waits for a slow one
 _source_: Lian et al. 2018
-_uses_: [topology]
+_uses_: [topology, compressor]
 _server_: false
 _clock_: virtual
 _own_models_: true
 _rejoins_: true
+_sends_models_: true
 _graph_: [mutual]
 _attacks_: [rows, labels, inputs, gather, neighbours]
 _bounds_: {evaluated_peers: [1, null]}

@@ -1,8 +1,9 @@
 _target_: kuiper.algorithms.byzsgd.ByzSGD
 _doc_: several servers, each with a rule for gradients and one for the models of the others
 _source_: El Mhamdi et al. 2020
-_uses_: [aggregator, pre_aggregator, quorum, deadline, servers]
+_uses_: [aggregator, pre_aggregator, quorum, deadline, servers, compressor]
 _server_: true
+_no_feedback_: true
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _beside_: [model_rule]
 _rules_: [model_rule]

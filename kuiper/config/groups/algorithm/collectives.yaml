@@ -1,8 +1,9 @@
 _target_: kuiper.algorithms.decentralized.Collectives
 _doc_: every node gathers the gradients of all and applies the rule
 _source_: Garfield (Guerraoui et al. 2021)
-_uses_: [aggregator, pre_aggregator, quorum, deadline]
+_uses_: [aggregator, pre_aggregator, quorum, deadline, compressor]
 _server_: false
 _own_models_: true
+_no_feedback_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
 asynchronous: false

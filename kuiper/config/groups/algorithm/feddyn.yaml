@@ -1,7 +1,7 @@
 _target_: kuiper.algorithms.control_variates.FedDyn
 _doc_: fedavg whose clients are regularised towards the optimum of all
 _source_: Acar et al. 2021, algorithm 1
-_uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline]
+_uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]
 _server_: true
 _unit_: round
 _cohort_: clients_per_round

@@ -1,9 +1,10 @@
 _target_: kuiper.algorithms.gossip.GradientTracking
 _doc_: each node follows the mean gradient of all; twice the bytes of d_psgd
 _source_: Di Lorenzo & Scutari 2016
-_uses_: [topology]
+_uses_: [topology, compressor]
 _server_: false
 _own_models_: true
+_sends_models_: true
 _graph_: [mean]
 _attacks_: [rows, labels, inputs, gather, neighbours]
 _bounds_: {period: [1, null], evaluated_peers: [1, null]}

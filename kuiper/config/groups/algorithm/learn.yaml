@@ -1,9 +1,10 @@
 _target_: kuiper.algorithms.decentralized.Learn
 _doc_: every node asks all others for gradients at its own model, then applies the rule to their models
 _source_: Garfield (Guerraoui et al. 2021)
-_uses_: [aggregator, pre_aggregator]
+_uses_: [aggregator, pre_aggregator, compressor]
 _server_: false
 _own_models_: true
+_no_feedback_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
 asynchronous: false
 non_iid: false

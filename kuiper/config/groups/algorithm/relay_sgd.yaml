@@ -1,9 +1,10 @@
 _target_: kuiper.algorithms.gossip.RelaySGD
 _doc_: sums of models travel along a tree and reach every node
 _source_: Vogels et al. 2021
-_uses_: [topology]
+_uses_: [topology, compressor]
 _server_: false
 _own_models_: true
+_sends_models_: true
 _graph_: [fixed, tree]
 _attacks_: [rows, labels, inputs]
 _bounds_: {period: [1, null], evaluated_peers: [1, null]}

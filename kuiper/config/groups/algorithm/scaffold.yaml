@@ -1,11 +1,12 @@
 _target_: kuiper.algorithms.control_variates.Scaffold
 _doc_: fedavg whose clients and server correct gradients by control variates
 _source_: Karimireddy et al. 2020, algorithm 1, option II
-_uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline]
+_uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]
 _server_: true
 _unit_: round
 _cohort_: clients_per_round
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
+_diverges_with_: {random_k: "its variates take up the noise of each update, and make that of the next one larger"}
 _with_: {optimizer: [sgd]}
 _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null]}
 _choices_: {weighting: [samples, uniform]}
