@@ -47,6 +47,7 @@ METADATA: dict[str, Key] = {
     ),
     "_clock_": Key("text", "clock that `clock: auto` means between processes; else wall", choices=("virtual",)),
     "_rejoins_": Key("bool", "true if a restarted peer can take part again, with an older model"),
+    "_takes_back_": Key("bool", "true if senders take back rows that miss the deadline: it needs the virtual clock"),
     "_own_models_": Key("bool", "true if each node keeps and evaluates its own model"),
     "_graph_": Key(
         "list",

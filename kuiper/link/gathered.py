@@ -107,12 +107,15 @@ class Received:
         exchange: the edges whose row counts.
         tamper: an omniscient attack, applied receiver by receiver; None without one.
         apart: rows that were made for one receiver alone: receiver -> them; they take the place of `gathered`.
+        in_time: (e,) mask of the edges that were gathered along whose row came by the deadline, those to other blocks
+            too; None where none is known to be late. Only the virtual clock knows.
     """
 
     gathered: Gathered
     exchange: Exchange
     tamper: Tamper | None = None
     apart: dict[int, Gathered] = field(default_factory=dict)
+    in_time: np.ndarray | None = None
 
     def of(self, receiver: int) -> Gathered:
         """Return the rows that one receiver gets; call it once, because an attack may keep a state."""

@@ -170,7 +170,7 @@ class LocalLink(Link):
             apart = {node: await self._switchboard.take(channel, step, node) for node in receivers}
         message = Gathered.none(channel) if channel.layout == EDGE else await self._switchboard.take(channel, step)
         departed = self._switchboard.departed.pop((channel.number, step), _NEVER)
-        counts = edges
+        counts, in_time = edges, None
         if channel.charged and (self._virtual or quorum is not None):  # what is not charged has all arrived
             in_time = first_of_each(self._virtual, adversary, channel, step, departed, edges, quorum, deadline, minimum)
             counts = edges.where(in_time)
@@ -184,7 +184,7 @@ class LocalLink(Link):
             arriving = {node: adversary.arriving(node, got.nodes, got.rows, step) for node, got in there.items()}
             return Received(message, counts, apart={node: replace(there[node], rows=arriving[node]) for node in there})
         own = self._own.get(channel.number)
-        return Received(message, counts, tampering(adversary, step, own))
+        return Received(message, counts, tampering(adversary, step, own), in_time=in_time)
 
     async def reduce(
         self, step: int, nodes: np.ndarray, rows: torch.Tensor, dtype: torch.dtype, finite: bool = False

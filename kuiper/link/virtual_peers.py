@@ -86,7 +86,7 @@ class VirtualPeers(RemoteLink):
         late = len(received.exchange.senders) - len(here.senders)
         self.traffic.add(rows=-late, late=late)
         apart = {node: got.only(np.isin(got.nodes, counts.senders_of(node))) for node, got in received.apart.items()}
-        return replace(received, exchange=here, apart=apart)
+        return replace(received, exchange=here, apart=apart, in_time=in_time)
 
 
 def _among(edges: Exchange, others: Exchange) -> np.ndarray:

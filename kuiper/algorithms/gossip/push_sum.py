@@ -2,10 +2,12 @@
 
 A node divides its row x and a weight w, at first 1, among its receivers and itself. Mass moves and is never lost, so
 x / w comes to the mean of all nodes although those with many senders get more. What a node would send to one that is
-lost it keeps.
+lost it keeps, and what misses a deadline it takes back.
 """
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import numpy as np
 import torch
@@ -34,7 +36,7 @@ class SGP(GossipMethod):
         x, w = block.moved(state["numerator"], block.gradients(z)), state["weight"]
         if self.exchanges(block.step):
             await block.send(x, columns={"weight": w.cpu().numpy()})
-            x, w = self.summed(block, *self.kept(block, x, w), await block.gather(), block.step)
+            x, w = await self.settled(block, *self.kept(block, x, w), block.step, sent=(x, w))
         return x / w[:, None].to(x.dtype), {"numerator": x, "weight": w}
 
     def kept(self, block: Block, x: torch.Tensor, w: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
@@ -44,6 +46,20 @@ class SGP(GossipMethod):
         kept = x.clone()
         kept[:, self.mixed] *= share[:, None].to(x.dtype)
         return kept, w * share
+
+    async def settled(
+        self, block: Block, x: torch.Tensor, w: torch.Tensor, step: int, sent: tuple[torch.Tensor, torch.Tensor]
+    ) -> tuple[torch.Tensor, torch.Tensor]:
+        """Add to x (k, d) and w (k,) what comes in an exchange, and the parts of what was sent that do not count."""
+        received = await block.gather(step=step)
+        if received.in_time is not None and not received.in_time.all():
+            mixing = self.mixing(step)
+            counts = on_cycles(mixing.exchange, received.in_time, len(self.job.nodes))
+            back = mixing.where(~counts & ~block.link.lost(mixing.exchange.receivers))  # `kept` has the others
+            share = torch.from_numpy(1 - back.kept_by_senders(block.nodes)).to(w)
+            x[:, self.mixed] += sent[0][:, self.mixed] * share[:, None].to(x.dtype)
+            w, received = w + sent[1] * share, replace(received, exchange=mixing.exchange.where(counts))
+        return self.summed(block, x, w, received, step)
 
     def summed(
         self, block: Block, x: torch.Tensor, w: torch.Tensor, received: Received, step: int
@@ -90,5 +106,19 @@ class OSGP(SGP):
             x, w = self.kept(block, x, w)
             before = block.step - self.period
             if before:
-                x, w = self.summed(block, x, w, await block.gather(step=before), before)
+                x, w = await self.settled(block, x, w, before, sent=(state["sent numerator"], state["sent weight"]))
         return x / w[:, None].to(x.dtype), {"numerator": x, "weight": w, **sent}
+
+
+def on_cycles(edges: Exchange, in_time: np.ndarray, nodes: int) -> np.ndarray:
+    """Mask (e,) of the edges that lie on a cycle of edges that are in time (e,).
+
+    Along any other edge mass would leave and not come back. A slow node would collect all of it, and the steps
+    eta g / w of the others would grow without bound.
+    """
+    from scipy.sparse import csgraph, csr_array
+
+    came = edges.where(in_time)
+    graph = csr_array((np.ones(len(came.senders)), (came.senders, came.receivers)), shape=(nodes, nodes))
+    part = csgraph.connected_components(graph, connection="strong")[1]
+    return in_time & (part[edges.senders] == part[edges.receivers])

@@ -47,6 +47,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"compressor", "algorithm", "row_dtype", "transport"}, compressor.compressor),
         ({"algorithm", "num_servers"}, run.retry),
         ({*COUNTS, "algorithm", "topology", "seed"}, topology.graph),
+        ({"algorithm", "deadline", "clock"}, topology.deadline),
         ({"algorithm", "buffers"}, run.buffers),
         ({"init_from"}, run.weights),
         ({"scores", "task"}, run.scores),

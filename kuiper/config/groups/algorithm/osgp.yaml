@@ -1,10 +1,11 @@
 _target_: kuiper.algorithms.gossip.OSGP
 _doc_: sgp whose messages travel during the next step
 _source_: Assran et al. 2019
-_uses_: [topology, compressor]
+_uses_: [deadline, topology, compressor]
 _server_: false
 _own_models_: true
 _sends_models_: true
+_takes_back_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
 _bounds_: {period: [1, null], evaluated_peers: [1, null]}
 _types_: {evaluated_peers: int}

@@ -1,11 +1,12 @@
 _target_: kuiper.algorithms.gossip.SGP
 _doc_: "push-sum: nodes divide their model among their receivers; for graphs whose edges have one direction"
 _source_: Assran et al. 2019
-_uses_: [topology, compressor]
+_uses_: [deadline, topology, compressor]
 _server_: false
 _own_models_: true
 _rejoins_: true
 _sends_models_: true
+_takes_back_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
 _bounds_: {probability: [0, 1], period: [1, null], evaluated_peers: [1, null]}
 _choices_: {momentum: [kept, mixed, reset]}
