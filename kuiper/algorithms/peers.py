@@ -30,6 +30,8 @@ class PeerAlgorithm(Algorithm):
 
     fewest = 1
     """Nodes without which the job ends."""
+    costs: tuple[str, ...] = ()
+    """Names of what each peer reports to have spent in a step; the observer adds them up."""
 
     @property
     def stateful(self) -> bool:
@@ -37,7 +39,7 @@ class PeerAlgorithm(Algorithm):
 
     @cached_property
     def report(self) -> Channel:
-        columns = ("loss", "clock", "finite", *MOVED)
+        columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs))
         return Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
 
     @cached_property
@@ -64,11 +66,20 @@ class PeerAlgorithm(Algorithm):
         """Return what an algorithm adds to the record of a step."""
         return {}
 
+    def about_each(self, step: int, nodes: np.ndarray, spent: State) -> dict[str, Any]:
+        """Return what an algorithm adds to the record of evaluated peers, from the `costs` (n,) of all so far."""
+        return {}
+
+    def own_columns(self, link: Link) -> dict[str, np.ndarray]:
+        """Return the clock (k,) of each node of a block after a step, and its `costs`."""
+        return {"clock": np.full(len(link.nodes), link.now())}
+
     async def serve(self, link: Link) -> None:
         job = self.job
         link.expect(self.report, lambda step: self.reports)
         link.expect(self.snapshot, self.snapshots)
-        self.begin("serve", link, {})
+        nothing = torch.zeros(len(job.nodes), dtype=torch.float64)
+        spent = self.begin("serve", link, {name: nothing.clone() for name in self.costs})
         self.evaluate_first(link, job.theta)
         clock = 0.0
         for step in self.steps():
@@ -77,6 +88,9 @@ class PeerAlgorithm(Algorithm):
             reports = received.gathered
             columns = reports.columns
             clock = max(clock, float(columns["clock"].max()))  # the peer that was latest may be gone
+            spent = {name: each.clone() for name, each in spent.items()}  # a checkpoint may hold the old ones
+            for name, each in spent.items():
+                each.numpy()[reports.nodes] += columns[f"own {name}"]
             if self.records:
                 moved = {name: round(columns[name].sum()) for name in MOVED}
                 job.recorder.step(step, clock=clock, loss=self.honest_loss(reports), **moved, **self.about(step))
@@ -87,8 +101,9 @@ class PeerAlgorithm(Algorithm):
             if self.evaluates(step):
                 with job.recorder.phase("wait"):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
-                evaluate_models(job, clock, step, models.gathered.rows, peers=self.each(models.gathered, reports))
-            if self.keep("serve", link, step, {}, reports.nodes):
+                peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
+                evaluate_models(job, clock, step, models.gathered.rows, peers=peers)
+            if self.keep("serve", link, step, spent, reports.nodes):
                 await link.meet(step)
 
     def each(self, models: Gathered, reports: Gathered) -> dict[str, list[float]]:
@@ -121,7 +136,7 @@ class PeerAlgorithm(Algorithm):
 
     async def _report(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray) -> None:
         moved, k = link.traffic.take(), len(link.nodes)
-        columns = {"loss": losses, "clock": np.full(k, link.now()), "finite": finite_models(thetas).astype(float)}
+        columns = {"loss": losses, "finite": finite_models(thetas).astype(float), **self.own_columns(link)}
         columns |= {name: np.full(k, moved[name] / k) for name in MOVED}  # the traffic of the block, shared out
         if self.records:
             self.job.recorder.step(step, clock=link.now(), loss=float(losses.mean()), **moved)

@@ -49,6 +49,10 @@ class ADPSGD(GossipMethod):
         staleness = self.events.of(step).staleness
         return {"staleness": float(staleness.mean()), "most_staleness": int(staleness.max())}
 
+    def about_each(self, step: int, nodes: np.ndarray, spent: State) -> dict[str, Any]:
+        staleness = self.events.of(step).node_staleness[nodes]
+        return super().about_each(step, nodes, spent) | {"staleness": staleness.tolist()}
+
     def mixing(self, step: int) -> Mixing:
         return Mixing.none()  # a step has several ticks
 
@@ -64,7 +68,7 @@ class ADPSGD(GossipMethod):
         state = {name: each.clone() for name, each in state.items()}
         if block.step == 1:
             self.compute(block, x, block.nodes, np.ones_like(block.nodes), state)
-        events = self.events.of(block.step)
+        events, begun = self.events.of(block.step), block.link.clock.times_of(block.nodes)
         for number, tick in enumerate(events.ticks, events.first):
             if np.isin(tick.mixing.exchange.senders, block.nodes).any():
                 await block.send(x, step=number)
@@ -74,6 +78,9 @@ class ADPSGD(GossipMethod):
             self.compute(block, x, tick.nodes[here], tick.turns[here] + 1, state)
         if isinstance(block.link.clock, VirtualClock):
             block.link.clock.set_times(self.job.nodes, events.times)
+            computed = events.computed[block.nodes]
+            rest = np.maximum(events.times[block.nodes] - begun - computed, 0)
+            block.costs.spent |= {"compute": computed, "wait": np.zeros_like(rest), "communicate": rest}
         block.losses = state["losses"].numpy()
         return x, state
 
@@ -83,7 +90,7 @@ class ADPSGD(GossipMethod):
         for turn in np.unique(turns).tolist():
             some = nodes[turns == turn]
             index = torch.from_numpy(np.searchsorted(block.nodes, some))
-            with job.recorder.phase("compute"):
+            with block.costs.phase("compute"):
                 rows, losses = job.learner.gradients(x[index.to(x.device)], some, batch=turn)
                 state["gradient"][index.to(x.device)] = rows
                 state["losses"][index] = torch.from_numpy(np.asarray(losses, np.float64))

@@ -14,6 +14,7 @@ import torch
 
 from kuiper.algorithms.base import JobParts
 from kuiper.algorithms.gossip.block import Block
+from kuiper.algorithms.gossip.costs import COSTS
 from kuiper.algorithms.peers import PeerAlgorithm
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link import NODE, Channel, Link
@@ -57,6 +58,8 @@ class GossipMethod(PeerAlgorithm):
     layout = NODE
     remembers = False
     as_sent = False
+    costs = COSTS
+    _block: Block
 
     def __init__(
         self,
@@ -144,6 +147,14 @@ class GossipMethod(PeerAlgorithm):
     async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
         """Return the models (k, d) of a block after a step, and what the method keeps, from those before it."""
 
+    def own_columns(self, link: Link) -> dict[str, np.ndarray]:
+        spent = {f"own {name}": each for name, each in self._block.costs.spent.items()}
+        return {"clock": link.clock.times_of(link.nodes), **spent}
+
+    def about_each(self, step: int, nodes: np.ndarray, spent: State) -> dict[str, Any]:
+        each = {name: spent[name].numpy()[nodes].tolist() for name in COSTS}
+        return {"bytes_out": each.pop("bytes_out"), "phases": each}
+
     async def serve(self, link: Link) -> None:
         if not self.job.checkpoints.step:
             self.introduce()
@@ -167,7 +178,7 @@ class GossipMethod(PeerAlgorithm):
         kept, own = optimizer.init(thetas), self.init(thetas, self.edges(self.period).to(link.nodes))
         state = self.begin("work", link, {"thetas": thetas, **kept, **own})
         thetas = state["thetas"]
-        block = Block(self, link, {name: state[name] for name in kept})
+        block = self._block = Block(self, link, {name: state[name] for name in kept})
         own = {name: state[name] for name in own}
         for channel in self.exchanged.values():
             link.expect(channel, self.edges)

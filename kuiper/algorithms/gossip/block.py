@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from kuiper.algorithms.base import JobParts
+from kuiper.algorithms.gossip.costs import Costs
 from kuiper.algorithms.non_finite import NonFinitePolicy
 from kuiper.link import AsReceived, Channel, Link, Received
 from kuiper.optim import State
@@ -46,6 +47,7 @@ class Block:
         mixing: the edges of this step, and their weights W.
         losses: (k,) of the last gradients; NaN before the first.
         optimizer_state: of the local optimiser.
+        costs: of each node in this step.
     """
 
     def __init__(self, method: Method, link: Link, state: State) -> None:
@@ -53,6 +55,7 @@ class Block:
         self.nodes = link.nodes
         self.optimizer_state = state
         self.losses = np.full(len(link.nodes), math.nan)
+        self.costs = Costs(link, method.job.recorder)
         self._method = method
         self._job = method.job
         self._usable = np.ones(len(link.nodes), bool)
@@ -65,6 +68,7 @@ class Block:
         self.step = step
         self.mixing = self._method.mixing(step)
         self._sent.clear()
+        self.costs.begin()
 
     @property
     def lr(self) -> float:
@@ -75,7 +79,7 @@ class Block:
 
     def gradients(self, x: torch.Tensor) -> torch.Tensor:
         """Return the gradient (k, d) of each node at its row of x (k, d), on its batch of this step."""
-        with self._job.recorder.phase("compute"):
+        with self.costs.phase("compute"):
             rows, self.losses = self._job.learner.gradients(x, self.nodes, batch=self.step)
             self.link.charge(self._job.learner.batch_size)
             self._usable = self._method.policy.passed(self.step, self.nodes, rows, self.losses)
@@ -86,7 +90,7 @@ class Block:
 
         Nodes whose last gradient was not finite stay.
         """
-        with self._job.recorder.phase("compute"):
+        with self.costs.phase("compute"):
             before = self.optimizer_state
             moved, after = self._job.optimizer.step(x, directions, before, self._method.lr_scale(self.step))
             if not self._usable.all():
@@ -104,7 +108,7 @@ class Block:
         index = index[usable[index]]
         if not len(index):
             return x
-        with self._job.recorder.phase("compute"):
+        with self.costs.phase("compute"):
             state = {name: each[index] for name, each in self.optimizer_state.items()}
             moved, after = self._job.optimizer.step(
                 x[index], directions[index], state, self._method.lr_scale(self.step)
@@ -139,7 +143,7 @@ class Block:
         channel, step = self._method.exchanged[name], self.step if step is None else step
         keep = None if self._job.deadline is None else KEPT_STEPS
         edges = self._method.edges(step)
-        with self._job.recorder.phase("communicate"):
+        with self.costs.sending(channel, step, edges):
             sent = await self.link.send(
                 channel, step, self.nodes, rows[:, : channel.width], along=edges, columns=columns, keep=keep
             )
@@ -158,9 +162,10 @@ class Block:
         """Wait for the rows of the neighbours, in this step's exchange or an earlier one."""
         channel, step = self._method.exchanged[name], self.step if step is None else step
         minimum = 0 if not self._method.remembers else 1
-        with self._job.recorder.phase("wait"):
+        edges = self._method.edges(step)
+        with self.costs.gathering(channel, step, edges):
             received = await self.link.gather(
-                channel, step, self._method.edges(step), deadline=self._job.deadline, minimum=minimum
+                channel, step, edges, deadline=self._job.deadline, minimum=minimum
             )
         return self._method.policy.received(self.step, received, self.nodes)
 

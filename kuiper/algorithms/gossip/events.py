@@ -50,12 +50,16 @@ class StepOfEvents:
         first: number of its first tick; ticks are counted through all steps.
         times: (n,) seconds, when each node ended its last gradient.
         staleness: (n,) of the gradients that ended: exchanges that changed the node's model while it computed.
+        node_staleness: (n,) of each node the mean over its gradients so far; 0 before the first.
+        computed: (n,) seconds that each node took for its gradients that ended in this step.
     """
 
     first: int
     ticks: tuple[Tick, ...]
     times: np.ndarray
     staleness: np.ndarray
+    node_staleness: np.ndarray
+    computed: np.ndarray
 
 
 class Events:
@@ -73,6 +77,8 @@ class Events:
         self._latency, self._rate, self._size = profiles.latency, profiles.kbit_per_s, row_bytes
         self._times = np.zeros(self._nodes)
         self._changes = np.zeros(self._nodes, np.int64)  # of each model, by exchanges that others began
+        self._turns = np.zeros(self._nodes, np.int64)  # gradients that have ended
+        self._staleness = np.zeros(self._nodes, np.int64)  # the sum over these
         self._queue: list[tuple[float, int, int, int, int]] = []
         for node in range(self._nodes):
             self._begin(node, 1, 0.0)
@@ -126,7 +132,7 @@ class Events:
         """Take the next n events, and put each in the first tick after all that share a node with it."""
         ticks: list[list[tuple[int, int, int]]] = []
         after = np.zeros(self._nodes, np.int64)  # the tick from which each node is free
-        staleness = np.empty(self._nodes, np.int64)
+        staleness, turns = np.empty(self._nodes, np.int64), self._turns.copy()
         for event in range(self._nodes):
             now, turn, node, partner, changes = heapq.heappop(self._queue)
             place = int(max(after[node], after[partner]))
@@ -136,8 +142,10 @@ class Events:
             after[node] = after[partner] = place + 1
             staleness[event] = self._changes[node] - changes
             self._changes[partner] += partner != node
-            self._times[node] = now
+            self._staleness[node] += staleness[event]
+            self._times[node], self._turns[node] = now, turn
             self._begin(node, turn + 1, now)
         first, self._next_tick = self._next_tick, self._next_tick + len(ticks)
         columns = (np.array(sorted(tick), np.int64).T for tick in ticks)
-        return StepOfEvents(first, tuple(Tick(*column) for column in columns), self._times.copy(), staleness)
+        of_nodes = self._staleness / np.maximum(self._turns, 1), (self._turns - turns) * self._computes
+        return StepOfEvents(first, tuple(Tick(*column) for column in columns), self._times.copy(), staleness, *of_nodes)
