@@ -176,6 +176,8 @@ def _inner(key: str, name: str, value: Any, conf: Mapping[str, Any]) -> str:
     """Return the problem of one entry of a mapping among the metadata, "" for none."""
     if key == "_also_":
         return "" if isinstance(value, dict) and value.keys() <= conf.keys() else f"is {schema.shown({name: value})}"
+    if key == "_diverges_with_":
+        return "" if isinstance(value, str) else f"is {schema.shown({name: value})}"
     known = {
         "_needs_": ("f", "plus"),
         "_image_": ("smallest", "channels"),

@@ -38,6 +38,7 @@ FAMILIES = {
         "attack": "label_permutation", "row_dtype": "float16", **NORMALISED, "validation": 0.1},
     "all_reduce_drop": {**STEPS, "algorithm": "all_reduce", "num_workers": 5, "num_byzantine": 1, "attack": "nan",
         "on_nan": "drop"},
+    "all_reduce_top_k": {**STEPS, "algorithm": "all_reduce", "num_workers": 3, "compressor": "top_k"},
     "elastic_gossip_drop": {
         **STEPS, "algorithm": "elastic_gossip", "num_workers": 4, "num_byzantine": 1, "attack": "nan",
         "on_nan": "drop"},
@@ -57,6 +58,10 @@ FAMILIES = {
     "no_comm": {**STEPS, "algorithm": "no_comm", "num_workers": 3},
     "sgp": {**STEPS, "algorithm": "sgp", "num_workers": 5, "topology": "exponential"},
     "osgp": {**STEPS, "algorithm": {"osgp": {"period": 2}}, "num_workers": 5, "topology": "one_peer_exponential"},
+    "osgp_late": {
+        **STEPS, "algorithm": "osgp", "num_workers": 4, "topology": "exponential", "devices": "lognormal",
+        "clock": "virtual", "deadline": 0.05},
+    "gradient_tracking_qsgd": {**STEPS, "algorithm": "gradient_tracking", "num_workers": 3, "compressor": "qsgd"},
     "d2": {**STEPS, "algorithm": "d2", "num_workers": 4, "topology": {"ring": {"weights": "lazy"}}},
     "exact_diffusion": {
         **STEPS, "algorithm": {"exact_diffusion": {"period": 2}}, "num_workers": 4, "topology": "star",

@@ -14,10 +14,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
-from kuiper import registry
+from kuiper import aggregation, registry
+from kuiper.algorithms import gossip
+from kuiper.algorithms.byzsgd import ByzSGD
+from kuiper.algorithms.control_variates import FedDyn, Scaffold
+from kuiper.algorithms.decentralized import Collectives, Learn
 from kuiper.algorithms.federated import FedAvg
+from kuiper.algorithms.federated_variants import QFedAvg
 from kuiper.algorithms.gossip import DPSGD, Choco, GossipMethod
-from kuiper.algorithms.synchronous import ParameterServer
+from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks import sign_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression import (
@@ -36,7 +41,7 @@ from kuiper.compression import (
 from kuiper.link.mesh.wire import frame_bytes
 from kuiper.selection import Random
 from kuiper.topology import Topology
-from kuiper.topology.graphs import ring
+from kuiper.topology.graphs import chain, ring
 from tests.laws.test_algorithms import Stage, close
 
 WIDTH, SHAPES = 700, [(20, 30), (20,), (4, 2, 3, 3)]  # 692 parameters, and 8 values behind them
@@ -270,6 +275,40 @@ def test_a_server_gets_what_the_compressor_sends(make: type, compressor: Compres
     else:
         assert channel.row_bytes == (4 * width if compressor is None else compressor.row_bytes(width))
         assert [line["bytes_in"] for line in here.steps()] == [4 * frame_bytes(channel, 1)] * 4
+
+
+@pytest.mark.parametrize(("make", "rows"), [
+    (AllReduce, 12), (Collectives, 12), (Learn, 16), (ByzSGD, 4),
+    *((partial(kind, **ROUND), 4) for kind in (QFedAvg, Scaffold, FedDyn)),
+    *((partial(kind, topology=Topology(chain, 4, 1)), rows) for kind, rows in (
+        (gossip.D2, 6), (gossip.ExactDiffusion, 6), (gossip.GradientTracking, 12), (gossip.RelaySGD, 6), (gossip.ADPSGD, 8))),
+], ids=lambda each: getattr(getattr(each, "func", each), "__name__", None))  # fmt: skip
+def test_with_8_bits_an_algorithm_learns_as_with_16_and_saves_what_the_format_says(
+    make: type, rows: int, stage: partial[Stage]
+) -> None:
+    ends, moved = [], []
+    for compressor in (float16(), QSGD(8)):
+        here = stage(4, changes={"compressor": compressor, "eval_interval": 6, "model_rule": aggregation.make("average")})
+        ends.append(here.play(make)[-1])
+        moved.append(here.steps()[-1]["bytes_in"] - rows * compressor.row_bytes(here.learner.size))
+    assert 0 < (ends[0] - ends[1]).norm() < 0.1 * (ends[0] - here.job.theta).norm()
+    assert moved[0] == moved[1]
+
+
+def test_all_reduce_keeps_errors_as_the_workers_of_a_server_do(stage: partial[Stage]) -> None:
+    close(*(stage(4, changes={"compressor": TopK(0.1)}).play(make)[-1] for make in (AllReduce, ParameterServer)))
+
+
+@pytest.mark.parametrize("kind", [Scaffold, FedDyn])
+def test_the_variate_of_a_server_stays_the_mean_of_its_clients(kind: type, stage: partial[Stage]) -> None:
+    variates = {}
+
+    class Keeping(kind):
+        def keep(self, role: str, link: object, step: int, state: dict, nodes: object = None) -> None:
+            variates[role, step] = state["variate"].clone()
+
+    stage(4, changes={"compressor": QSGD(4)}).play(partial(Keeping, **ROUND))
+    close(variates["work", 5].mean(0), variates["serve", 5])
 
 
 def peers(stage: partial[Stage], make: type[GossipMethod], **changes: object) -> list[Tensor]:

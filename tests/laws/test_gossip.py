@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,9 +17,14 @@ from torch import Tensor
 from kuiper import registry
 from kuiper.algorithms import gossip
 from kuiper.algorithms.gossip.events import Events
+from kuiper.cli.topology import topology as verb
+from kuiper.compression import QSGD
 from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import SpecError
+from kuiper.link.local import LocalLink
+from kuiper.link.mesh.wire import frame_bytes
 from kuiper.optim import SGD, constant
+from kuiper.record.metrics import read_metrics
 from kuiper.topology import Topology
 from kuiper.topology.needs import missing, require
 from kuiper.topology.spectrum import contraction, diameter, facts
@@ -131,7 +137,7 @@ class Quadratics(Watched):
 def played(stage: Staged, method: type, topology: Topology, steps: int, schedule: Any, **more: Any) -> tuple[Any, list[Tensor]]:
     """The learner, and the models (n, d) at the end of each step that is evaluated."""
     n, parameters = topology.nodes, more.pop("parameters", {})
-    made = stage(n, changes={"steps": steps, "schedule": schedule, "optimizer": SGD(0.5), **more})
+    made = stage(n, profiles=more.pop("profiles", None), changes={"steps": steps, "schedule": schedule, "optimizer": SGD(0.5), **more})
     learner = Quadratics(made.learner, n)
     object.__setattr__(made.job, "learner", learner)
     made.learner = learner
@@ -252,3 +258,122 @@ def test_the_facts_of_a_graph() -> None:
     found = facts(graph("ring", 8))
     assert (found["edges"], found["degree"], found["diameter"]) == (16, [2, 2], 4)
     assert diameter(graph("matchings", 8)) is None
+
+
+def test_the_verb_draws_a_graph_and_prints_its_gap(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    verb("ring", nodes=16, output=tmp_path / "ring.png")
+    said = capsys.readouterr().out
+    assert f"spectral gap    {2 / 3 * (1 - math.cos(math.pi / 8)):.3g}:" in said and "not relay_sgd: it needs" in said
+    assert (tmp_path / "ring.png").read_bytes().startswith(b"\x89PNG")
+
+
+METHODS = {name: conf for name, conf in registry.table("algorithm").items() if registry.uses(conf, "topology")}
+
+
+def method_of(name: str) -> type:
+    return getattr(gossip, METHODS[name]["_target_"].rpartition(".")[2])
+
+
+def watched(method: type, states: list[dict[str, Tensor]]) -> type:
+    """The method, which appends the state of its nodes after each step, and has nothing evaluated."""
+
+    class Keeping(method):
+        def evaluates(self, step: int) -> bool:
+            return False
+
+        def introduce(self) -> None:
+            pass
+
+        async def report_step(self, *report: Any) -> None:
+            states.append({name: each.clone() for name, each in report[-1].items()})
+            await super().report_step(*report)
+
+    return Keeping
+
+
+@pytest.mark.parametrize("on", registry.table("topology"))
+def test_every_method_brings_nodes_together_on_a_graph_or_is_refused_by_name(stage: Staged, on: str, tmp_path: Path) -> None:
+    topology = graph(spec_of(on, tmp_path), SIZES.get(on, 6))
+
+    def spread(method: type, **parameters: Any) -> float:
+        played(stage, watched(method, states := []), topology, 2, once, parameters=parameters)
+        return float(states[-1]["thetas"].var(0).sum())
+
+    alone = spread(gossip.NoComm)
+    for name, conf in METHODS.items():
+        reason, remedy = missing(topology, conf.get("_graph_") or (), name)
+        if reason:
+            assert name in reason and remedy and name not in ("sgp", "osgp", "gossiping_sgd", "robust_gossip")
+        else:
+            assert spread(method_of(name), **({"scaled": True} if "scaled" in conf else {})) < alone, name
+
+
+@pytest.mark.parametrize("policy", ["kept", "mixed", "reset"])
+def test_momentum_is_kept_mixed_or_reset_in_an_exchange(stage: Staged, policy: str) -> None:
+    ring, how = graph("ring", 5), {"optimizer": SGD(0.1, momentum=0.9), "parameters": {"momentum": policy, "period": 2}}
+    learner, _ = played(stage, watched(gossip.DPSGD, states := []), ring, 2, constant, **how)
+    [name] = (name for name, each in states[0].items() if name != "thetas" and each.shape == learner.b.shape)
+    close(states[0][name], learner.a * (learner.evaluated[0] - learner.b))  # no exchange yet
+    own = 0.9 * states[0][name] + learner.a * (states[0]["thetas"] - learner.b)
+    close(states[1][name], {"kept": own, "mixed": (own.roll(1, 0) + own + own.roll(-1, 0)) / 3, "reset": 0 * own}[policy])
+
+
+@pytest.mark.parametrize("name", ["d2", "exact_diffusion", "gradient_tracking", "ad_psgd"])
+def test_rounded_rows_do_not_move_the_mean(stage: Staged, name: str) -> None:
+    played(stage, watched(method_of(name), states := []), graph("ring", 5), 10, once, compressor=QSGD(4))
+    torch.testing.assert_close(states[-1]["thetas"].mean(0), states[0]["thetas"].mean(0), atol=2e-5, rtol=0)
+
+
+ONE_SLOW = Profiles(np.array([1.0, 1.0, 1.0, 1.0, 1.0, 4.0]), np.full(6, 1e3), np.full(6, 1e-3), math.inf)
+
+
+@pytest.mark.parametrize(("deadline", "live"), [(0.02, 6), (None, 5), (0.02, 5)], ids=["late", "lost", "both"])
+@pytest.mark.parametrize("method", [gossip.SGP, gossip.OSGP])
+def test_push_sum_keeps_its_mass(
+    stage: Staged, method: type, deadline: float | None, live: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node 5 falls ever further behind, and node 0 is lost. What osgp has on its way counts too."""
+    first, gather, topology = 6 - live, LocalLink.gather, graph("exponential", 6)
+
+    async def of_the_living(*given: Any, **more: Any) -> Any:
+        got = await gather(*given, **more)
+        return replace(got, gathered=got.gathered.only(got.gathered.nodes >= first))
+
+    monkeypatch.setattr(LocalLink, "lost", lambda link, nodes: nodes < first)
+    monkeypatch.setattr(LocalLink, "gather", of_the_living)
+    learner, _ = played(stage, watched(method, states := []), topology, 30, once, deadline=deadline, profiles=ONE_SLOW)
+    assert any(line.get("late") for line in read_metrics(tmp_path / "metrics.jsonl")) == (deadline is not None)
+    theta, shares = learner.evaluated[0], topology.shares(1)
+    mass = {"numerator": (theta - 0.5 * learner.a * (theta - learner.b))[first:].sum(0), "weight": torch.tensor(live)}
+    away = torch.from_numpy(1 - shares.where(shares.exchange.receivers >= first).kept_by_senders(np.arange(first, 6)))
+    for state in states:
+        for name, expected in mass.items():
+            on_its_way = away @ state[f"sent {name}"][first:].double() if method is gossip.OSGP else 0
+            torch.testing.assert_close(state[name][first:].double().sum(0) + on_its_way, expected.double(), atol=2e-5, rtol=0)
+    assert states[-1]["weight"][first:].min() > 0.1, "the slow node has collected the mass"
+    assert states[-1]["thetas"][first:5].std(0).max() < 1e-2
+
+
+@pytest.mark.parametrize("name", ["d_psgd", "osgp", "relay_sgd", "ad_psgd"])
+def test_the_record_has_the_bytes_and_seconds_of_each_node(stage: Staged, name: str) -> None:
+    here, make = stage(6, profiles=ONE_SLOW, changes={"eval_interval": 6}), partial(method_of(name), topology=graph("chain", 6))
+    here.play(make)
+    peers, steps = list(read_metrics(here.folder / "metrics.jsonl"))[-1]["peers"], here.steps()
+    compute, wait, communicate = (np.array(peers["phases"][phase]) for phase in ("compute", "wait", "communicate"))
+    assert compute + wait + communicate == pytest.approx(peers["clock"]) and communicate[4] > 0
+    assert sum(peers["bytes_out"]) == sum(line["bytes_out"] for line in steps)
+    gradients = compute / ONE_SLOW.compute(np.arange(6), 8)
+    if name == "ad_psgd":
+        assert gradients.sum() == pytest.approx(36) and not wait.any()
+        assert gradients @ peers["staleness"] == pytest.approx(6 * sum(line["staleness"] for line in steps))
+        assert max(line["most_staleness"] for line in steps) >= max(peers["staleness"]) > 0
+    else:
+        assert gradients == pytest.approx(6) and wait[4] > wait[5] == 0
+        assert peers["bytes_out"] == [6 * edges * frame_bytes(make(here.job).channels[0], 1) for edges in (1, 2, 2, 2, 2, 1)]
+
+
+def test_staleness_counts_the_exchanges_during_a_gradient() -> None:
+    """Node 0 ends three gradients before the first of node 1, whose exchange falls into its fourth."""
+    events = Events(Profiles(np.array([1.0, 3.4]), np.full(2, math.inf), np.zeros(2), math.inf), graph("chain", 2), SEED, 1, 0)
+    assert [events.of(step).staleness.tolist() for step in (1, 2, 3)] == [[0, 0], [0, 3], [1, 0]]
+    assert events.of(3).node_staleness.tolist() == [0.2, 3]

@@ -19,6 +19,7 @@ from kuiper.attacks import nan
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import JobFailed
 from kuiper.link import Gathered, Received
+from kuiper.link.clock import WallClock
 from kuiper.optim import SGD
 from kuiper.record import Recorder
 from kuiper.topology import Exchange, Mixing
@@ -68,7 +69,7 @@ def block(recorder: Recorder, learner: object = None) -> Block:
     """Nodes 0 to 2 of a method with lr 1, momentum 0.5 and weight decay 1."""
     job = SimpleNamespace(optimizer=SGD(1.0, momentum=0.5, weight_decay=1.0), recorder=recorder, learner=learner)
     method = SimpleNamespace(job=job, policy=NonFinitePolicy("drop", recorder), lr_scale=lambda step: 1.0)
-    link = SimpleNamespace(nodes=np.arange(3), charge=lambda samples: None)
+    link = SimpleNamespace(clock=WallClock(), nodes=np.arange(3), charge=lambda samples: None)
     return Block(method, link, {"momentum": torch.tensor([[4.0], [3.0], [0.0]])})
 
 

@@ -164,9 +164,7 @@ class Block:
         minimum = 0 if not self._method.remembers else 1
         edges = self._method.edges(step)
         with self.costs.gathering(channel, step, edges):
-            received = await self.link.gather(
-                channel, step, edges, deadline=self._job.deadline, minimum=minimum
-            )
+            received = await self.link.gather(channel, step, edges, deadline=self._job.deadline, minimum=minimum)
         return self._method.policy.received(self.step, received, self.nodes)
 
     async def pull(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:

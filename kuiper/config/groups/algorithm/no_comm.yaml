@@ -1,5 +1,6 @@
 _target_: kuiper.algorithms.gossip.NoComm
 _doc_: nodes that never exchange, against which the others are compared
+_also_: {local: {}}
 _uses_: []
 _server_: false
 _own_models_: true
