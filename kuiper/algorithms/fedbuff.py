@@ -61,10 +61,10 @@ class FedBuff(FedAvg):
 
     async def ask(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
         """Let clients begin in place of those that are done, and return the first updates that come."""
-        phase, seed, missing = self.job.recorder.phase, self.job.seed, np.empty(0, np.int64)
+        phase, seed, so_far = self.job.recorder.phase, self.job.seed, Gathered.none(self.update)
         for _ in range(COHORTS):
             working = self.in_flight.working
-            free = link.free(await link.wait_for(self.job.senders, 1), self.concurrency)
+            free = link.free(await self.available(link, 1), self.concurrency)
             now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
             next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
             asked = np.concatenate([now, next_ones])
@@ -74,9 +74,9 @@ class FedBuff(FedAvg):
             with phase("wait"):
                 oldest = step - self.max_staleness
                 answers = await link.collect(self.update, self.wanted, self.concurrency, oldest)
-            missing = np.union1d(missing, answers.missing)
-            if len(answers.nodes):
-                return replace(answers, missing=np.setdiff1d(missing, answers.nodes))
+            so_far = self.with_absent(link, answers, so_far)
+            if len(so_far.nodes):
+                return so_far
         raise nobody(step)
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:

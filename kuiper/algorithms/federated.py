@@ -83,6 +83,7 @@ class FedAvg(Algorithm):
         self.guided = type(selector).update is not Selector.update  # it learns from rounds
         self.wanted = clients_per_round
         self.asked = math.ceil(round(clients_per_round * overcommit, 9))  # 50 x 1.1 is 55
+        self.offline = 0  # when clients were last selected
         self.local_dp = local_dp
         self.steps_of = np.full(len(job.nodes), local_steps)
         if local_epochs is not None:
@@ -241,7 +242,9 @@ class FedAvg(Algorithm):
                 loss=loss,
                 **self.described(step, updates),
                 **self.taken_over(link),
-                stragglers=answers.missing.tolist(),
+                stragglers=np.setdiff1d(answers.missing, answers.dropped).tolist(),
+                dropped=answers.dropped.tolist(),
+                offline=self.offline,
                 participants=int(state["counted"].count_nonzero()),
                 **self.privacy(state),
                 **self.under_attack(updates, mean, weights),
@@ -305,19 +308,33 @@ class FedAvg(Algorithm):
 
     async def ask(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
         """Let clients train from a row (d,), and return the updates that count; ask others if all have gone offline."""
-        job, phase, missing = self.job, self.job.recorder.phase, np.empty(0, np.int64)
+        job, phase, so_far = self.job, self.job.recorder.phase, Gathered.none(self.update)
         for _ in range(COHORTS):
-            available = await link.wait_for(job.senders, self.asked)
+            available = await self.available(link, self.asked)
             star = Exchange.complete(link.nodes, self.selector.select(step, self.asked, available, job.seed))
             with phase("communicate"):
                 await link.send(self.model, step, link.nodes, row[None], along=star)
             with phase("wait"):
                 received = await link.gather(self.update, step, star.back, self.wanted, job.deadline)
                 answers = received.of(int(link.nodes[0]))
-            missing = np.union1d(missing, answers.missing)
-            if len(answers.nodes):
-                return replace(answers, missing=np.setdiff1d(missing, answers.nodes))
+            so_far = self.with_absent(link, answers, so_far)
+            if len(so_far.nodes):
+                return so_far
         raise nobody(step)
+
+    async def available(self, link: Link, count: int) -> np.ndarray:
+        """Wait for `count` clients, return all that are live then, and count the others."""
+        live = await link.wait_for(self.job.senders, count)
+        self.offline = len(self.job.senders) - len(live)
+        return live
+
+    def with_absent(self, link: Link, answers: Gathered, earlier: Gathered) -> Gathered:
+        """Return answers with the missing and the dropped clients of the round's earlier cohorts too."""
+        missing = np.setdiff1d(np.union1d(earlier.missing, answers.missing), answers.nodes)
+        dropped = np.isin(missing, np.union1d(earlier.dropped, answers.dropped))
+        if not self.job.counts_known:  # else other processes answer for a lost one
+            dropped |= link.lost(missing)
+        return replace(answers, missing=missing, dropped=missing[dropped])
 
     # -- guided selection -----------------------------------------------------------------------
 

@@ -126,7 +126,12 @@ def _view(job: Job, seen: JobStatus) -> Group:
 
 
 def _clients(of: Mapping[str, float]) -> str:
-    """Return how the clients of a round did: "10 updates within 35 s, stragglers: 3"."""
+    """Return how the clients of a round did: "10 updates within 35 s, stragglers: 3, dropped: 1, offline: 70"."""
+    from kuiper.analysis.report.units import size
+
+    absent = "".join(f", {name}: {of[name]:,}" for name in ("dropped", "offline") if of[name])
+    moved = f"; {size(of['bytes_out'])} sent, {size(of['bytes_in'])} received" if of["bytes_out"] + of["bytes_in"] else ""
     stale = f", the oldest update {of['staleness']:g} rounds old" if of["staleness"] else ""
     taken_over = f", taken over from lost processes: {of['taken_over']}" if of["taken_over"] else ""
-    return f"{of['updates']} updates within {of['seconds']:.3g} s, stragglers: {of['stragglers']}{stale}{taken_over}"
+    counted = f"{of['updates']} updates within {of['seconds']:.3g} s"
+    return f"{counted}, stragglers: {of['stragglers']}{absent}{stale}{taken_over}{moved}"

@@ -60,7 +60,7 @@ def first(
     quorum: int | None,
     deadline: float | None,
     minimum: int,
-) -> tuple[np.ndarray, np.ndarray]:
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Choose the answers that arrive first, and move the asker's clock to the last of them.
 
     A node that goes offline before its answer arrives does not answer. Where too few do, the asker waits until the last
@@ -75,7 +75,8 @@ def first(
 
     Returns:
         The nodes (k,) that answer, ascending, and the seconds (k,) until the answer of each is there. There are fewer
-        than `minimum`, and maybe none, only if nodes have gone offline.
+        than `minimum`, and maybe none, only if nodes have gone offline. Last, the nodes (y,) that went offline while
+        the asker waited for them, ascending.
 
     Raises:
         QuorumLost: too few arrive by the deadline.
@@ -98,7 +99,8 @@ def first(
             "declare a larger `f`, raise `deadline`, or use faster `devices`",
         )
     order = np.argsort(chosen)
-    return chosen[order], arrived[order] - begun
+    dropped = to[leaves <= np.minimum(arrival, clock.times[asker] if clock else 0.0)]
+    return chosen[order], arrived[order] - begun, np.sort(dropped)
 
 
 def first_of_each(

@@ -69,7 +69,7 @@ class Chooser:
         asked_of = answers(self._clock, adversary, model, step, back)
         for asker, row in zip(askers.tolist(), rows, strict=True):
             asked = along.back.senders_of(asker)
-            chosen, seconds = first(
+            chosen, seconds, dropped = first(
                 self._clock, model, step, asker, *asked_of.get(asker, _NONE), quorum, deadline, minimum
             )
             begun = time.monotonic()
@@ -78,7 +78,7 @@ class Chooser:
             if self._clock is None:
                 seconds = np.full(len(chosen), time.monotonic() - begun)
             attacked = adversary.arriving(asker, got.nodes, got.rows, step)
-            got = replace(got, rows=attacked, seconds=seconds, missing=np.setdiff1d(asked, got.nodes))
+            got = replace(got, rows=attacked, seconds=seconds, missing=np.setdiff1d(asked, got.nodes), dropped=dropped)
             self._count(channel, len(asked), got)
             received[asker] = got
         return Received(next(iter(received.values())), back, apart=received)

@@ -53,6 +53,7 @@ class Gathered:
         seconds: (m,) float64, from the request to the arrival of each row, on the job's clock; (0,) where the senders
             were not asked.
         missing: (x,) int64, ascending ids of those that were asked, or expected, and whose row does not count.
+        dropped: (y,) int64, those of `missing` that went offline while their row was awaited, on the virtual clock.
     """
 
     nodes: np.ndarray
@@ -60,6 +61,7 @@ class Gathered:
     columns: dict[str, np.ndarray] = field(default_factory=dict)
     seconds: np.ndarray = field(default_factory=lambda: np.empty(0))
     missing: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
+    dropped: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
 
     @classmethod
     def none(cls, channel: Channel) -> Gathered:

@@ -96,7 +96,7 @@ class InFlight:
     ) -> Gathered:
         """Return the first `count` answers on a channel, see `Link.collect`; `compute` is called once a version."""
         tasks, missing = self._next(count, concurrency, oldest)
-        if not tasks and not len(missing):
+        if not tasks and not missing:
             raise QuorumLost(
                 f"{channel.name}, {channel.unit} {self.version}: no node works on an answer",
                 "look for the first error: `kuiper logs JOB --errors`",
@@ -116,17 +116,18 @@ class InFlight:
             got,
             columns=got.columns | {STEP: np.array([task.version for task in counted], float)},
             seconds=np.array([task.end - task.begun for task in counted]),
-            missing=np.union1d(missing, lost),
+            missing=np.union1d(np.array([task.node for task in missing], np.int64), lost),
+            dropped=np.unique(np.array([task.node for task in missing if task.lost], np.int64)),
         )
 
-    def _next(self, count: int, concurrency: int | None, oldest: int) -> tuple[list[Task], np.ndarray]:
+    def _next(self, count: int, concurrency: int | None, oldest: int) -> tuple[list[Task], list[Task]]:
         """Go on until `count` answers have arrived, or nobody works any more; move the server's clock there.
 
         Returns:
-            The tasks of the answers, and the nodes (x,) whose task ended without an answer that counts.
+            The tasks of the answers, and those that ended without an answer that counts.
         """
         arrived: list[Task] = []
-        missing: list[int] = []
+        missing: list[Task] = []
         now = float(self._clock.times[self.server]) if self._clock else 0.0
         while len(arrived) < count:
             if not self._running or self._running[0].end > now:  # all that end at one instant end before others begin
@@ -138,12 +139,12 @@ class InFlight:
             task = heapq.heappop(self._running)
             now = max(now, task.end)
             if task.lost or task.version < oldest:
-                missing.append(task.node)
+                missing.append(task)
             else:
                 arrived.append(task)
         if self._clock:
             self._clock.times[self.server] = now
-        return arrived, np.unique(np.array(missing, np.int64))
+        return arrived, missing
 
     def _begin(self, nodes: np.ndarray, now: float) -> None:
         if not len(nodes):

@@ -26,6 +26,7 @@ from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks import ipm, sign_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.data.synthetic import synthetic
+from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import QuorumLost
 from kuiper.learner import Batches, FlatModel, Learner
@@ -82,6 +83,7 @@ class Stage:
     changes: dict[str, object] = field(default_factory=dict)
     norm: str = "none"
     servers: int = 1
+    availability: Availability | None = None
 
     def __post_init__(self) -> None:
         order = random.permutation(SEED, "shards", 0, 0, len(DATA.train_y))
@@ -103,7 +105,7 @@ class Stage:
 
     def play(self, make: Callable[..., Algorithm]) -> list[Tensor]:
         """The models that were evaluated: one a step, or those of all peers and their average."""
-        clock = VirtualClock(self.profiles or uniform(self.n, SEED), self.servers)
+        clock = VirtualClock(self.profiles or uniform(self.n, SEED), self.servers, self.availability)
         hub, block = Switchboard(self.n, self.adversary, clock, self.servers).links()
         server, workers = (make(self.job, records=records) for records in (True, False))
 

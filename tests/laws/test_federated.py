@@ -21,6 +21,7 @@ from kuiper.algorithms.fedbuff import FedBuff
 from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.federated_variants import FedNova, FedProx, QFedAvg
 from kuiper.data import Dataset
+from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles
 from kuiper.learner import Batches, FlatModel
 from kuiper.link import Link
@@ -263,6 +264,18 @@ def test_fedbuff_weighs_updates_by_their_staleness(stage: Staged) -> None:
     here = stage(3, profiles=profiles, changes={"steps": 3})
     here.play(partial(make, max_staleness=1))
     assert [(line["clients"], line["stragglers"]) for line in here.steps()[-2:]] == [([0, 1], []), ([0, 1], [2])]
+
+
+@pytest.mark.parametrize(("make", "expected"), [
+    (partial(FedAvg, clients_per_round=1, overcommit=3.0), [([0], [2], [1], 1)]),
+    (partial(FedBuff, buffer=1, concurrency=3), [([0], [], [1], 1), ([0], [], [2], 2), ([0], [], [], 3)])])
+def test_slow_dropped_and_offline_clients_are_told_apart(stage: Staged, make: Callable, expected: list) -> None:
+    """Node 0 needs 4 s and the others 9; node 1 leaves after 2 s, node 2 after 6, and node 3 comes much later."""
+    profiles = Profiles(np.array([4, 9, 9, 9]) * 1000 / (3 * BATCH), np.full(4, np.inf), np.zeros(4), np.inf)
+    there = Availability.of(np.array([0.0, 0, 0, 500]), np.array([99.0, 2, 6, 600]), np.arange(4), np.full(4, 1e3), np.arange(4))
+    here = stage(4, profiles=profiles, availability=there, changes={"steps": len(expected)})
+    here.play(partial(make, selector=Random(), local_steps=1))
+    assert [(line["clients"], line["stragglers"], line["dropped"], line["offline"]) for line in here.steps()] == expected
 
 
 # -- local differential privacy --------------------------------------------------------------

@@ -54,6 +54,8 @@ def test_the_clients_of_the_last_round() -> None:
                **more} for more in ({}, {"staleness": [0.0, 2.0]})]  # fmt: skip
     assert _clients(seen(rounds[0]).clients) == "2 updates within 35 s, stragglers: 1"
     assert _clients(seen(*rounds).clients).endswith(", the oldest update 2 rounds old")
+    more = {"dropped": [2, 3], "offline": 1500, "bytes_out": 5_000_000, "bytes_in": 3000}
+    assert _clients(seen(rounds[0] | more).clients).endswith("stragglers: 1, dropped: 2, offline: 1,500; 5 MB sent, 3 kB received")
 
 
 def test_times_of_a_process_that_has_ended() -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import matplotlib.image
 import pytest
 from studies import study
+from test_analysis import HEADER
 from typer.testing import CliRunner
 
 from kuiper.analysis.report.content import compose
@@ -19,6 +20,7 @@ from kuiper.analysis.report.page import page
 from kuiper.analysis.study import Runs, load
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
+from kuiper.record import Recorder
 
 HOSTILE = "<script>alert(1)</script>$x_1$&0"
 AXES = {"aggregator": [HOSTILE, "rule_1", "rule_2"], "attack": ["none_0", "alie_1"], "seed": ["1", "2"]}
@@ -96,6 +98,21 @@ def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> N
     both = compose(tuned, "study", columns="lr")
     assert "Choice of lr" not in [section.title for section in both.sections]
     assert both.pictures[0].name == "scores-1"  # an axis of numbers has a heat map
+
+
+def test_participation_and_fairness_are_means_over_the_seeds(runs: Runs, tmp_path: Path) -> None:
+    """Of 4 clients, the updates that count are 2, 2, 0, 0 with one seed and 2, 1, 1, 0 with the other; 16 were asked for."""
+    made = study(tmp_path, {"seed": ["1", "2"]}, 0, 0, num_workers=4, rounds=2, algorithm={"_name_": "fedavg", "_unit_": "round"})
+    for seed, run in enumerate(made, 1):
+        with Recorder(run / "ps", "ps", HEADER) as recorder:
+            recorder.step(1, clients=[0, 1], stragglers=[2, 3], dropped=[])
+            recorder.step(2, clients=[0, seed], stragglers=[3 - seed], dropped=[3])
+            recorder.evaluation(2, 1.0, 0.5, top_1=80.0, nodes_worst=20.0 * seed, nodes_std=5.0 + seed, nodes_scored=4, nodes_set="train")
+    took_part, spread = ({name: text for name, (text, _) in zip(grid.header, *grid.rows, strict=True)} for grid in grids(load(*made))["Nodes"])
+    assert took_part == {"rounds": "2", "clients that took part": "2.5 of 4", "updates a client": "1",
+                         "fewest / median / most": "0 / 1 / 2", "stragglers": "37.5 %", "dropped": "12.5 %"}
+    assert spread == {}
+    assert "Nodes" not in grids(runs)
 
 
 def test_a_page_needs_nothing_else_and_nothing_in_it_is_run(runs: Runs) -> None:

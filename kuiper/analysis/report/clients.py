@@ -18,11 +18,12 @@ from kuiper.record.metrics import read_metrics
 SPREAD = ("worst", "average_model", "consensus_distance")
 NODES = "nodes_"
 COUNT = "nodes_scored"
+MISSING = ("stragglers", "dropped")
 
 
 def participation_grid(runs: Runs) -> Grid | None:
     """Return how often clients took part; None where no run selects clients."""
-    groups: dict[tuple[str, ...], list[tuple[int, np.ndarray, int]]] = {}
+    groups: dict[tuple[str, ...], list[tuple[int, np.ndarray, list[int]]]] = {}
     axes = differing(runs)
     for run in runs:
         found = _participation(run)
@@ -33,22 +34,22 @@ def participation_grid(runs: Runs) -> Grid | None:
     rows = []
     for key, taken in groups.items():
         counts = np.concatenate([updates for _, updates, _ in taken])
-        late = sum(stragglers for _, _, stragglers in taken)
+        late = np.sum([missing for _, _, missing in taken], axis=0)
         cells = [
             number(float(np.mean([rounds for rounds, _, _ in taken]))),
             f"{np.mean([np.count_nonzero(updates) for _, updates, _ in taken]):.4g} of {len(taken[0][1])}",
             number(counts.mean()),
             " / ".join(f"{value:g}" for value in np.percentile(counts, (0, 50, 100))),
-            f"{100 * late / max(1, late + counts.sum()):.3g} %",
+            *(f"{100 * count / max(1, late.sum() + counts.sum()):.3g} %" for count in late),
         ]
         rows.append([*((value, False) for value in key), *((text, False) for text in cells)])
-    header = [*axes, "rounds", "clients that took part", "updates a client", "fewest / median / most", "stragglers"]
+    header = [*axes, "rounds", "clients that took part", "updates a client", "fewest / median / most", *MISSING]
     caption = "Updates that counted, of each client over the whole run: means over the seeds; fewest to most over all."
     return Grid(header, rows, caption, keys=len(axes))
 
 
-def _participation(run: Run) -> tuple[int, np.ndarray, int] | None:
-    """Return the rounds, the updates of each client that counted, (n,), and the number that did not count."""
+def _participation(run: Run) -> tuple[int, np.ndarray, list[int]] | None:
+    """Return the rounds, the updates of each client that counted, (n,), and the numbers of `MISSING` ones."""
     path = run.folder / "ps" / "metrics.jsonl"
     if run.unit != "round" or not path.exists():
         return None
@@ -58,7 +59,7 @@ def _participation(run: Run) -> tuple[int, np.ndarray, int] | None:
     counted = Counter(client for event in rounds for client in event["clients"])
     updates = np.zeros(max(run.config["conf"]["num_workers"], max(counted, default=-1) + 1), int)
     updates[list(counted)] = list(counted.values())
-    return len(rounds), updates, sum(len(event.get("stragglers") or ()) for event in rounds)
+    return len(rounds), updates, [sum(len(event.get(name) or ()) for event in rounds) for name in MISSING]
 
 
 def spread_grid(runs: Runs) -> Grid | None:

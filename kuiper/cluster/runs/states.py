@@ -53,9 +53,9 @@ class ProcessStatus:
         heartbeat_age: seconds since the last heartbeat, None before the first and after the end.
         step, rate, loss: of the last step on record; rate in steps a second over the last ones on record.
         step_time: mean over the last steps on record; None where they are too few.
-        clients: of the last round on record: how many updates counted, how many clients were stragglers, seconds of the
-            slowest that counted, the staleness of the oldest update, and how many clients have lost their state and
-            were taken over by other processes; {} where nothing selects clients.
+        clients: of the last round on record: how many updates counted, how many clients were stragglers, dropped and
+            offline, seconds of the slowest that counted, the staleness of the oldest update, how many clients have lost
+            their state and were taken over by other processes, bytes_out and bytes_in; {} where nothing selects any.
         non_finite: {"loss": "nan"} or the like, where that loss is not finite; `loss` is None then.
         checkpoint: the step of its newest checkpoint, which need not be whole; None without one.
         diverged: the step at which the run diverged, which rank 0 alone records; None while it has not.
@@ -210,9 +210,10 @@ def _progress(metrics: str) -> dict[str, Any]:
             found["clients"] = {
                 "updates": len(last["clients"]),
                 "stragglers": len(last.get("stragglers", ())),
+                "dropped": len(last.get("dropped", ())),
                 "seconds": max(last.get("client_seconds", ()), default=0.0),
                 "staleness": max(last.get("staleness", ()), default=0.0),
-                "taken_over": last.get("taken_over", 0),
+                **{name: last.get(name, 0) for name in ("offline", "taken_over", "bytes_out", "bytes_in")},
             }
     return found
 
