@@ -19,7 +19,20 @@ TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""
 NO_SCORES = ("round", "step", "clock", "wall", "time", "event", "phases", "bytes_in", "bytes_out", "diverged", "score")
 PERCENT = {"top_1": "accuracy", "top_5": "top-5 accuracy", "average_model": "score of the mean model"}
-LOWER_IS_BETTER = ("loss", "rmse", "perplexity", "distance", "deviation", "wait", "std", "error", "late", "stragglers", "dropped", "offline")
+LOWER_IS_BETTER = (
+    "loss",
+    "rmse",
+    "perplexity",
+    "distance",
+    "deviation",
+    "wait",
+    "std",
+    "error",
+    "late",
+    "stragglers",
+    "dropped",
+    "offline",
+)
 STEP_LABELS = {
     "deviation": "deviation from the honest mean",
     "honest_norm": "norm of the honest mean",

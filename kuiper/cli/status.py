@@ -127,11 +127,13 @@ def _view(job: Job, seen: JobStatus) -> Group:
 
 def _clients(of: Mapping[str, float]) -> str:
     """Return how the clients of a round did: "10 updates within 35 s, stragglers: 3, dropped: 1, offline: 70"."""
-    from kuiper.analysis.report.units import size
+    from kuiper.analysis.report.units import duration, size
 
     absent = "".join(f", {name}: {of[name]:,}" for name in ("dropped", "offline") if of[name])
-    moved = f"; {size(of['bytes_out'])} sent, {size(of['bytes_in'])} received" if of["bytes_out"] + of["bytes_in"] else ""
+    moved = (
+        f"; {size(of['bytes_out'])} sent, {size(of['bytes_in'])} received" if of["bytes_out"] + of["bytes_in"] else ""
+    )
     stale = f", the oldest update {of['staleness']:g} rounds old" if of["staleness"] else ""
     taken_over = f", taken over from lost processes: {of['taken_over']}" if of["taken_over"] else ""
-    counted = f"{of['updates']} updates within {of['seconds']:.3g} s"
+    counted = f"{of['updates']} updates within {duration(of['seconds'])}"
     return f"{counted}, stragglers: {of['stragglers']}{absent}{stale}{taken_over}{moved}"

@@ -102,7 +102,7 @@ def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> N
 
 def test_participation_and_fairness_are_means_over_the_seeds(runs: Runs, tmp_path: Path) -> None:
     """Of 4 clients, the updates that count are 2, 2, 0, 0 with one seed and 2, 1, 1, 0 with the other; 16 were asked for."""
-    made = study(tmp_path, {"seed": ["1", "2"]}, 0, 0, num_workers=4, rounds=2, algorithm={"_name_": "fedavg", "_unit_": "round"})
+    made = study(tmp_path, {"seed": ["1", "2"]}, 0, 0, num_workers=4, rounds=2)
     for seed, run in enumerate(made, 1):
         with Recorder(run / "ps", "ps", HEADER) as recorder:
             recorder.step(1, clients=[0, 1], stragglers=[2, 3], dropped=[])
@@ -111,7 +111,7 @@ def test_participation_and_fairness_are_means_over_the_seeds(runs: Runs, tmp_pat
     took_part, spread = ({name: text for name, (text, _) in zip(grid.header, *grid.rows, strict=True)} for grid in grids(load(*made))["Nodes"])
     assert took_part == {"rounds": "2", "clients that took part": "2.5 of 4", "updates a client": "1",
                          "fewest / median / most": "0 / 1 / 2", "stragglers": "37.5 %", "dropped": "12.5 %"}
-    assert spread == {}
+    assert spread == {"accuracy": "80.00%", "accuracy, worst of the nodes": "30.00%", "accuracy, std of the nodes": "6.50%"}
     assert "Nodes" not in grids(runs)
 
 
