@@ -46,9 +46,11 @@ def imported() -> list[str]:
     """Return the files of the running snapshot that this process has imported, by their names in it."""
     if running() is None:
         return []
-    root = f"{Path(__file__).resolve().parent.parent}{os.sep}"
+    folder = Path(__file__).parent.parent
+    roots = f"{folder}{os.sep}", f"{folder.resolve()}{os.sep}"  # they differ where log_path has a symbolic link
     files = {getattr(module, "__file__", None) or "" for module in list(sys.modules.values())}
-    return sorted(file.removeprefix(root).replace(os.sep, "/") for file in files if file.startswith(root))
+    names = {file.removeprefix(root) for file in files for root in roots if file.startswith(root)}
+    return sorted(name.replace(os.sep, "/") for name in names)
 
 
 def running() -> str | None:

@@ -17,7 +17,9 @@ from kuiper.cluster.resume import config_of
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
+from kuiper.cluster.staging.own_modules import GROUPS
 from kuiper.cluster.staging.prepared_hosts import snapshot_of
+from kuiper.cluster.staging.snapshot import SPEC
 from kuiper.code_digest import changes
 from kuiper.environment import drift, environment
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -125,9 +127,16 @@ def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:
     if not old:
         return {}
     used = (read_json(job.paths.process(job.processes[0].name).used) or {}).get("files")
-    return {
-        name: how for name, how in changes(old, now).items() if (name in used if used else not name.startswith(NO_CODE))
-    }
+    return {name: how for name, how in changes(old, now).items() if _counts(name, used)}
+
+
+def _counts(name: str, imported: Sequence[str] | None) -> bool:
+    """Tell if a run may have used a file: a module that it imported, or another file that the user's modules read."""
+    if not imported:
+        return not name.startswith(NO_CODE)
+    if name.endswith(".py") or name.startswith(("kuiper/", f"{WEIGHTS}/", f"{SPEC}/{GROUPS}/")):
+        return name in imported
+    return not all(module.startswith("kuiper/") for module in imported)
 
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
