@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -22,6 +23,12 @@ COLUMN = 46
 ROWS = 40
 """Rows in small letters for which a page has room, also one of a paper in 12 points."""
 
+HEADING, ENTRY = 16, 50
+"""Letters of a line of a heading, and of an entry, in a table that is too wide for a page."""
+
+_FIT = r"\resizebox{\ifdim\width>\linewidth\linewidth\else\width\fi}{!}{%"
+"""Begins a box that is scaled down if it is wider than the text, which only the paper's class knows."""
+
 Row = Sequence[tuple[str, bool]]
 """Text of each entry, and True where it is to be bold."""
 
@@ -39,10 +46,10 @@ def markdown(header: Sequence[str], body: Mapping[str, Row], caption: str, notes
 
 
 def latex(header: Sequence[str], body: Mapping[str, Row], caption: str, notes: Sequence[str]) -> str:
-    """Return a table environment for the package booktabs."""
+    """Return a table environment for the packages booktabs and graphicx."""
     rows = [[(name, False), *row] for name, row in body.items()]
     lines = latex_table(header, rows, "l" + "c" * (len(header) - 1), " ".join([caption, *notes]))
-    return "\n".join(["% Needs \\usepackage{booktabs}.", *lines]) + "\n"
+    return "\n".join(["% Needs \\usepackage{booktabs} and \\usepackage{graphicx}.", *lines]) + "\n"
 
 
 def latex_table(header: Sequence[str], rows: Sequence[Row], alignment: str, caption: str) -> list[str]:
@@ -53,20 +60,33 @@ def latex_table(header: Sequence[str], rows: Sequence[Row], alignment: str, capt
     texts = [header, *([text for text, _ in row] for row in rows)]
     letters = sum(2 + max(map(len, column)) for column in zip(*texts, strict=True))
     place = "table*" if letters > COLUMN else "table"
-    small = [r"\footnotesize"] if letters > 2 * COLUMN or len(rows) > ROWS else []
+    wide = letters > 2 * COLUMN
+    small = [r"\footnotesize"] if wide or len(rows) > ROWS else []
     top, *lines = [
-        " & ".join(rf"\textbf{{{escaped(text)}}}" if bold else escaped(text) for text, bold in row) + r" \\"
-        for row in [[(name, False) for name in header], *rows]
+        " & ".join(_entry(*entry, side, room if wide else letters) for entry, side in zip(row, alignment, strict=True))
+        + r" \\"
+        for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     table = []
-    for first in range(0, max(1, len(lines)), ROWS):
-        title = r"\tablename~\thetable{} (continued)\par\medskip" if first else rf"\caption{{{escaped(caption)}}}"
+    at_once = max(1, ROWS // max((line.count(r"\\") for line in lines), default=1))  # a row may have several lines
+    for first in range(0, max(1, len(lines)), at_once):
+        title = r"\tablename~\thetable{} (continued)\par" if first else rf"\caption{{{escaped(caption)}}}"
         table += [
-            rf"\begin{{{place}}}", r"\centering", title, *small, rf"\begin{{tabular}}{{{alignment}}}",
-            r"\toprule", top, r"\midrule", *lines[first : first + ROWS],
-            r"\bottomrule", r"\end{tabular}", rf"\end{{{place}}}",
+            rf"\begin{{{place}}}", r"\centering", title, r"\medskip", *small,
+            _FIT, rf"\begin{{tabular}}{{{alignment}}}",
+            r"\toprule", top, r"\midrule", *lines[first : first + at_once],
+            r"\bottomrule", r"\end{tabular}}", rf"\end{{{place}}}",
         ]  # fmt: skip
     return table
+
+
+def _entry(text: str, bold: bool, side: str, room: int) -> str:
+    """Return an entry of a table, in several lines if it has more letters than there is room for."""
+    lines = [escaped(line) for line in textwrap.wrap(text, room, break_long_words=False)]
+    text = r"\\".join(lines)
+    if lines[1:]:
+        text = rf"\begin{{tabular}}[t]{{@{{}}{side}@{{}}}}{text}\end{{tabular}}"
+    return rf"\textbf{{{text}}}" if bold else text
 
 
 def escaped(text: str) -> str:
