@@ -301,7 +301,7 @@ class _Composer:
         own = known.folder is None or all(
             known.folder not in known.files[group][name].parents for group, name in named.items()
         )
-        if own and plain_tree.is_plain([self.spec.job_conf, *(registry.table(each)[named[each]] for each in named)]):
+        if own and plain_tree.is_plain(self.spec.job_conf):
             return plain_tree, plain_tree.of_package(named)
         from kuiper.config import tree  # OmegaConf's import is paid for only here
 

@@ -1,4 +1,4 @@
-"""Composition of jobs without interpolations on plain data, in a tenth of the time that `kuiper.config.tree` takes."""
+"""Composition of specs without interpolations on plain data, in a tenth of the time of `kuiper.config.tree`."""
 
 from __future__ import annotations
 
@@ -50,5 +50,17 @@ def assign(tree: Tree, path: Sequence[str], value: Any) -> str:
 
 
 def resolved(tree: Tree) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return a copy of the tree, and no problem."""
-    return copied(tree), {}
+    """Return a copy of the tree with the interpolations of kuiper's own yamls replaced, and the keys where that fails.
+
+    OmegaConf gets only the groups that have one, and the keys that these name: its time goes by the size of a tree.
+    """
+    interpolated = {key: value for key, value in tree.items() if not is_plain(value)}
+    if not interpolated:
+        return copied(tree), {}
+    from omegaconf import OmegaConf
+
+    from kuiper.config.tree import resolved as replaced
+
+    text = repr(interpolated)
+    conf, bad = replaced(OmegaConf.create({key: value for key, value in tree.items() if key in text}))
+    return copied(tree) | conf, bad
