@@ -1,10 +1,11 @@
-"""How long selectors take for up to a million clients.
+"""How long selectors take for up to a million clients, and generators for 500,000 devices.
 
     python -m evals.speed.selection [--clients 10000 100000 1000000]
 
 Prints a table and writes it to selection.md beside this file. Ends with 1 if Oort takes more than 50 ms to select from
-a million clients, or more than a second to register them. Times are of the CPU, which is the time that passes where a
-core is free: nothing here waits, or uses two cores. A copy of one float per client tells how fast the memory was.
+a million clients, or more than a second to register them, or a generator more than 10 s. Times are of the CPU, which is
+the time that passes where a core is free: nothing here waits, or uses two cores.
+A copy of one float per client tells how fast the memory was.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -24,14 +26,15 @@ from kuiper.cluster.staging.run_files import KEEP_MEMORY
 
 RESULT = Path(__file__).with_suffix(".md")
 CHOSEN, REPEATS, ROUND = 1300, 15, 40
-LIMITS = {"register": 1.0, "select": 0.050}
+LIMITS = {"register": 1.0, "select": 0.050, "generate": 10.0}
+DEVICES, GENERATORS = 500_000, {"devices": "phones", "availability": "diurnal"}
 TRIED = {"none tried": 0.0, "half tried": 0.5, "all tried": 1.0}
 
 
-def seconds(call: Callable[[], object]) -> float:
+def seconds(call: Callable[[], object], repeats: int = REPEATS) -> float:
     """Return the median time of a call."""
     times = []
-    for _ in range(REPEATS):
+    for _ in range(repeats):
         start = time.thread_time()
         call()
         times.append(time.thread_time() - start)
@@ -76,6 +79,12 @@ def main() -> None:
             lines.append(f"| {clients:,} | `{name}` | {' | '.join(cells)} |")
             if name == "oort" and clients == 1_000_000:
                 slow = [key for key, value in found.items() if value > LIMITS.get(key, LIMITS["select"])]
+    lines += ["", f"CPU seconds to generate {DEVICES:,} devices, median of 3.", "", "| generator | s |", "|---|---|"]
+    for group, name in GENERATORS.items():
+        took = seconds(partial(registry.function(registry.chosen(group, name)), DEVICES, 1), repeats=3)
+        lines.append(f"| `{group}: {name}` | {took:.2f} |")
+        if took > LIMITS["generate"]:
+            slow.append(name)
     RESULT.write_text("\n".join(lines) + "\n")
     print(RESULT.read_text(), end="")
     sys.exit(f"over the limit: {', '.join(slow)}" if slow else 0)
