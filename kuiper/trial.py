@@ -1,4 +1,4 @@
-"""`python -m kuiper.trial [model]`: build a job once, in a folder that is removed, and print what fails as JSON.
+"""`python -m kuiper.trial [model|steps]`: build a job once, in a temporary folder, and print what fails as JSON.
 
 The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
 once: a gradient, a score, the rule and the attack on rows of noise.
@@ -35,22 +35,24 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
+from kuiper.trial_run import extrapolate
 
 SCORED = 1000  # test samples
 MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together
 BATCHED = 16  # nodes that a batched engine is timed with
-ONLY_MODEL = "model"
+ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
 _KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
 Problem = dict[str, str]
 
 
-def trial(config: Mapping[str, Any], only_model: bool = False) -> dict[str, Any]:
+def trial(config: Mapping[str, Any], only_model: bool = False, steps: bool = False) -> dict[str, Any]:
     """Build a job and use each of its parts once.
 
     Args:
         config: the resolved configuration.
         only_model: build the model and what it needs, and nothing else.
+        steps: also take some steps of the job, a simulation, to estimate its seconds and bytes.
 
     Returns:
         problems: each with key, message and remedy; warnings: those that the log of a run would have;
@@ -62,6 +64,8 @@ def trial(config: Mapping[str, Any], only_model: bool = False) -> dict[str, Any]
         with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
             tried = _Trial(config, Path(folder))
             tried.run_model() if only_model else tried.run()
+        if steps and not tried.problems:
+            tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
     finally:
         log.removeHandler(kept)
     return {"problems": tried.problems, "warnings": kept.lines, "job": tried.built if not tried.problems else {}}
@@ -85,6 +89,7 @@ class _Trial:
         self.builder = Builder(config)
         self.problems: list[Problem] = []
         self.built: dict[str, Any] = {}
+        self.steps = 0
 
     def run(self) -> None:
         """Try first the parts that need no other, then those made of them, up to the first that fails."""
@@ -116,6 +121,7 @@ class _Trial:
         if adversary.acts_on in ("gather", "rows", "batches"):
             self.attempt("attack", lambda: self.attack(learner, adversary))
         nodes = np.arange(min(builder.n, BATCHED if conf["engine"] == "batched" else 1))
+        self.steps = builder.steps(learner)
         self.built |= {
             "parameters": learner.parameters,
             "samples": len(learner.data.train_y),
@@ -287,7 +293,7 @@ def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
 def main() -> None:
     out = os.fdopen(os.dup(1), "w")
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report
-        report = trial(json.load(sys.stdin), only_model=ONLY_MODEL in sys.argv[1:])
+        report = trial(json.load(sys.stdin), only_model=ONLY_MODEL in sys.argv[1:], steps=STEPS in sys.argv[1:])
     json.dump(report, out)
     out.flush()
     os._exit(0)  # threads of the user's own must not hold up the end

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -22,7 +23,7 @@ def plan(
     workers: Workers = None,
     simulate: Simulate = False,
     ask: Annotated[bool, typer.Option("--ask", help="Ask the hosts for what only they know.")] = False,
-    measure: Annotated[bool, typer.Option("--measure", help="Time some steps of each job's model here.")] = False,
+    measure: Annotated[bool, typer.Option("--measure", help="Take some steps here, for time and bytes.")] = False,
     accept_code: AcceptCode = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
@@ -30,7 +31,7 @@ def plan(
 ) -> None:
     """Show the exact actions of a submit on every host. Change nothing; contact no host without --ask.
 
-    Of a study it first shows which jobs have succeeded, and why others would run again.
+    Of a study it first shows which jobs have succeeded, why others would run again, and their time and bytes.
 
     Secrets are shown by name, never by value. -q leaves out files and environment.
     """
@@ -42,11 +43,15 @@ def plan(
     for line in () if quiet else spec.notes:
         note(line)
     jobs = planned.plan(spec, simulate or spec.mode == "simulate", ask, measure)
+    if spec.study or measure:
+        jobs = [job | more for job, more in zip(jobs, _needs(spec, accept_code, measure), strict=True)]
     if as_json:
         print_json(jobs)
         return
     if spec.study:
-        _print_cells(spec, accept_code)
+        _print_cells(spec, jobs)
+    if spec.study or measure:
+        print(f"to run: {_total(jobs)}\n")
     print("\n".join(_text(jobs[0], quiet)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
@@ -56,31 +61,53 @@ def plan(
             print(f"  devices.ms_per_sample: {job['ms_per_sample']:.3g}  # {job['job_name']}")
 
 
-def _print_cells(spec: Spec, accept_code: bool) -> None:
-    """Print the need of each job of a study to run, the cause where it has run before, and the time that is left."""
-    from rich.table import Table
-
-    from kuiper.cli.output import console, span
-    from kuiper.cluster.already_done import Need, search
+def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, Any]]:
+    """Yield for each job its need to run, the cause where it has run before, and an estimate of time and bytes."""
+    from kuiper.cli.estimate import estimates
+    from kuiper.cluster.already_done import Finding, Need, search
     from kuiper.cluster.composed import composed
 
-    found = search(composed(spec, spec.mode == "simulate"), accept_code)
-    counts = {need: sum(one.need is need for one in found) for need in Need}
-    print(
-        f"{spec.job_name}: {len(found)} jobs: "
-        + ", ".join(f"{count} {need}" for need, count in counts.items() if count)
-    )
+    jobs = composed(spec, spec.mode == "simulate")
+    found = search(jobs, accept_code) if spec.study else [Finding(one, Need.NEW) for one, _ in jobs]
+    for one, estimate in zip(found, estimates(found, [config for _, config in jobs], measure), strict=True):
+        yield {"need": one.need, "because": one.because, "estimate": estimate._asdict() if estimate else None}
+
+
+def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
+    """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
+    from rich.table import Table
+
+    from kuiper.cli.output import console
+    from kuiper.cluster.already_done import Need
+    from kuiper.cluster.runs.paths import absolute
+    from kuiper.cluster.runs.studies import left_grid, of_spec
+
+    counts = Counter(job["need"] for job in jobs)
+    print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))
     table = Table(box=None, pad_edge=False)
     for column in ("job", "", "because of"):
         table.add_column(column, overflow="fold")
-    for one in found:
-        table.add_row(one.spec.job_name.partition("/")[2], one.need, one.because)
+    for job in jobs:
+        table.add_row(job["job_name"].partition("/")[2], job["need"], job["because"])
     console().print(table)
-    seconds = [one.seconds for one in found if one.seconds]
-    left = len(found) - counts[Need.DONE]
-    if left and seconds:
-        print(f"about {span(left * sum(seconds) / len(seconds))} of one job after the other, as long as those before")
-    print()
+    if (study := of_spec(spec, {})) and (left := left_grid(absolute(spec.log_path) / study.name, study)):
+        print(left)
+
+
+def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
+    """Return time and bytes of all jobs that would start, and the sources of these estimates."""
+    from kuiper.analysis.report.units import duration, size
+    from kuiper.cluster.already_done import Need
+
+    left = [job["estimate"] for job in jobs if job["need"] in (Need.NEW, Need.AGAIN)]
+    if not left:
+        return "nothing"
+    if None in left:
+        return "no earlier run tells time and bytes; --measure estimates them from some steps"
+    seconds, moved = (sum(one[name] for one in left) for name in ("seconds", "bytes"))
+    sources = ", ".join(f"{count} by {source}" for source, count in Counter(one["source"] for one in left).items())
+    in_turn = " of one job after the other" if left[1:] else ""
+    return f"about {duration(seconds)}{in_turn}, and {size(moved)} between nodes ({sources})"
 
 
 def _text(job: Mapping[str, Any], quiet: bool) -> Iterator[str]:

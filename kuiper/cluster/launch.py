@@ -158,9 +158,11 @@ def start_jobs(
 def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent) -> None:
     """Write down what a study compares now; its earlier jobs that are not among that are kept, and told."""
     ledger.register(log_path)
-    left = studies.record(make_folder(log_path / study.name), study)
+    folder = make_folder(log_path / study.name)
+    left = studies.left_grid(folder, study)
+    study.save(folder)
     if left:
-        progress(f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept")
+        progress(left)
 
 
 def draft_jobs(

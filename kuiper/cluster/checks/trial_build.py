@@ -75,7 +75,7 @@ def build_once(
     Args:
         config: the resolved configuration.
         seconds: timeout.
-        parts: ["model"] to build only that.
+        parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too.
 
     Returns:
         parameters, samples, shape, classes and their unit, smallest_shard, ms_per_sample (of a forward pass on this

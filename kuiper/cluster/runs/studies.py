@@ -53,15 +53,11 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
     return StudyRecord(spec.job_name, study.labels(), dict(study.tune) if study.tune else None, cells, dict(reused))
 
 
-def record(folder: Path, study: StudyRecord) -> list[str]:
-    """Save a study in its folder; return the cells of the record before that it no longer has, whose runs are kept.
-
-    Raises:
-        KuiperError: it cannot be written.
-    """
+def left_grid(folder: Path, study: StudyRecord) -> str:
+    """Return a line about the cells on record in a folder that a study no longer has; '' without any."""
     before = load(folder)
-    study.save(folder)
-    return [cell for cell in (before.cells if before else ()) if cell not in study.cells]
+    left = [cell for cell in (before.cells if before else ()) if cell not in study.cells]
+    return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept" if left else ""
 
 
 def load(folder: Path) -> StudyRecord | None:
