@@ -90,7 +90,7 @@ class VirtualQuorums(VirtualPeers):
         received = {node: await self._gathered(channel, node, step, minimum=minimum) for node in asked.nodes.tolist()}
         live = back.where(np.isin(back.senders, reduce(np.intersect1d, (got.nodes for got in received.values()))))
         for asker, arrivals in answers(self.clock, adversary, asked.channel, step, live).items():
-            chosen, seconds = first(self.clock, asked.channel, step, asker, *arrivals, quorum, deadline, minimum)
+            chosen, seconds, _ = first(self.clock, asked.channel, step, asker, *arrivals, quorum, deadline, minimum)
             if asker in received:
                 got = received[asker].only(np.isin(received[asker].nodes, chosen))
                 rows = adversary.arriving(asker, chosen, got.rows, step, shared=False)
