@@ -42,6 +42,7 @@ class Answers:
         self.results = list(results)
 
     def run(self, argv: Any, timeout: float, env: Any = None) -> Result:
+        self.asked = argv
         return self.results.pop(0)
 
 
@@ -56,6 +57,12 @@ def test_a_job_is_gone_when_it_is_gone_twice(monkeypatch: pytest.MonkeyPatch) ->
         entries(Answers(away), [A])
     assert recorded(Answers(Result(1, "", "Slurm accounting storage is disabled\n")), [A]) == {}
     assert queue(Answers(Result(0, "9\n12_[3-5]\n7\n", ""))) == [9, 12, 7]
+
+
+def test_accounts_are_read_from_before_the_submitters_date() -> None:
+    login = Answers(Result(0, "", ""))
+    recorded(login, ["20270102-120000-67db", "20270101-003000-40fc"])
+    assert "--starttime=2026-12-30" in login.asked
 
 
 AGENT = {"boot_id": "there", "pid": 7, "start_time": 1, "node": "n3"}

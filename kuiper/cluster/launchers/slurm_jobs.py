@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from datetime import date, timedelta
 from functools import partial
 
 from kuiper.cluster.hosts.host import Host
@@ -54,13 +55,13 @@ def recorded(host: Host, run_ids: Sequence[str]) -> dict[str, Entry]:
     """Return jobs that have ended long ago, by run id; none where Slurm keeps no accounts.
 
     Args:
-        run_ids: each begins with its date.
+        run_ids: each begins with its date on the submitter's clock.
     """
     if not run_ids:
         return {}
-    first = min(run_ids)
+    first = date.fromisoformat(min(run_ids)[:8]) - timedelta(days=2)  # time zones differ by up to 26 hours
     words = ["sacct", "--noheader", "--parsable2", "--allocations", "--format=JobID,JobName,State,NodeList"]
-    since = f"--starttime={first[:4]}-{first[4:6]}-{first[6:8]}"
+    since = f"--starttime={first}"
     try:
         return parsed(ask(host, *words, since, f"--name={','.join(run_ids)}"))
     except HostError:
