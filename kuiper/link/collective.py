@@ -10,6 +10,7 @@ be repaired.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
 import threading
@@ -38,6 +39,8 @@ from kuiper.link.remote import Notify, RemoteLink
 from kuiper.link.sent_rows import Content
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
+
+log = logging.getLogger(__name__)
 
 RENDEZVOUS = Channel("rendezvous", 302, 1, None, None, layout=SHARED, dtype=torch.int64, charged=False)
 """Process 0 tells the others the port of torch.distributed's store."""
@@ -92,6 +95,10 @@ class CollectiveLink(RemoteLink):
         self._members = placement.ranks(SERVER, WORKER)
         self._processes = processes
         self._backend = backend([processes[rank] for rank in self._members])
+        if device.type == "cuda" and self._backend != "nccl":
+            log.warning(
+                "rows go through the CPU (gloo): NCCL needs a GPU for each process; name them in ps_ip and worker_ips"
+            )
         self._memory = device if self._backend == "nccl" else torch.device("cpu")
         self._calls = Calls()
         self._port = torch.zeros(1, dtype=torch.int64)

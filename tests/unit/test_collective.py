@@ -6,6 +6,8 @@ import threading
 
 import pytest
 
+from kuiper.config.compose import problems
+from kuiper.config.load import load
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link.calls import Calls
 from kuiper.link.collective import backend
@@ -60,3 +62,11 @@ def test_nccl_only_where_every_process_has_a_gpu_to_itself() -> None:
     gpus = [{"host": host, "device": device} for host in ("a", "b") for device in ("cuda:0", "cuda:1")]
     assert backend(gpus) == "nccl"
     assert backend([*gpus, gpus[0]]) == backend([*gpus, {"host": "a", "device": "cpu"}]) == "gloo"
+
+
+def test_a_shared_gpu_is_refused_with_the_reason() -> None:
+    conf = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "digits", "model": "softmax", "steps": 2}
+    spec = {"job_name": "nccl", "ps_ip": "a", "job_conf": {**conf, "transport": "collective"}}
+    assert not problems(load({**spec, "worker_ips": ["b:[1,1]"]}))
+    [problem] = problems(load({**spec, "worker_ips": ["b:[0,2]"]}))
+    assert "2 processes share GPU 1 of b: NCCL needs" in problem.message and "transport: mesh" in problem.remedy

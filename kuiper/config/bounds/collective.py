@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any
+
+from kuiper import registry
 
 if TYPE_CHECKING:
     from kuiper.config.sizes import Report
@@ -10,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def collective(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that nothing needs less than every row of every process, or certificates."""
+    """Check that nothing needs less than every row of every process, certificates, or a shared GPU."""
     if conf["transport"] != "collective":
         return
     algorithm, attack = conf["algorithm"], conf["attack"]
@@ -26,6 +29,14 @@ def collective(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
         report(
             "transport", "is collective, which needs to know the hosts, and a batch scheduler chooses them", mesh[3:]
         )
+    members = [*(spec.ps_ip if registry.servers(conf) else ()), *spec.worker_ips]  # an observer is not in the group
+    for (host, gpu), count in Counter((entry.host, gpu) for entry in members for gpu in entry.gpus).items():
+        if count > 1 and not simulate:
+            report(
+                "transport",
+                f"is collective, and {count} processes share GPU {gpu} of {host}: NCCL needs a GPU for each process",
+                f"name a GPU of its own for each in ps_ip and worker_ips, {mesh}",
+            )
     for key in ("quorum", "deadline"):
         if conf[key] is not None:
             report(key, f"is {conf[key]}, and transport collective waits for every row", f"leave it out, {mesh}")
