@@ -11,11 +11,12 @@ import torch
 from torch import Tensor
 
 from evals.gpu.session import Session
+from evals.rules.pairs import BY_NAME
 from kuiper import aggregation, attacks, registry
 
 N, F = 25, 5
-CHECKED, MEASURED = 100_003, 11_171_146
-"""Columns: an odd number, and the parameters of ResNet-18."""
+CHECKED, MEASURED = 100_003, 25_000_000
+"""Columns: an odd number, and about the parameters of ResNet-50."""
 SMALL = 1_003
 TOLERANCE = 1e-4
 """Of the largest value; sums of other order differ by rounding, and some rules iterate."""
@@ -88,6 +89,13 @@ def difference(found: Tensor, expected: Tensor) -> float:
     return float(off.max() / largest.max().clamp(min=1e-30)) if len(off) else 0.0
 
 
+def against_goal(rule: str, taken: float, copy: float, gram: float) -> str:
+    """Set a rule's seconds against those of a copy or of a Gram product; "" where it has no goal."""
+    if rule in ("median", "trimmed_mean"):  # they move N + 1 rows, a copy 2 N
+        return f"{(N + 1) / (2 * N) * copy / taken:.2f} of the copy's bandwidth (at least 0.5)"
+    return f"{taken / gram:.1f} Gram products (at most 1.5)" if BY_NAME[rule].kind == "distances" else ""
+
+
 def measure(session: Session) -> None:
     """The difference from the CPU, and the time in copies of the same rows."""
     if session.device == "cuda":
@@ -99,15 +107,17 @@ def measure(session: Session) -> None:
     target = torch.empty_like(big)
     copy = session.seconds(partial(target.copy_, big))
     del target
+    gram = session.seconds(partial(torch.mm, big, big.T))
     session.show(
         "## Rules and attacks",
         "",
         f"{N} rows, {F} of them Byzantine, float32. A copy of {big.shape[1]:,} columns: {1000 * copy:.3f} ms, "
-        f"{2 * big.nbytes / copy / 1e9:.0f} GB/s read and written. Differences from the CPU's result are parts of "
+        f"{2 * big.nbytes / copy / 1e9:.0f} GB/s read and written. One float32 Gram product: {1000 * gram:.3f} ms. "
+        "Differences from the CPU's result are parts of "
         f"the largest value, at {small.shape[1]:,} columns.",
         "",
-        "| kind | name | differs by | ms | copies of the rows |",
-        "|---|---|---|---|---|",
+        "| kind | name | differs by | ms | copies of the rows | against its goal |",
+        "|---|---|---|---|---|---|",
     )
     for kind, name, make in calls():
         with session.part(f"{kind} {name}"):
@@ -118,7 +128,8 @@ def measure(session: Session) -> None:
                 session.fail(f"{kind} {name}", f"differs from the CPU by {off:.1e} of the largest value")
             call = make()
             taken = session.seconds(lambda call=call: call(big))
-            session.show(f"| {kind} | {name} | {off:.1e} | {1000 * taken:.2f} | {taken / copy:.1f} |")
+            goal = against_goal(name, taken, copy, gram) if kind == "rule" else ""
+            session.show(f"| {kind} | {name} | {off:.1e} | {1000 * taken:.2f} | {taken / copy:.1f} | {goal} |")
     if session.device == "cuda":
         session.show(
             "",

@@ -1,6 +1,6 @@
-"""What exists, checked and measured on a GPU in at most eight minutes; writes results.md beside this file.
+"""What exists, checked and measured on a GPU in at most twelve minutes; writes results.md beside this file.
 
-python -m evals.gpu.run [--device cuda|cpu] [--small] [--out results.md] [--minutes 8]
+python -m evals.gpu.run [--device cuda|cpu] [--small] [--out results.md] [--minutes 12]
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 
 import torch
 
-from evals.gpu import rows, shared, training
+from evals.gpu import beside, federated, rows, shared, training
 from evals.gpu.session import Session
 
 
@@ -40,7 +40,7 @@ def main(words: list[str] | None = None) -> int:
     parser.add_argument("--small", action="store_true", help="sizes that a CPU computes in seconds")
     parser.add_argument("--out", type=Path, default=Path(__file__).with_name("results.md"))
     parser.add_argument(
-        "--minutes", type=float, default=8.0, help="after which no part is begun that would not end in time"
+        "--minutes", type=float, default=12.0, help="after which no part is begun that would not end in time"
     )
     asked = parser.parse_args(words)
     if asked.device == "cuda" and not torch.cuda.is_available():
@@ -53,12 +53,19 @@ def main(words: list[str] | None = None) -> int:
         session.interrupt()
     try:
         with tempfile.TemporaryDirectory(prefix="kuiper-gpu-", ignore_cleanup_errors=True) as folder:
-            for name, measure in (("three processes", shared.measure), ("training", training.measure)):
+            for name, measure in (
+                ("three processes", shared.measure),
+                ("NCCL on one GPU", shared.refusal),
+                ("training", training.measure),
+                ("federated rounds", federated.measure),
+            ):
                 with session.part(name):
                     measure(session, Path(folder))
         with session.part("rules and attacks"):
             session.show("")
             rows.measure(session)
+        with session.part("beside ByzFL"):
+            beside.measure(session)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         session.save()

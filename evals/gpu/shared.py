@@ -10,6 +10,8 @@ from pathlib import Path
 
 from evals.gpu.session import Session
 from evals.gpu.training import events, spec
+from kuiper.config.compose import problems
+from kuiper.config.load import load
 
 ROOT = Path(__file__).parents[2]
 SECONDS = 100.0
@@ -70,3 +72,13 @@ def measure(session: Session, folder: Path) -> None:
             f"{', '.join(devices)}: {1000 * (times[-1] - times[0]) / (len(times) - 1):.1f} ms a step, and losses "
             f"within {off:.1e} of the simulation's.",
         )
+
+
+def refusal(session: Session, folder: Path) -> None:
+    """Collectives between processes on one GPU are refused with the reason, before anything starts."""
+    path = spec(folder, "nccl", num_workers=2, model="softmax", dataset="digits", steps=1, transport="collective")
+    said = [one.message for one in problems(load(path, ["worker_ips=['localhost:[2]']"])) if "NCCL" in one.message]
+    if said:
+        session.show("", f"Two workers on one GPU are refused collectives: transport {said[0]}.")
+    else:
+        session.fail("NCCL on one GPU", "is not refused")

@@ -23,6 +23,7 @@ from kuiper.process import Process
 WARM_UP = 3
 MODELS = {"mnist_cnn": ((28, 28), 64), "preact_resnet18": ((3, 32, 32), 32)}
 """Model -> the shape of its images, and the batch of one worker."""
+LAYOUTS = torch.contiguous_format, torch.channels_last
 CLASSES, LR = 10, 0.05
 
 
@@ -64,13 +65,15 @@ def simulated(folder: Path, path: Path) -> tuple[list[float], dict[str, Any]]:
     return [after - before for before, after in zip(times[warm:], times[warm + 1 :], strict=False)], config
 
 
-def plain(config: dict[str, Any], shape: tuple[int, ...], batch: int, device: str) -> Callable[[], None]:
+def plain(
+    config: dict[str, Any], shape: tuple[int, ...], batch: int, device: str, layout: torch.memory_format
+) -> Callable[[], None]:
     """One step of a loop by hand: forward, backward, an SGD step, on `batch` samples that are there already."""
     conf, shape = config["conf"], shape if len(shape) == 3 else (1, *shape)
     random.seed_torch(1, "initial weights")
-    module = factory(conf["model"])(shape, CLASSES).to(device).train()
+    module = factory(conf["model"])(shape, CLASSES).to(device, memory_format=layout).train()
     optimizer = torch.optim.SGD(module.parameters(), lr=LR)
-    x = torch.randn(batch, *shape, device=device)
+    x = torch.randn(batch, *shape, device=device).to(memory_format=layout)
     y = torch.arange(batch, device=device) % CLASSES
     bfloat16 = conf["precision"] == "bfloat16"
 
@@ -91,10 +94,11 @@ def measure(session: Session, folder: Path) -> None:
         "## Training",
         "",
         f"{workers} workers simulated in one process, the average, against one plain loop "
-        "of the same total batch; samples are on the device.",
+        "of the same total batch; samples are on the device. Images a second; kuiper always keeps convolutions "
+        "channels_last. The goal for ResNet-18 is 80% of the faster loop.",
         "",
-        "| model | precision | engine | total batch | ms a simulated step | ms a plain step | ratio |",
-        "|---|---|---|---|---|---|---|",
+        "| model | precision | engine | total batch | simulated | plain | plain, channels_last | of the faster |",
+        "|---|---|---|---|---|---|---|---|",
     )
     for model, (shape, batch) in MODELS.items():
         if session.small:
@@ -118,9 +122,10 @@ def measure(session: Session, folder: Path) -> None:
                     device=session.device,
                 )
                 taken, config = simulated(folder, path)
-                by_hand = session.seconds(plain(config, shape, workers * batch, session.device))
-                ours = statistics.median(taken)
+                total = workers * batch
+                loops = [total / session.seconds(plain(config, shape, total, session.device, one)) for one in LAYOUTS]
+                ours = total / statistics.median(taken)
                 session.show(
-                    f"| {model} | {precision} | {config['conf']['engine']} | {workers * batch} | {1000 * ours:.2f} "
-                    f"| {1000 * by_hand:.2f} | {ours / by_hand:.1f} |"
+                    f"| {model} | {precision} | {config['conf']['engine']} | {total} | {ours:,.0f} "
+                    f"| {loops[0]:,.0f} | {loops[1]:,.0f} | {ours / max(loops):.0%} |"
                 )

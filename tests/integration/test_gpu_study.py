@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,9 @@ def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     assert "## Failed\n\n- nothing" in results and "## Skipped for lack of time\n\n- nothing" in results
     for row in ("| rule | multi_krum |", "| attack | alie, own batches |", "| preact_resnet18 | bfloat16 |", "on cpu, cpu, cpu:"):
         assert row in results
+    for said in ("Gram products (at", "of the copy's bandwidth", "| plain, channels_last |", "1,300 of 2,600 clients", "NCCL needs"):
+        assert said in results
+    assert ("| trimmed_mean | TrMean |" if find_spec("byzfl") else "ByzFL is not installed") in results
 
 
 def test_failures_are_collected_and_what_does_not_fit_is_skipped(tmp_path: Path) -> None:

@@ -1,0 +1,40 @@
+"""Rounds of federated averaging with 1,300 clients each, simulated on the device."""
+
+from __future__ import annotations
+
+import statistics
+from pathlib import Path
+
+from evals.gpu.session import Session
+from evals.gpu.training import samples, simulated, spec
+
+CLIENTS, POPULATION, ROUNDS = 1300, 2600, 3
+
+
+def measure(session: Session, folder: Path) -> None:
+    """Seconds a round, after the first; in small with as many clients and a smaller model."""
+    if not session.fits("federated rounds", 120):
+        return
+    model, shape, steps, batch = ("softmax", (4, 4), 1, 2) if session.small else ("mnist_cnn", (28, 28), 5, 20)
+    data = samples(folder / "federated.npz", shape, POPULATION * batch, 20)
+    path = spec(
+        folder,
+        "federated",
+        algorithm={"fedavg": {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": steps}},
+        num_workers=POPULATION,
+        model=model,
+        dataset={"npz": {"path": str(data)}},
+        batch_size=batch,
+        rounds=ROUNDS,
+        eval_interval=ROUNDS,
+        device=session.device,
+    )
+    taken, config = simulated(folder, path)
+    seconds = statistics.median(taken)
+    session.show(
+        "",
+        "## Federated rounds",
+        "",
+        f"{CLIENTS:,} of {POPULATION:,} clients a round, {steps} x {batch} samples each, {model}, engine "
+        f"{config['conf']['engine']}: {seconds:.2f} s a round, {CLIENTS / seconds:,.0f} clients a second.",
+    )
