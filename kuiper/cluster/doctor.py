@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.checks.datasets import dataset_findings
-from kuiper.cluster.checks.fitness import Finding, common_findings, host_findings
+from kuiper.cluster.checks.fitness import Finding, common_findings, host_findings, node_findings
 from kuiper.cluster.checks.preflight import REMEDY, folder_problem
 from kuiper.cluster.checks.survey import TIMEOUT, Facts, survey
 from kuiper.cluster.hosts.connect import connect
@@ -89,7 +89,7 @@ def examine(spec: Spec) -> list[Finding]:
     findings += common_findings(facts)
     findings += dataset_findings(spec, config, {name: found["path"] for name, found in facts.items()})
     findings += _paths(spec, facts)
-    findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen["base"])]
+    findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen)]
     findings += _here(spec)
     return sorted(findings, key=lambda finding: [*hosts, HERE].index(finding.host))
 
@@ -130,13 +130,23 @@ def _installed(
     return [], trial / "code"
 
 
-def _launcher(spec: Spec, config: Mapping[str, Any], name: str, folder: str) -> list[Finding]:
-    """Check what starts the processes from a host."""
-    address = spec.address(name)
+def _launcher(spec: Spec, config: Mapping[str, Any], name: str, facts: Facts) -> list[Finding]:
+    """Check what starts the processes from a host, and a node on which it starts them."""
+    address = spec.address(name, python=facts["path"])
     try:
-        return [Finding(name, *found) for found in launcher_of(address).check(connect(address), config, folder)]
+        launcher, host = launcher_of(address), connect(address)
+        found = [Finding(name, *one) for one in launcher.check(host, config, facts["base"])]
     except HostError as error:
         return [Finding(name, "launcher", "wrong", error.message.removeprefix(f"{name}: "), error.remedy)]
+    through = launcher.probe_command(config)
+    if not through or any(one.verdict != "ok" for one in found):
+        return found
+    try:
+        node = survey(spec, host, facts["base"], thorough=True, through=through)
+    except HostError as error:  # the node may have been taken meanwhile
+        said = f"not known: {error.message.removeprefix(f'{name}: ')}"
+        return [*found, Finding(name, "node versions", "warning", said, error.remedy)]
+    return [*found, *node_findings(spec, name, facts, node)]
 
 
 def _here(spec: Spec) -> Iterator[Finding]:

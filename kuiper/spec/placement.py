@@ -67,7 +67,7 @@ def assign_processes(
     if simulate:
         [slot] = _slots([spec.runs_on], device) if spec.runs_on else [Slot(LOCAL, device, sys.executable)]
         return [PlacedProcess(FIRST, **slot._asdict())]
-    servers, workers = _slots(spec.ps_ip, device), _slots(spec.worker_ips, device)
+    servers, workers = _slots(spec.ps_ip, "cpu" if spec.slurm_gpus else device), _slots(spec.worker_ips, device)
     role = SERVER if num_servers else OBSERVER
     named = [FIRST, *(f"{FIRST}_{number}" for number in range(2, len(servers) + 1))]
     placed = [

@@ -196,6 +196,7 @@ SLURM: dict[str, Key] = {
     "constraint": Key("text", "features that nodes must have", pattern=WORD, shape="a word"),
     "time": Key("seconds", "time limit; a job with checkpoints is queued again and continues", low=120),
     "cpus": Key("int", "cores of each process; empty: as many as it has threads", low=1, high=4096),
+    "gpus": Key("int", "GPUs of each worker process or simulation; servers get none", low=0, high=1, default=0),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
     "extra": Key(
         "list", "more options of sbatch", items="text", default=[], pattern=r"--?[a-zA-Z][^\x00-\x1f]*", shape="options"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.checks.preflight import MIN_FREE, MIN_FREE_PER_PROCESS
@@ -74,6 +74,26 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         )
 
 
+def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
+    """Check a node of a batch scheduler against its login node, `name`, and against the spec."""
+    if not node["torch"]:
+        yield replace(_torch(name, node), subject="node versions")
+        return
+    there, here = (f"Python {facts['python']}, torch {facts['torch']}" for facts in (node, login))
+    if there == here:
+        yield Finding(name, "node versions", "ok", there)
+    else:
+        remedy = "activate one environment on all of them in setup_commands"
+        yield Finding(name, "node versions", "warning", f"{there}; on the login node {here}", remedy)
+    if spec.slurm_gpus or spec.job_conf.get("device") == "cuda":
+        found = f"torch {node['torch']} finds {node['gpus']} in a worker's task"
+        if node["gpus"]:
+            yield Finding(name, "node gpus", "ok", found)
+        else:
+            remedy = "install a CUDA build of torch" if spec.slurm_gpus else "write `gpus: 1` in launcher.slurm"
+            yield Finding(name, "node gpus", "wrong", found, f"{remedy}, or ask for no GPUs")
+
+
 def _torch(name: str, facts: Facts) -> Finding:
     if facts["torch"]:
         return Finding(name, "torch", "ok", f"{facts['torch']} {facts.get('capability', '')}".rstrip())
@@ -84,7 +104,7 @@ def _torch(name: str, facts: Facts) -> Finding:
 
 def _gpus(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     wanted, there = _wanted(spec, name), facts.get("gpus")
-    if there is None or not wanted:
+    if there is None or not wanted or spec.launcher:  # a login node needs none
         return
     missing = [gpu for gpu in wanted if gpu >= there]
     if missing:

@@ -53,7 +53,15 @@ LONG_WORD = re.compile(r"\S{120,}")
 """Such as the program that an interpreter is given: it says nothing to a reader."""
 
 
-def survey(spec: Spec, host: Host, folder: str, file: str = "", thorough: bool = False, code: str = "") -> Facts:
+def survey(
+    spec: Spec,
+    host: Host,
+    folder: str,
+    file: str = "",
+    thorough: bool = False,
+    code: str = "",
+    through: Sequence[str] = (),
+) -> Facts:
     """Survey a host as its processes would run: after the setup commands, with their interpreter.
 
     The interpreter is the one that the spec names for this host; else the one that the setup commands put first on
@@ -64,6 +72,7 @@ def survey(spec: Spec, host: Host, folder: str, file: str = "", thorough: bool =
         file: a path below it to look for.
         thorough: also import torch and kuiper, which takes seconds.
         code: the folder to import kuiper from.
+        through: a command that runs the survey on another machine, such as `srun`.
 
     Raises:
         HostError: it cannot be reached, has no such interpreter, or a setup command fails.
@@ -76,6 +85,7 @@ def survey(spec: Spec, host: Host, folder: str, file: str = "", thorough: bool =
     env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
     patience = TIMEOUT + (probe.SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
     words = [
+        *through,
         "sh",
         "-c",
         PICK,

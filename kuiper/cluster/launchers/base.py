@@ -78,6 +78,9 @@ class Launcher(Protocol):
             HostError: the host cannot be reached.
         """
 
+    def probe_command(self, config: Mapping[str, Any]) -> list[str]:
+        """Return the words that run a command at once on a worker's node; [] where it has no such way."""
+
     def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
         """Check what it needs there, apart from the host itself; leaves nothing behind.
 

@@ -78,6 +78,9 @@ class Direct:
                 return (result.out or result.err).strip()
         return ""
 
+    def probe_command(self, config: Mapping[str, Any]) -> list[str]:
+        return []
+
     def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
         return []
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
@@ -9,7 +10,7 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Any
 
-from kuiper.cluster.hosts.host import Host, Result
+from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry
@@ -19,6 +20,12 @@ from kuiper.errors import HostError
 WARNING = 90
 """Seconds before the time limit at which Slurm signals the script, which then has the job queued again."""
 PROBE_SECONDS = 20
+PROBE_TIMEOUT = PROBE_SECONDS + ASK_TIMEOUT
+NOT_FOR_PROBES = re.compile(
+    r"-[abdeoHW]|--(array|batch|begin|dependency|error|export|get-user-env|hold|ignore-pbs|kill-on-invalid-dep|mail"
+    r"|no-requeue|ntasks-per|output|parsable|requeue|signal|time-min|wait)"
+)
+"""Options of sbatch that srun lacks or reads otherwise, or that would delay a probe or take its output."""
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
 """Key of launcher.slurm -> option of sbatch."""
 # Variables of a job in which `sbatch` or `srun` runs would be options of theirs.
@@ -85,10 +92,18 @@ class Slurm(Batch):
         finally:
             host.run(["rm", "-rf", "--", str(own)], START_TIMEOUT)
 
+    def probe_command(self, config: Mapping[str, Any]) -> list[str]:
+        extra = [line for line in config["job"]["launcher"]["slurm"]["extra"] if not NOT_FOR_PROBES.match(line)]
+        try:
+            words = [word for line in extra for word in shlex.split(line, comments=True)]
+        except ValueError:  # an open quote, which sbatch reports
+            words = extra
+        return _srun_now(config, [*_per_task(config), *words, "--nodes=1", "--ntasks=1"])
+
     def _probe(self, host: Host, config: Mapping[str, Any], file: PurePosixPath) -> Check:
         """Look from a node, if one is free now, for a file and for the interpreter."""
         test = 'test -e "$1" || { echo "there is no ${1%/*/*}" >&2; exit 3; }; "$2" -I -c ""'
-        done = self._run_now(host, config, ["--ntasks=1"], ["sh", "-c", test, "sh", str(file), host.python])
+        done = host.run([*self.probe_command(config), "sh", "-c", test, "sh", str(file), host.python], PROBE_TIMEOUT)
         said = (done.err.strip().splitlines() or [""])[0]
         if not done.code:
             return Check("nodes", "ok", f"share {file.parents[1]} and {host.python}")
@@ -99,18 +114,25 @@ class Slurm(Batch):
     def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:
         names = ",".join(node.partition(".")[0] for node in nodes)  # as Slurm has them
         where = [f"--nodelist={names}", f"--nodes={len(nodes)}", "--ntasks-per-node=1"]
-        done = self._run_now(host, config, where, [host.python, "-I", host.agent, *words])
+        done = host.run([*_srun_now(config, where), host.python, "-I", host.agent, *words], PROBE_TIMEOUT)
         if done.code:
             said = (done.err.strip().splitlines() or [f"exit code {done.code}"])[0]
             raise HostError(f"{names}: {said}", "try again once these nodes are up and free")
         return done.out.splitlines()
 
-    def _run_now(self, host: Host, config: Mapping[str, Any], where: Sequence[str], words: Sequence[str]) -> Result:
-        """Run a command as a job of its own, if there is room for it within PROBE_SECONDS."""
-        chosen = config["job"]["launcher"]["slurm"]
-        options = [f"--{option}={chosen[key]}" for key, option in OPTIONS.items() if chosen[key]]
-        srun = [*clean("srun"), *where, "--time=1", f"--immediate={PROBE_SECONDS}", "--input=none", *options]
-        return host.run([*srun, *words], PROBE_SECONDS + ASK_TIMEOUT)
+
+def _srun_now(config: Mapping[str, Any], more: Sequence[str]) -> list[str]:
+    """Return the words that run a command as a job of its own, if there is room for it within PROBE_SECONDS."""
+    chosen = config["job"]["launcher"]["slurm"]
+    options = [f"--{option}={chosen[key]}" for key, option in OPTIONS.items() if chosen[key]]
+    return [*clean("srun"), *options, *more, "--time=1", f"--immediate={PROBE_SECONDS}", "--input=none", "--quiet"]
+
+
+def _per_task(config: Mapping[str, Any]) -> list[str]:
+    """Return the options for the cores and the GPU of a worker."""
+    chosen = config["job"]["launcher"]["slurm"]
+    gpus = [f"--gpus-per-task={chosen['gpus']}"] if chosen.get("gpus") else []
+    return [f"--cpus-per-task={chosen['cpus'] or config['conf']['threads']}", *gpus]
 
 
 def clean(command: str) -> list[str]:
@@ -119,13 +141,18 @@ def clean(command: str) -> list[str]:
 
 
 def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> str:
-    """Return the script that `sbatch` is given."""
-    job, conf = config["job"], config["conf"]
+    """Return the script that `sbatch` is given.
+
+    With GPUs only the workers are tasks, and servers run beside them (see remote/batch.py). Asked for fewer GPUs than
+    tasks, Slurm may give the cores on one node and the GPUs on another.
+    """
+    job = config["job"]
     chosen = job["launcher"]["slurm"]
+    tasks = chosen["workers"] if chosen.get("gpus") and job["mode"] == "cluster" else len(folders)
     options = [
         f"--job-name={job['run_id']}",
-        f"--ntasks={len(folders)}",
-        f"--cpus-per-task={chosen['cpus'] or conf['threads']}",
+        f"--ntasks={tasks}",
+        *_per_task(config),
         *(f"--{option}={chosen[key]}" for key, option in OPTIONS.items() if chosen[key]),
         *([f"--time={_minutes(chosen['time'])}", f"--signal=B:USR1@{WARNING}"] if chosen["time"] else []),
         "--no-kill",  # when a node is lost the server decides if the job can go on

@@ -16,11 +16,13 @@ import time
 from .files import read, say, write, write_bytes
 from .folders import in_hand, plan_of, write_end
 from .look import newest_checkpoint
-from .names import PROGRAM, STATE_FILES
+from .names import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
 from .task import interrupted
 
 SWEEP_SECONDS = 60
 POLL = 0.1
+OF_WORKERS = "SLURM_GPU", "SLURM_TRES_", "SLURM_CPUS_PER_", "SLURM_MEM_PER_", "SLURM_NTASKS_PER_"
+"""Beginnings of the variables from which `srun` takes what each task needs."""
 RESUME = "resume"
 """The last word of the command of a process that continues (see kuiper.run)."""
 
@@ -34,8 +36,11 @@ def main(folders: list[str]) -> int:
     cancelled: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: cancelled.append(number))
     signal.signal(signal.SIGUSR1, lambda *_: interrupt(folders))
-    srun = ["srun", "--input=none", "--cpus-per-task=%s" % os.environ.get("SLURM_CPUS_PER_TASK", "1")]
-    call_apart([*srun, "--no-kill", "--kill-on-bad-exit=0", "--wait=0", *here, "task", *folders])
+    for ended in [start_apart([*srun, *here, "task", *folders]) for srun in steps(len(folders))]:
+        os.read(ended, 1)
+        os.close(ended)
+        if not cancelled and not any(os.path.exists(os.path.join(server, name)) for name in STATE_FILES):
+            write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
     if cancelled:  # tasks have cleaned up, and Slurm starts nothing more
         return 1
     clean_up(here, job, os.path.basename(os.path.dirname(server)))
@@ -51,16 +56,33 @@ def main(folders: list[str]) -> int:
     return 0 if end.get("reason") == "finished" else int(end.get("code") or 1)
 
 
-def call_apart(words: list[str]) -> None:
-    """Run a command to its end, not as a descendant of this process.
+def steps(processes: int) -> list[list[str]]:
+    """Return the `srun` of each step: one for all processes, unless only the workers are tasks of the job.
+
+    Servers are then the first step, without GPUs, on the cores that the job has on this node.
+    """
+    srun = ["srun", "--input=none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0"]
+    tasks = [*srun, "--cpus-per-task=%s" % os.environ.get("SLURM_CPUS_PER_TASK", "1")]
+    servers = processes - int(os.environ.get("SLURM_NTASKS", processes))
+    if servers <= 0:
+        return [tasks]
+    unset = [word for name in os.environ if name.startswith(OF_WORKERS) for word in ("-u", name)]
+    where = ["--nodes=1", "--nodelist=" + os.environ["SLURMD_NODENAME"], "--ntasks=%d" % servers]
+    return [
+        ["env", *unset, *srun, *where, "--overlap", "--overcommit", "--gres=none", "--mem=0"],
+        ["env", "%s=%d" % (FIRST_RANK, servers), *tasks, "--overlap"],
+    ]
+
+
+def start_apart(words: list[str]) -> int:
+    """Start a command, not as a descendant of this process; return a pipe that closes at its end.
 
     `scancel` sends TERM to all descendants, and `srun` then KILLs its tasks before they can end in order.
     """
     ended, held = os.pipe()
     subprocess.call(["sh", "-c", '"$@" &', "sh", *words], pass_fds=[held], start_new_session=True)
     os.close(held)
-    os.read(ended, 1)
-    os.close(ended)
+    return ended
 
 
 def interrupt(folders: list[str]) -> None:

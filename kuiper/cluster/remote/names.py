@@ -26,3 +26,5 @@ STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endp
 """Files that say how far a process has come; `renew` removes them."""
 PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop"
 """Files that are not brought to the submitter."""
+FIRST_RANK = "KUIPER_FIRST_RANK"
+"""Variable with the rank of the first task of a step of a Slurm job."""

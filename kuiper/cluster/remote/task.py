@@ -11,7 +11,7 @@ import time
 from .files import read
 from .folders import plan_of, write_end
 from .marker import marked, sweep
-from .names import CANNOT_START, ENDPOINT, PROCESS_MARKER, RANK, RUN_MARKER
+from .names import CANNOT_START, ENDPOINT, FIRST_RANK, PROCESS_MARKER, RANK, RUN_MARKER
 from .start import agent_of
 from .sweep import GRACE
 
@@ -27,6 +27,7 @@ def main(folders: list[str]) -> int:
     """
     job = os.environ.get("SLURM_JOB_ID")  # None of another scheduler, which starts a job once only
     rank, server = int(os.environ[RANK if job is None else "SLURM_PROCID"]), folders[0]
+    rank += int(os.environ.pop(FIRST_RANK, "0"))
     start = {
         "host": os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or os.uname().nodename,
         "start": "%s.%s" % (job, os.environ.get("SLURM_RESTART_COUNT", "0")),

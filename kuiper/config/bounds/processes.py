@@ -38,7 +38,7 @@ def pool(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> No
 
 
 def device(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that the device agrees with the GPUs that hosts name."""
+    """Check that the device agrees with the GPUs that hosts name or Slurm gives."""
     named = [entry.host for entry in (*spec.ps_ip, *spec.worker_ips) if entry.gpus]
     if conf["device"] == "cpu" and named and not simulate:
         report(
@@ -46,6 +46,9 @@ def device(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             f"is cpu, and ps_ip or worker_ips name GPUs of {named[0]}",
             "leave device out, or write host:n for n processes without GPUs of their own",
         )
+    if spec.slurm_gpus and default_device(conf) == "cpu":
+        key = "device" if conf["device"] == "cpu" else "pool"
+        report(key, f"is {conf[key]}, which uses no GPU, and launcher.slurm.gpus is 1", "leave one of the two out")
 
 
 def ports(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
