@@ -78,7 +78,7 @@ def share_kernels(lab: Lab) -> None:
         Path(host.home, ".cache", "kuiper").symlink_to(cache)
 
 
-def slurm_lab_or_skip(nodes: int, **options: str) -> SlurmLab:
+def slurm_lab_or_skip(nodes: int, **options: str | int) -> SlurmLab:
     """A Slurm cluster, unless this machine lets nobody have one."""
     if problem := slurm_lab.lacking():
         pytest.skip(problem)

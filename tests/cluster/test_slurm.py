@@ -5,24 +5,28 @@ from __future__ import annotations
 import json
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from kuiper.cluster.remote import marker
 from kuiper.cluster.remote.files import read
-from tests.cluster.conftest import slurm_lab_or_skip
-from tests.cluster.jobs import LONG, nothing_left, status, submit
+from tests.cluster.conftest import share_kernels, slurm_lab_or_skip
+from tests.cluster.jobs import LONG, SHORT, nothing_left, status, submit
+from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration.jobs import manager
+from tests.integration import forked
+from tests.integration.jobs import manager, trajectory, write_spec
 from tests.integration.test_faults import wait_for
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, "silence": 5}
 step, trains = Site().step, Site().trains
+EXAMPLE = Path(__file__).parents[2] / "configs" / "slurm_example.yml"
 STRAYS = ["setsid -f sleep 987", "trap '' TERM; setsid -f sleep 987; trap - TERM"]
 
 
@@ -105,3 +109,103 @@ def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None
     assert manager("resume", "day").returncode == 0
     trains(job)
     assert manager("stop", "day").returncode == 0
+
+
+def output(*words: str) -> str:
+    done = manager(*words)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def verdicts(path: Path, *words: str) -> dict[str, str]:
+    done = manager("doctor", str(path), "--json", *words)
+    print(done.stdout, done.stderr)
+    return {one["subject"]: one["verdict"] for one in json.loads(done.stdout)}
+
+
+@pytest.fixture
+def login(slurm: SlurmLab, tmp_path: Path, trust: Callable[[Lab], None], monkeypatch: pytest.MonkeyPatch) -> Iterator[Lab]:
+    """A login node, and a submitter that reaches Slurm through it only."""
+    if SSHD is None:
+        pytest.skip("there is no sshd: install openssh-server")
+    monkeypatch.delenv("SLURM_CONF")
+    lab = Lab.up(slurm.folder / "login", 1)
+    [host] = lab.hosts
+    wait_for(lambda: host.listens and Path(host.folder, "sshd.pid").read_text())
+    host.stop()
+    conf = Path(host.folder, "sshd_config")
+    conf.write_text(conf.read_text().replace("SetEnv ", f"SetEnv SLURM_CONF={slurm.conf} "))
+    host.start()
+    share_kernels(lab)
+    trust(lab)
+    yield lab
+    lab.down()
+
+
+def test_a_study_through_a_login_node(slurm: SlurmLab, login: Lab, tmp_path: Path) -> None:
+    """The example as a study: it runs while the submitter is away, one job at a time, and ends in a report."""
+    [host], path, gate = login.hosts, tmp_path / "conf.yml", tmp_path / "gate"
+    example = yaml.safe_load(EXAMPLE.read_text())
+    example["launcher"]["slurm"] |= {"partition": "all", "workers": 1, "login": {"host": host.address, "port": host.port}}
+    example["setup_commands"] += [f'until [ "$KUIPER_PROCESS" != ps ] || [ -e "{gate}" ]; do sleep 0.1; done']
+    path.write_text(yaml.safe_dump(example | {
+        "auth": login.spec("")["auth"], "log_path": str(tmp_path / "logs"), "job_conf": {**SHORT, "seed": [1, 2]},
+        "study": {"grid": {"batch_size": [4, 8]}, "parallel": 1}}))
+    found = verdicts(path)
+    assert "wrong" not in found.values() and found["slurm"] == found["nodes"] == found["node versions"] == "ok"
+    assert "#SBATCH --partition=all" in output("plan", str(path))
+
+    jobs = submit(path)
+    wait_for(lambda: [slurm.job(job["run_id"], "%T", "%r") for job in jobs] == ["RUNNING|None", *["PENDING|Dependency"] * 3])
+    host.stop()
+    gate.touch()
+    wait_for(lambda: not slurm.run("squeue", "-h"), 300)
+    assert [slurm.job(job["run_id"]) for job in jobs] == ["COMPLETED"] * 4
+    host.start()
+
+    output("wait", "slurm-example")
+    output("collect", "slurm-example")
+    report = json.loads(output("report", "slurm-example", "-o", "report.md", "--json"))
+    assert report["runs"] == 4 and "| batch_size" in Path(report["output"]).read_text()
+    assert any(Path(file).suffix in (".png", ".svg") and Path(file).stat().st_size for file in report["files"])
+
+
+def test_five_nodes_train_to_the_end_with_the_bits_of_a_simulation(slurm: SlurmLab, tmp_path: Path) -> None:
+    conf = {**SHORT, "num_workers": 4, "engine": "sequential"}
+    job = submit(Slurm(slurm).spec(tmp_path, "five", conf, workers=4))
+    output("wait", "five")
+    wait_for(lambda: slurm.job(job["run_id"]) == "COMPLETED")
+    assert states("five") == ["SUCCEEDED"] * 6
+    assert sorted(process["host"] for process in status("five")["processes"]) == slurm.nodes
+    assert trajectory(job["run_dir"]) == trajectory(forked.follow(write_spec(tmp_path, "alone", conf, 0), simulate=True))
+
+
+@pytest.fixture
+def wide(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
+    """A cluster of three nodes with more cores than GPUs."""
+    lab = slurm_lab_or_skip(3, cpus=4)
+    monkeypatch.setenv("SLURM_CONF", str(lab.conf))
+    yield lab
+    lab.down()
+
+
+def test_each_worker_has_a_gpu_and_the_server_none(wide: SlurmLab, tmp_path: Path) -> None:
+    """Slurm hands out GPUs that torch does not find: `doctor` says so, and `device: auto` trains without them."""
+    note = f'echo "$SLURMD_NODENAME:${{SLURM_STEP_GPUS:+$CUDA_VISIBLE_DEVICES}}" > "{tmp_path}/$KUIPER_PROCESS.gpu"'
+    options = {"workers": 4, "gpus": 1, "extra": ["--exclude n0", "--no-requeue"]}
+    path = write_spec(tmp_path, "gpus", CONF, 0, ps_ip=[], launcher={"slurm": options},
+                      setup_commands=[note, "export CUDA_VISIBLE_DEVICES="])
+    found = verdicts(path, "-o", "device=cuda")
+    assert [subject for subject, verdict in found.items() if verdict == "wrong"] == ["node gpus"]
+    assert (tmp_path / "survey.gpu").read_text() == "n1:0\n"
+    [planned] = json.loads(output("plan", str(path), "--json"))
+    assert [process["device"] for process in planned["hosts"][0]["processes"]] == ["cpu", *["auto"] * 4]
+    assert "launcher.slurm.gpus" in manager("check", str(path), "-o", "device=cpu").stderr
+
+    job = submit(path)
+    trains(job)
+    assert (tmp_path / "ps.gpu").read_text() == "n1:\n"
+    assert sorted(file.read_text().strip() for file in tmp_path.glob("worker_*.gpu")) == ["n1:0", "n1:1", "n2:0", "n2:1"]
+    output("stop", "gpus")
+    assert states("gpus") == ["STOPPED"] * 6 and "error" not in Path(job["run_dir"], "slurm.log").read_text()
+    nothing_left(job)
