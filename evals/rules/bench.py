@@ -1,7 +1,7 @@
 """Speed and memory of every rule, beside ByzFL 0.0.11 and beside what its arithmetic cannot do without.
 
     python -m evals.rules.bench               # all: two sizes, growth, memory; half an hour
-    python -m evals.rules.bench --quick       # the two sizes with few passes
+    python -m evals.rules.bench --quick       # the two sizes only
 
 Writes avx512.json or avx2.json, by what this processor has, and from it a table and a plot of the same name.
 """
@@ -33,10 +33,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--threads", type=int, default=2)
-    parser.add_argument("--passes", type=int, default=5)
+    parser.add_argument("--passes", type=int, default=15)
     parser.add_argument("--only", nargs="*", default=[pair.name for pair in PAIRS])
     options = parser.parse_args()
-    passes = 3 if options.quick else options.passes
     found: dict[str, Any] = {"threads": options.threads, "sizes": [], "growth": [], "memory": []}
     pairs = [pair for pair in PAIRS if pair.name in options.only]
 
@@ -46,7 +45,7 @@ def main() -> None:
 
     for pair in pairs:
         for size in [*SIZES, SUBSETS] if pair.kind == "search" else SIZES:
-            add("sizes", "times", pair, size, passes)
+            add("sizes", "times", pair, size, options.passes)
     for pair in pairs if not options.quick else ():
         add("memory", "memory", pair, SIZES[0], 1)
     for size in sorted({*WIDTHS, *HEIGHTS}, key=lambda size: size[0] * size[1]):

@@ -53,7 +53,7 @@ def times(name: str, rows: torch.Tensor, f: int, passes: int, byzfl: bool) -> di
     taken = {"first": [1000 * (time.perf_counter() - first)]}
     for turn in range(passes):
         for who, call in calls.items():
-            if turn and who == "byzfl" and taken[who][0] > 20_000:
+            if turn and who == "byzfl" and sum(taken[who]) > 2000:  # milliseconds
                 continue
             began = time.perf_counter()
             call(rows)

@@ -10,7 +10,7 @@ from typing import Any
 from evals.rules.measure import summary
 from evals.rules.pairs import BY_NAME, ONCE
 
-DISTANCES, MIXES = "1.5 (read + Gram)", "1.5 (read + Gram + product)"
+DISTANCES, MIXES = "1.2 (read + Gram)", "1.2 (read + Gram + product)"
 
 
 def report(found: dict[str, Any], result: Path) -> None:
@@ -49,7 +49,7 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
         if "refused" in taken:
             lines.append(f"| {pair.name} | refused | | | | | |")
             continue
-        bound, said = 1.5 * (taken["read"] + taken.get("gram", 0) + taken.get("product", 0)), DISTANCES
+        bound, said = 1.2 * (taken["read"] + taken.get("gram", 0) + taken.get("product", 0)), DISTANCES
         if pair.kind == "mixes":
             said = MIXES
         elif pair.kind in ("reads", "columns"):

@@ -60,3 +60,13 @@ def _try(model: nn.Module, name: str, shape: tuple[int, ...]) -> None:
             "choose a network for small images, such as resnet18, or a dataset with larger ones",
         ) from error
     model.train()
+
+
+def resnet18(shape: tuple[int, ...], classes: int) -> nn.Module:
+    """ResNet-18 (He et al. 2016); see `torchvision_model`."""
+    return torchvision_model(shape, classes, "resnet18")
+
+
+def resnet50(shape: tuple[int, ...], classes: int) -> nn.Module:
+    """ResNet-50 (He et al. 2016); see `torchvision_model`."""
+    return torchvision_model(shape, classes, "resnet50")

@@ -46,7 +46,7 @@ def test_options(tmp_path: Path, option: str, remedy: str) -> None:
 
 
 @pytest.mark.parametrize(("conf", "remedy"), [
-    ({"lr": 0.1}, "write `optimizer: {sgd: {lr: ...}}`"), ({"eps": 3}, "attack cut, dissensus, empire, ipm, of optim"),
+    ({"lr": 0.1}, "write `optimizer: {sgd: {lr: ...}}`"), ({"eps": 3}, "empire, full_gradient_negation, ipm, of optim"),
     ({"lr": 0.1, "optimizer": {"adam": {"beta1": 0.8}}}, "write `optimizer: {adam: {lr: ...}}`"),
     ({"mlp": {"hidden": [3]}}, "write `model: {mlp: {...}}`"), ({"median": None}, "write `aggregator: median`"),
     ({"optimizer": {"sgd": {"batch_size": 1}}}, "write `batch_size: ...` beside optimizer"),

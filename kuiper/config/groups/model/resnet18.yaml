@@ -1,6 +1,5 @@
-_target_: kuiper.models.torchvision_model.torchvision_model
+_target_: kuiper.models.torchvision_model.resnet18
 _doc_: torchvision's ResNet-18, untrained
 _engine_: sequential
 _image_: {}
 _losses_: [cross_entropy, mse, bce]
-name: resnet18
