@@ -6,7 +6,9 @@ study:
     algorithm.clients_per_round: [10, 100, 1000]
     selector: [random, oort, {oort: {pacer_delta: 0}}, {oort: {alpha: 0}}]
     seed: [1, 2, 3, 4, 5]
-  exclude: [{algorithm.clients_per_round: 1000, selector: [{oort: {pacer_delta: 0}}, {oort: {alpha: 0}}]}]
+  exclude:
+    - {algorithm.clients_per_round: 1000, selector: [{oort: {pacer_delta: 0}}, {oort: {alpha: 0}}]}
+    - {algorithm.clients_per_round: 1000, seed: [4, 5]}
 job_conf:
   algorithm: {fedavg: {overcommit: 1.3, local_steps: 20}}
   num_workers: 14000
