@@ -102,3 +102,19 @@ def test_what_it_means(facts: dict[str, Any], entry: Entry | None, state: State,
     seen = process_status("ps", "login", Slurm().facts(facts, entry, 1000.0), "here", 1000.0)
     assert (seen.state, seen.reason) == (state, reason) and seen.reached
     assert seen.alive is (entry is not None and not state.final) and seen.host == ("n3" if facts["agent"] else "login")
+
+
+def test_the_agent_is_sent_before_a_job_can_start() -> None:
+    done: list[str] = []
+
+    class Login:
+        @property
+        def agent(self) -> None:
+            done.append("agent")
+
+        def run(self, words: list[str], timeout: float) -> Result:
+            done.extend(word for word in words if word == "sbatch")
+            return Result(0, "7", "")
+
+    Slurm().start(Login(), ["/runs/job/1/ps"])
+    assert done == ["agent", "sbatch"]

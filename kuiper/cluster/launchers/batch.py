@@ -146,6 +146,7 @@ class Batch(Direct):
         self.jobs(host, ["none"])
 
     def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
+        _ = host.agent  # sends it: the scripts name it, and the first one may start at once
         numbers: list[str] = []
         for run_dir in dict.fromkeys(PurePosixPath(folder).parent for folder in folders):
             after = numbers[-at_once] if 0 < at_once <= len(numbers) else ""
