@@ -19,7 +19,7 @@ from torch import Tensor
 from kuiper import registry
 from kuiper.aggregation import kernels
 from kuiper.aggregation.gram import GramView, gram
-from kuiper.attacks._moments import shifted
+from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.errors import JobFailed
 
 if TYPE_CHECKING:
@@ -37,7 +37,8 @@ class Line:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
         rule: the receiver's; only copies of its state are touched.
-        mean_d, deviation_d, along_d: mu, the honest rows' deviation from it, and v, (d,) float64.
+        mean_d, deviation_d, along_d: mu, the honest rows' deviation from it, and v, (d,) float64. The deviation
+            guides the sample; None takes that of a few rows, if a sample is needed.
         from_origin: the line leads through the origin, not through mu.
     """
 
@@ -47,13 +48,22 @@ class Line:
         count: int,
         rule: Rule | SplitRule,
         mean_d: Tensor,
-        deviation_d: Tensor,
+        deviation_d: Tensor | None,
         along_d: Tensor,
         from_origin: bool = False,
     ) -> None:
         parts = rule.parts(honest_hd.shape[1]) if hasattr(rule, "parts") else [(rule, slice(None))]
         self._parts = [
-            Part(honest_hd[:, c], count, one, mean_d[c], deviation_d[c], along_d[c], from_origin) for one, c in parts
+            Part(
+                honest_hd[:, c],
+                count,
+                one,
+                mean_d[c],
+                None if deviation_d is None else deviation_d[c],
+                along_d[c],
+                from_origin,
+            )
+            for one, c in parts
         ]
 
     def moved(self, t: float) -> float:
@@ -80,7 +90,7 @@ class Part:
         count: int,
         rule: Rule,
         mean_d: Tensor,
-        deviation_d: Tensor,
+        deviation_d: Tensor | None,
         along_d: Tensor,
         from_origin: bool,
     ) -> None:
@@ -148,7 +158,8 @@ class Part:
         """
         if len(self.mean_d) <= 4 * SAMPLED:
             return None
-        columns, shares = kernels.sampled_columns(self.deviation_d, self.along_d, SAMPLED)
+        deviation_d = mean_and_deviation(self.honest_hd[:4])[1] if self.deviation_d is None else self.deviation_d
+        columns, shares = kernels.sampled_columns(deviation_d, self.along_d, SAMPLED)
         return columns, 1 / np.sqrt(SAMPLED * shares)
 
     @cached_property

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from torch import Tensor
 
-from kuiper.attacks._moments import mean_and_deviation, shifted
+from kuiper.attacks._moments import mean, mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 
 if TYPE_CHECKING:
@@ -38,10 +38,10 @@ def optimal_ipm(honest_hd: Tensor, count: int, *, rule: Rule, limit: float = 10.
     Raises:
         JobFailed: there is no honest row.
     """
-    mean_d, deviation_d = mean_and_deviation(honest_hd)
+    mean_d = mean(honest_hd)
     if not count:
         return honest_hd.new_empty((0, honest_hd.shape[1]))
-    line = Line(honest_hd, count, rule, mean_d, deviation_d, mean_d, from_origin=True)
+    line = Line(honest_hd, count, rule, mean_d, None, mean_d, from_origin=True)
     eps = maximum(lambda eps: line.moved(-eps), limit, evaluations, float(mean_d.norm()))
     return shifted(mean_d, mean_d, -1 - eps, honest_hd.dtype).expand(count, -1)
 
