@@ -28,10 +28,12 @@ def row(name: str, runs: dict[str, Run], baseline: dict[str, Run]) -> tuple[str,
     first = {seed: time_to_accuracy(run, targets[seed]) for seed, run in baseline.items()}
     ratios = [(first[seed] or 0) / time if time else 0.0 for seed, time in times.items()]
     reached = [time / 3600 for time in times.values() if time is not None]
+    rounds = [runs[seed].rounds[runs[seed].clock.index(time)] for seed, time in times.items() if time is not None]
     cells = [
         name,
         f"{mean(run.values[-1] for run in runs.values()):.1f}",
         f"{mean(run.clock[-1] for run in runs.values()) / 3600:.2f}",
+        f"{mean(rounds):.0f}" if rounds else "never",
         f"{mean(reached):.2f}" if reached else "never",
         f"{len(reached)} of {len(runs)}",
         f"{mean(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
@@ -46,9 +48,10 @@ def main() -> None:
         name: {runs.axis(run, "seed"): run for run in runs.where({"selector": name})} for name in runs.axes["selector"]
     }
     print(
-        "| selector | final accuracy, % | hours of all rounds | hours to the target | reached | times sooner (range) |"
+        "| selector | final accuracy, % | hours of all rounds | rounds to the target | hours to it | reached "
+        "| times sooner (range) |"
     )
-    print("|---|---|---|---|---|---|")
+    print("|---|---|---|---|---|---|---|")
     sooner = {}
     for name, some in of.items():
         line, sooner[name] = row(name, some, of["random"])
