@@ -10,7 +10,8 @@ import ssl
 from collections.abc import Callable
 
 _MOST_AT_ONCE = 1 << 30
-"""Bytes that one call receives at most: OpenSSL counts in a C int."""
+"""Bytes that one call receives at most: some systems count in a C int."""
+_RECORD_BYTES = 16384
 _RECORDS_A_TURN = 64
 _turns: queue.SimpleQueue[None] = queue.SimpleQueue()
 for _ in range(os.cpu_count() or 1):
@@ -49,27 +50,34 @@ class _Decrypting:
     def __init__(self, connection: ssl.SSLSocket) -> None:
         connection.setblocking(False)
         self._connection = connection
-        self._recv_into = connection.recv_into
+        # `recv_into` makes three calls in Python on its way here, a tenth of the time that a record takes.
+        self._read = connection._sslobj.read  # type: ignore[attr-defined]
         self._problem = 0
         """The connection's error, which Python reports as an end of file (SSL_read_ex returns 0)."""
         self._readable = select.poll()
         self._readable.register(connection, select.POLLIN)
 
     def __call__(self, view: memoryview) -> int:
-        got, size = 0, len(view)
+        got = self._fill(view)
+        if got < len(view) and self._problem:
+            raise OSError(self._problem, os.strerror(self._problem))
+        return got
+
+    def _fill(self, view: memoryview) -> int:
+        got, size, read = 0, len(view), self._read
         while got < size:
             _turns.get()
             try:
                 for _ in range(_RECORDS_A_TURN):
-                    count = self._recv_into(view[got:], min(size - got, _MOST_AT_ONCE))
-                    if not count and self._problem:
-                        raise OSError(self._problem, os.strerror(self._problem))
+                    count = read(_RECORD_BYTES, view[got:])  # or as many as the view has
                     got += count
                     if not count or got == size:
                         return got
                 continue
             except ssl.SSLWantReadError:
                 pass
+            except ssl.SSLEOFError:
+                return got
             finally:
                 _turns.put(None)
             [(_, events)] = self._readable.poll()
