@@ -59,6 +59,22 @@ GresTypes=gpu
 NodeName=n[0-{last}] NodeHostname=localhost NodeAddr=127.0.0.1 Port=[{first}-{end}] CPUs={cpus} RealMemory=4000 Gres=gpu:2
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 """
+ACCOUNTING = """
+AccountingStorageType=accounting_storage/slurmdbd
+AccountingStoragePort={port}
+AccountingStoragePass={folder}/munge/sock
+AccountingStorageEnforce=associations
+MinJobAge=2
+"""
+SLURMDBD = """
+AuthInfo=socket={folder}/munge/sock
+DbdHost=localhost
+DbdPort={port}
+SlurmUser=root
+PidFile={folder}/slurmdbd.pid
+StorageType=accounting_storage/mysql
+StorageUser=root
+"""
 NODE = """
 hostname {name}; mount --bind {folder}/{name}.boot /proc/sys/kernel/random/boot_id
 slurmd -D -N {name} & wait
@@ -96,12 +112,13 @@ class SlurmLab:
         folder: a new one for all files; its path must be short, as a socket is in it.
         cpus: of each node, which may be more than this machine has.
         track: how Slurm finds the processes of a job, linuxproc or cgroup.
+        accounts: keep jobs in a database, for `sacct`, and have the controller forget them soon. `root` is the only account.
 
     Raises:
         Unusable: a daemon ends or does not answer, or no job can run.
     """
 
-    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc") -> None:
+    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False) -> None:
         self.folder, self.nodes = folder, [f"n{number}" for number in range(nodes)]
         self.conf = folder / "slurm.conf"
         self.env = {**os.environ, "PATH": PATH, "SLURM_CONF": str(self.conf)}
@@ -112,9 +129,9 @@ class SlurmLab:
         (folder / "munge").chmod(0o711)
         (folder / "munge" / "key").write_bytes(os.urandom(128))
         (folder / "munge" / "key").chmod(0o600)
-        (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\nCgroupAutomount=yes\n")  # slurmd starts one anyway
+        (folder / "cgroup.conf").write_text(_cgroup_conf())  # slurmd starts one anyway
         (folder / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")  # GPUs to Slurm only
-        port = _free_ports(nodes + 1)
+        port = _free_ports(nodes + 2)
         self.conf.write_text(CONF.format(
             folder=folder, port=port, last=nodes - 1, first=port + 1, end=port + nodes, cpus=cpus, track=track))
         munge = [f"--{name}={folder}/munge/{file}" for name, file in
@@ -122,6 +139,8 @@ class SlurmLab:
         try:
             self.start("munged", "munged", "--foreground", *munge)
             self.until((folder / "munge" / "sock").exists, "munged does not listen")
+            if accounts:
+                self.start_accounting(port + nodes + 1)
             self.start_controller()
             for node in self.nodes:
                 self.heal(node)
@@ -181,6 +200,22 @@ class SlurmLab:
         process.kill()
         process.wait()
 
+    def start_accounting(self, port: int) -> None:
+        if not all(shutil.which(name, path=PATH) for name in ("slurmdbd", "mariadbd")):
+            raise Unusable("it has no database: install slurmdbd and mariadb-server")
+        data, conf = self.folder / "database", self.folder / "slurmdbd.conf"
+        data.mkdir(0o700)
+        self.env["MYSQL_UNIX_PORT"] = f"{data}/sock"
+        self.run("mariadb-install-db", "--no-defaults", f"--datadir={data}", "--skip-test-db")
+        self.start("mariadbd", "mariadbd", "--no-defaults", "--user=root", f"--datadir={data}", "--skip-networking")
+        self.until((data / "sock").exists, "mariadbd does not listen")
+        conf.write_text(SLURMDBD.format(folder=self.folder, port=port))
+        conf.chmod(0o600)
+        self.conf.write_text(self.conf.read_text() + ACCOUNTING.format(folder=self.folder, port=port))
+        self.start("slurmdbd", "slurmdbd", "-D")
+        self.until(lambda: "root" in self.run("sacctmgr", "-n", "list", "account"), "slurmdbd does not answer")
+        self.run("sacctmgr", "-i", "add", "cluster", "lab")
+
     def start_controller(self) -> None:
         self.start("slurmctld", "slurmctld", "-D")
         self.until(lambda: "UP" in self.run("scontrol", "ping"), "slurmctld does not answer")
@@ -223,6 +258,17 @@ class SlurmLab:
                 with suppress(OSError):
                     os.rmdir(path)
         shutil.rmtree(self.folder, ignore_errors=True)
+
+
+def version() -> str:
+    """Slurm's release, as 22.05."""
+    said = subprocess.run(["slurmd", "-V"], env={"PATH": PATH}, capture_output=True, text=True).stdout
+    return said.split()[-1][:5]
+
+
+def _cgroup_conf() -> str:
+    release = version()
+    return ("CgroupPlugin=cgroup/v1\n" if release >= "21.08" else "") + ("CgroupAutomount=yes\n" if release < "23.11" else "")
 
 
 def _free_ports(count: int) -> int:
