@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from typing import Annotated
 
 import typer
 
@@ -17,6 +18,7 @@ def doctor(
     override: Override = [],  # noqa: B006 - Typer copies it
     servers: Servers = None,
     workers: Workers = None,
+    probe: Annotated[bool, typer.Option("--probe", help="Also check a node of Slurm, in two short jobs.")] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
@@ -27,7 +29,7 @@ def doctor(
     from kuiper.config.load import load
     from kuiper.errors import HostError
 
-    findings = examine(load(path, override, servers=servers, workers=workers))
+    findings = examine(load(path, override, servers=servers, workers=workers), probe)
     wrong = [finding for finding in findings if finding.verdict == "wrong"]
     if as_json:
         print_json([asdict(finding) for finding in findings])

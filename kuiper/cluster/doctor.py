@@ -70,8 +70,11 @@ while True:
 """
 
 
-def examine(spec: Spec) -> list[Finding]:
+def examine(spec: Spec, probe: bool = False) -> list[Finding]:
     """Check every host and this machine; returns the findings, host by host.
+
+    Args:
+        probe: also check a node of a batch scheduler, in short jobs.
 
     Raises:
         SpecError: the spec is wrong.
@@ -89,7 +92,7 @@ def examine(spec: Spec) -> list[Finding]:
     findings += common_findings(facts)
     findings += dataset_findings(spec, config, {name: found["path"] for name, found in facts.items()})
     findings += _paths(spec, facts)
-    findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen)]
+    findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen, probe)]
     findings += _here(spec)
     return sorted(findings, key=lambda finding: [*hosts, HERE].index(finding.host))
 
@@ -130,16 +133,16 @@ def _installed(
     return [], trial / "code"
 
 
-def _launcher(spec: Spec, config: Mapping[str, Any], name: str, facts: Facts) -> list[Finding]:
+def _launcher(spec: Spec, config: Mapping[str, Any], name: str, facts: Facts, probe: bool) -> list[Finding]:
     """Check what starts the processes from a host, and a node on which it starts them."""
     address = spec.address(name, python=facts["path"])
     try:
         launcher, host = launcher_of(address), connect(address)
-        found = [Finding(name, *one) for one in launcher.check(host, config, facts["base"])]
+        found = [Finding(name, *one) for one in launcher.check(host, config, facts["base"], probe)]
     except HostError as error:
         return [Finding(name, "launcher", "wrong", error.message.removeprefix(f"{name}: "), error.remedy)]
     through = launcher.probe_command(config)
-    if not through or any(one.verdict != "ok" for one in found):
+    if not through or not any((one.subject, one.verdict) == ("nodes", "ok") for one in found):
         return found
     try:
         node = survey(spec, host, facts["base"], thorough=True, through=through)

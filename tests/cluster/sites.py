@@ -22,9 +22,10 @@ class Site:
     """Processes of this machine, a server and two workers."""
 
     can_leave = False
+    workers = 2
 
     def spec(self, folder: Path, name: str, conf: dict[str, Any], **more: Any) -> Path:
-        return write_spec(folder, name, conf, 2, **more)
+        return write_spec(folder, name, conf, self.workers, **more)
 
     def folder(self, job: dict[str, Any], process: str) -> Path:
         """The folder of a process where it runs."""
@@ -82,14 +83,15 @@ class Ssh(Site):
 
 
 class Slurm(Site):
-    """Three nodes of a Slurm cluster."""
+    """A server and four workers on five nodes of a Slurm cluster."""
 
     can_leave = True
+    workers = 4
 
     def __init__(self, lab: SlurmLab) -> None:
         self.lab = lab
 
-    def spec(self, folder: Path, name: str, conf: dict[str, Any], workers: int = 2, time: str = "", **more: Any) -> Path:
+    def spec(self, folder: Path, name: str, conf: dict[str, Any], workers: int = workers, time: str = "", **more: Any) -> Path:
         options = {"workers": workers, **({"time": time} if time else {})}
         return write_spec(folder, name, conf, 0, ps_ip=[], launcher={"slurm": options}, **more)
 

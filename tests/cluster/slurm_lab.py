@@ -64,7 +64,6 @@ AccountingStorageType=accounting_storage/slurmdbd
 AccountingStoragePort={port}
 AccountingStoragePass={folder}/munge/sock
 AccountingStorageEnforce=associations
-MinJobAge=2
 """
 SLURMDBD = """
 AuthInfo=socket={folder}/munge/sock
@@ -112,7 +111,7 @@ class SlurmLab:
         folder: a new one for all files; its path must be short, as a socket is in it.
         cpus: of each node, which may be more than this machine has.
         track: how Slurm finds the processes of a job, linuxproc or cgroup.
-        accounts: keep jobs in a database, for `sacct`, and have the controller forget them soon. `root` is the only account.
+        accounts: keep jobs in a database, for `sacct`. `root` is the only account.
 
     Raises:
         Unusable: a daemon ends or does not answer, or no job can run.
@@ -216,8 +215,8 @@ class SlurmLab:
         self.until(lambda: "root" in self.run("sacctmgr", "-n", "list", "account"), "slurmdbd does not answer")
         self.run("sacctmgr", "-i", "add", "cluster", "lab")
 
-    def start_controller(self) -> None:
-        self.start("slurmctld", "slurmctld", "-D")
+    def start_controller(self, forget: bool = False) -> None:
+        self.start("slurmctld", "slurmctld", "-D", *(["-c"] if forget else []))
         self.until(lambda: "UP" in self.run("scontrol", "ping"), "slurmctld does not answer")
 
     def stop_controller(self) -> None:

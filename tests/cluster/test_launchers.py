@@ -17,7 +17,7 @@ from tests.integration.jobs import manager, own_choice, trajectory, write_spec
 from tests.integration.test_faults import wait_for
 
 MARKS = {"processes": pytest.mark.cluster, "ssh": pytest.mark.cluster, "slurm": pytest.mark.slurm}
-CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "iris", "num_workers": 4,
+CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "digits", "num_workers": 4,
         "f": 2, "steps": 1_000_000, "eval_interval": 1000, "batch_size": 4, "schedule": "obedient", "checkpoint_interval": 5}
 # A schedule that leaves the processor to others, until a file says what to do.
 OBEDIENT = """
@@ -140,7 +140,7 @@ class Law:
 
     Attributes:
         code: of `wait`.
-        states: of the job, its server and its workers; those that are left out depend on the moment.
+        states: of the job, its server, its first worker and all others; those that are left out depend on the moment.
         begins: False if a process may end before it has trained: on a busy machine its time is over too early.
     """
 
@@ -173,7 +173,8 @@ def test_laws(law: Law, site: Site, tmp_path: Path) -> None:
     trial.ends()
     seen = status("job")
     states = " ".join([seen["state"], *(one["state"] for one in seen["processes"])])
-    assert states.startswith(law.states), seen
+    assert states.startswith(law.states) and len(seen["processes"]) == 1 + site.workers, seen
+    assert not law.begins or set(states.split()[3:]) == {law.states.split()[-1]}, seen
     assert manager("collect", "job").returncode == 0
     run_dir = Path(seen["run_dir"])
     assert {path.name for path in run_dir.iterdir()} >= RUN

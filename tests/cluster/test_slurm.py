@@ -39,7 +39,9 @@ def states(name: str) -> list[str]:
     return [seen["state"], *(process["state"] for process in seen["processes"])]
 
 
-def test_what_waits_in_the_queue(slurm: SlurmLab, tmp_path: Path) -> None:
+def test_what_waits_in_the_queue(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for command in ("SBATCH", "SQUEUE", "SCANCEL"):  # as in a user's profile
+        monkeypatch.setenv(f"{command}_PARTITION", "another")
     submit(spec(slurm, tmp_path, "first", workers=4))
     for name in ("second", "third"):
         submit(spec(slurm, tmp_path, name))
@@ -91,10 +93,10 @@ def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
 
 def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None:
     """At its time limit a job is queued again, and continues; without its server's node it ends, and is resumed."""
-    job = submit(spec(slurm, tmp_path, "day", time="1h"))
+    job = submit(spec(slurm, tmp_path, "day"))  # without `time`: the limit is the cluster's
     wait_for(lambda: step(job) > 20)
     number = slurm.job(job["run_id"], "%i")
-    slurm.run("scancel", "--signal=USR1", "--batch", number)  # as Slurm does before the time limit
+    slurm.run("scontrol", "update", f"JobId={number}", "EndTime=now+115")  # seconds; Slurm looks at limits every 30
     wait_for(lambda: status("day")["reason"].endswith("in Slurm's queue: BeginTime"))
     slurm.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")  # seconds; a node refuses a start in the same second
     endpoint = str(Path(job["run_dir"], "ps", "endpoint.json"))
@@ -109,6 +111,30 @@ def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None
     assert manager("resume", "day").returncode == 0
     trains(job)
     assert manager("stop", "day").returncode == 0
+
+
+@pytest.fixture
+def accounted(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
+    """A cluster of two nodes with a database."""
+    lab = slurm_lab_or_skip(2, accounts=True)
+    monkeypatch.setenv("SLURM_CONF", str(lab.conf))
+    yield lab
+    lab.down()
+
+
+def test_accounts_tell_what_the_controller_has_forgotten(accounted: SlurmLab, tmp_path: Path) -> None:
+    def held(account: str) -> Path:
+        return write_spec(tmp_path, account, CONF, 0, ps_ip=[], launcher={"slurm": {"account": account, "extra": ["--hold"]}})
+
+    assert verdicts(held("nobody"))["slurm"] == "wrong"
+    job = submit(held("root"))
+    number = accounted.job(job["run_id"], "%i")
+    wait_for(lambda: job["run_id"] in accounted.run("sacct", "-Pj", number))  # cancelled earlier, it has no name there
+    accounted.run("scancel", number)
+    wait_for(lambda: "CANCELLED" in accounted.run("sacct", "-Pj", number))
+    accounted.stop_controller()
+    accounted.start_controller(forget=True)
+    assert not accounted.job(job["run_id"]) and states("root") == ["STOPPED"] * 3
 
 
 def output(*words: str) -> str:
@@ -151,8 +177,10 @@ def test_a_study_through_a_login_node(slurm: SlurmLab, login: Lab, tmp_path: Pat
     path.write_text(yaml.safe_dump(example | {
         "auth": login.spec("")["auth"], "log_path": str(tmp_path / "logs"), "job_conf": {**SHORT, "seed": [1, 2]},
         "study": {"grid": {"batch_size": [4, 8]}, "parallel": 1}}))
-    found = verdicts(path)
-    assert "wrong" not in found.values() and found["slurm"] == found["nodes"] == found["node versions"] == "ok"
+    before = slurm.run("squeue", "-h", "-t", "all", "-o", "%i").split()
+    assert verdicts(path)["nodes"] == "warning" and {*slurm.run("squeue", "-h", "-t", "all", "-o", "%i").split()} <= {*before}
+    found = verdicts(path, "--probe")
+    assert "wrong" not in found.values() and found["partition"] == found["slurm"] == found["nodes"] == found["node versions"] == "ok"
     assert "#SBATCH --partition=all" in output("plan", str(path))
 
     jobs = submit(path)
@@ -195,7 +223,7 @@ def test_each_worker_has_a_gpu_and_the_server_none(wide: SlurmLab, tmp_path: Pat
     options = {"workers": 4, "gpus": 1, "extra": ["--exclude n0", "--no-requeue"]}
     path = write_spec(tmp_path, "gpus", CONF, 0, ps_ip=[], launcher={"slurm": options},
                       setup_commands=[note, "export CUDA_VISIBLE_DEVICES="])
-    found = verdicts(path, "-o", "device=cuda")
+    found = verdicts(path, "--probe", "-o", "device=cuda")
     assert [subject for subject, verdict in found.items() if verdict == "wrong"] == ["node gpus"]
     assert (tmp_path / "survey.gpu").read_text() == "n1:0\n"
     [planned] = json.loads(output("plan", str(path), "--json"))

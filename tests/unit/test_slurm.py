@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import math
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,21 +12,23 @@ import pytest
 from kuiper.cluster.hosts.host import Result
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.launchers.slurm import Slurm
-from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, parsed, queue, recorded
+from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, jobs, parsed, queue, recorded
+from kuiper.cluster.launchers.slurm_partitions import Partition, check_partitions, partitions
 from kuiper.cluster.runs.states import State, process_status
 from kuiper.errors import HostError
+from tests.cluster.record_slurm import DAY, NAMES, RECORDS, command
 
 A, B = "20261222-002252-40fc", "20261222-002335-67db"
 PRINTED = {
-    "squeue 20.11": (f"7|{A}|RUNNING|n[0-3]|None\n12|{B}|PENDING||Priority\n", {A: Entry(7, "RUNNING", "", "n[0-3]"), B: Entry(12, "PENDING", "Priority")}),
-    "squeue 22.05, a job submitted again": (f"7|{A}|CANCELLED|n1|None\n12|{A}|RUNNING|n2|None\n", {A: Entry(12, "RUNNING", "", "n2")}),
-    "squeue 23.11, a reason of many words": (
+    "squeue": (f"7|{A}|RUNNING|n[0-3]|None\n12|{B}|PENDING||Priority\n", {A: Entry(7, "RUNNING", "", "n[0-3]"), B: Entry(12, "PENDING", "Priority")}),
+    "squeue, a job submitted again": (f"7|{A}|CANCELLED|n1|None\n12|{A}|RUNNING|n2|None\n", {A: Entry(12, "RUNNING", "", "n2")}),
+    "squeue, a reason of many words": (
         f"12|{A}|PENDING||Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions\n",
         {A: Entry(12, "PENDING", "Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions")}),
-    "squeue 25.05, a state that is new": (f" 12|{A}|EXPEDITING||None \n", {A: Entry(12, "EXPEDITING")}),
+    "squeue, a state that is new": (f" 12|{A}|EXPEDITING||None \n", {A: Entry(12, "EXPEDITING")}),
     "squeue, other people's arrays": (f"12_[1-4%2]|{A}|PENDING||Resources\n13+0|{A}|PENDING||None\n", {}),
-    "sacct 20.11": (f"7|{A}|CANCELLED by 1000|n1\n12|{B}|NODE_FAIL|n2\n", {A: Entry(7, "CANCELLED", "", "n1"), B: Entry(12, "NODE_FAIL", "", "n2")}),
-    "sacct 24.11": (f"7|{A}|TIMEOUT|n1|\n", {A: Entry(7, "TIMEOUT", "", "n1")}),
+    "sacct": (f"7|{A}|CANCELLED by 1000|n1\n12|{B}|NODE_FAIL|n2\n", {A: Entry(7, "CANCELLED", "", "n1"), B: Entry(12, "NODE_FAIL", "", "n2")}),
+    "sacct, a bar at the end": (f"7|{A}|TIMEOUT|n1|\n", {A: Entry(7, "TIMEOUT", "", "n1")}),
     "nothing": ("\n", {}),
 }
 
@@ -31,6 +36,45 @@ PRINTED = {
 @pytest.mark.parametrize("printed, expected", PRINTED.values(), ids=PRINTED)
 def test_what_is_printed(printed: str, expected: dict[str, Entry]) -> None:
     assert parsed(printed) == expected
+
+
+class Replay:
+    """A login node that answers as a release of Slurm did; a command that has changed must be recorded again."""
+
+    def __init__(self, path: Path) -> None:
+        self.answers = json.loads(path.read_text())
+
+    def run(self, words: list[str], timeout: float) -> Result:
+        return Result(0, "\n".join(self.answers[command(words)]), "")
+
+
+@pytest.mark.parametrize("release", ["20.11", "22.05", "24.11", "26.05"])
+def test_what_a_release_has_answered(release: str) -> None:
+    login = Replay(RECORDS / f"{release}.json")
+    now, later = ({name.removeprefix(DAY): entry for name, entry in ask(login, NAMES).items()} for ask in (jobs, recorded))
+    ended = {"done": "COMPLETED", "failed": "FAILED", "cancelled": "CANCELLED", "lost": "NODE_FAIL"}
+    assert {name: entry.state for name, entry in now.items() if not entry.is_active} == ended
+    assert {name: entry.reason for name, entry in now.items() if entry.waits} == {"held": "JobHeldUser", "long": "PartitionTimeLimit"}
+    assert queue(login) == [now["long"].number, now["held"].number]
+    assert {name: entry.state for name, entry in later.items()} == ended | dict.fromkeys(["shrunk", "held", "long"], "CANCELLED")
+    for shrunk in (now["shrunk"], later["shrunk"]):
+        assert [shrunk.has_lost(node) for node in ("n0", "n1", "n2")] == [False, True, False]
+    assert {name: (one.is_default, one.state, one.seconds, one.usable, one.nodes, one.gpus) for name, one in partitions(login).items()} == {
+        "all": (True, "up", math.inf, 2, 4, True), "short": (False, "up", 36 * 3600, 1, 2, True), "closed": (False, "down", 1800, 0, 1, True)}
+
+
+@pytest.mark.parametrize("options, verdicts, advice", [
+    ({}, "ok", ""),
+    ({"time": 7200}, "ok", ""),
+    ({"time": 7201}, "warning", "time to 120m or less"),
+    ({"gpus": 1}, "warning", "one of gpu"),
+    ({"partition": "cpu,gpu"}, "ok warning", "no job starts there now"),
+    ({"partition": "main"}, "wrong", "one of cpu, gpu"),
+])
+def test_whether_a_job_fits_its_partition(options: dict[str, Any], verdicts: str, advice: str) -> None:
+    known = {"cpu": Partition(True, "up", "2:00:00", 3, 4), "gpu": Partition(False, "up", "infinite", 0, 2, gpus=True)}
+    found = check_partitions(known, {"partition": None, "time": None, "gpus": 0} | options)
+    assert [one.verdict for one in found] == verdicts.split() and advice in found[-1].remedy
 
 
 class Answers:

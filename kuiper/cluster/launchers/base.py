@@ -81,12 +81,13 @@ class Launcher(Protocol):
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
         """Return the words that run a command at once on a worker's node; [] where it has no such way."""
 
-    def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
+    def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
         """Check what it needs there, apart from the host itself; leaves nothing behind.
 
         Args:
             config: the resolved configuration of a run.
             folder: in which run directories will be; it is there.
+            probe: True if it may run a short job to look from a node.
 
         Raises:
             HostError: the host cannot be reached.

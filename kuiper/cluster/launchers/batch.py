@@ -250,8 +250,9 @@ class Batch(Direct):
             if waited > GONE:
                 raise HostError(f"{host.name}: {self.name} has not ended its job {', '.join(left)} yet", "")
             if waited > BY_ITSELF and not cancelled:
-                self.cancel(host, left)
-                cancelled = True
+                with suppress(HostError):  # it may have been accepted all the same
+                    self.cancel(host, left)
+                    cancelled = True
             time.sleep(POLL)
         self._end(host, folders, alive)
 
@@ -290,7 +291,7 @@ class Batch(Direct):
             if done.code:
                 raise HostError(f"{host.name}: {done.err.strip()}", "check the permissions there")
 
-    def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
+    def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
         try:
             self.jobs(host, [])
         except HostError as error:

@@ -81,7 +81,7 @@ class Direct:
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
         return []
 
-    def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
+    def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
         return []
 
     def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:

@@ -14,11 +14,14 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry
-from kuiper.cluster.launchers.slurm_jobs import ask, jobs, queue, recorded
+from kuiper.cluster.launchers.slurm_jobs import ask, clean, jobs, queue, recorded
+from kuiper.cluster.launchers.slurm_partitions import check_partitions, partitions
 from kuiper.errors import HostError
 
 WARNING = 90
 """Seconds before the time limit at which Slurm signals the script, which then has the job queued again."""
+STEP_SECONDS = 5
+"""Seconds for which `stop` waits for a step in a job; a controller that was just started allows none for a while."""
 PROBE_SECONDS = 20
 PROBE_TIMEOUT = PROBE_SECONDS + ASK_TIMEOUT
 NOT_FOR_PROBES = re.compile(
@@ -26,15 +29,14 @@ NOT_FOR_PROBES = re.compile(
     r"|no-requeue|ntasks-per|output|parsable|requeue|signal|time-min|wait)"
 )
 """Options of sbatch that srun lacks or reads otherwise, or that would delay a probe or take its output."""
+NOT_PROBED = Check(
+    "nodes",
+    "warning",
+    "folder, versions and GPUs were not checked",
+    "--probe checks them, in two jobs of a minute at most",
+)
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
 """Key of launcher.slurm -> option of sbatch."""
-# Variables of a job in which `sbatch` or `srun` runs would be options of theirs.
-CLEAN = """
-for name in $(env | sed -n 's/^\\(SLURM_[A-Za-z0-9_]*\\)=.*/\\1/p; s/^\\(SBATCH_[A-Za-z0-9_]*\\)=.*/\\1/p'); do
-  [ "$name" = SLURM_CONF ] || unset "$name"
-done
-exec "$@"
-"""
 
 
 class Slurm(Batch):
@@ -50,7 +52,7 @@ class Slurm(Batch):
 
     def submit(self, host: Host, script: str, after: str) -> str:
         options = [f"--dependency=afterany:{after}"] if after else []
-        return ask(host, *clean("sbatch"), "--parsable", *options, script).split()[-1].partition(";")[0]
+        return ask(host, "sbatch", "--parsable", *options, script).split()[-1].partition(";")[0]
 
     def jobs(self, host: Host, names: Sequence[str]) -> Mapping[str, Entry]:
         return jobs(host, names)
@@ -67,19 +69,21 @@ class Slurm(Batch):
 
     def stop_processes(self, host: Host, folders: Mapping[str, str], grace: float, jobs: Mapping[str, Entry]) -> None:
         def stop_on_nodes(name: str) -> None:
-            own = [folder for folder, run_id in folders.items() if run_id == name]
+            own = {folder: run_id for folder, run_id in folders.items() if run_id == name}
             srun = [*clean("srun"), f"--jobid={jobs[name].number}", "--overlap", "--ntasks-per-node=1", "--input=none"]
-            words = [host.python, "-I", host.agent, "stop", name, f"{grace:g}", *own]
+            words = [f"--immediate={STEP_SECONDS}", host.python, "-I", host.agent, "stop", name, f"{grace:g}", *own]
             with suppress(HostError):  # a node does not answer; others may
-                host.run([*srun, *words], grace + ASK_TIMEOUT)
+                if "Unable to create step" in host.run([*srun, *words], grace + ASK_TIMEOUT).err:
+                    Batch.stop_processes(self, host, own, grace, jobs)  # through files
 
         in_parallel(stop_on_nodes, jobs)
 
-    def check(self, host: Host, config: Mapping[str, Any], folder: str) -> list[Check]:
+    def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
         try:
             version = ask(host, "sbatch", "--version").strip()
         except HostError as error:
             return [Check("slurm", "wrong", error.message, "install Slurm's commands there, or name another `login`")]
+        found = check_partitions(partitions(host), config["job"]["launcher"]["slurm"])
         own = PurePosixPath(folder, f".doctor-{secrets.token_hex(4)}")
         folders = [str(own / process["name"]) for process in config["processes"]]
         host.put(script(config, host.python, "agent", folders).encode(), own / SCRIPT)
@@ -87,8 +91,9 @@ class Slurm(Batch):
             tried = host.run([*clean("sbatch"), "--test-only", str(own / SCRIPT)], START_TIMEOUT)
             said = (tried.err.strip().splitlines() or [""])[-1].removeprefix("sbatch: ")
             if tried.code:
-                return [Check("slurm", "wrong", f"{version}: {said}", "correct launcher.slurm in the spec")]
-            return [Check("slurm", "ok", f"{version}: {said}"), self._probe(host, config, own / SCRIPT)]
+                return [*found, Check("slurm", "wrong", f"{version}: {said}", "correct launcher.slurm in the spec")]
+            nodes = self._probe(host, config, own / SCRIPT) if probe else NOT_PROBED
+            return [*found, Check("slurm", "ok", f"{version}: {said}"), nodes]
         finally:
             host.run(["rm", "-rf", "--", str(own)], START_TIMEOUT)
 
@@ -135,11 +140,6 @@ def _per_task(config: Mapping[str, Any]) -> list[str]:
     return [f"--cpus-per-task={chosen['cpus'] or config['conf']['threads']}", *gpus]
 
 
-def clean(command: str) -> list[str]:
-    """Return a command of Slurm's as it is run outside of any job."""
-    return ["sh", "-c", CLEAN, "sh", command]
-
-
 def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> str:
     """Return the script that `sbatch` is given.
 
@@ -154,7 +154,8 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
         f"--ntasks={tasks}",
         *_per_task(config),
         *(f"--{option}={chosen[key]}" for key, option in OPTIONS.items() if chosen[key]),
-        *([f"--time={_minutes(chosen['time'])}", f"--signal=B:USR1@{WARNING}"] if chosen["time"] else []),
+        *([f"--time={_minutes(chosen['time'])}"] if chosen["time"] else []),
+        f"--signal=B:USR1@{WARNING}",  # the limit may also be the partition's
         "--no-kill",  # when a node is lost the server decides if the job can go on
         "--no-requeue", "--chdir=/", "--output=/dev/null",
         *chosen["extra"],

@@ -1,4 +1,4 @@
-"""Jobs as Slurm 20.11 to 25.05 describes them, and what its commands say of them.
+"""Jobs as Slurm 20.11 to 26.05 describes them, and what its commands say of them.
 
 A job is found by its name, the run id: numbers are used again, and the answer of `sbatch` may be lost.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from datetime import date, timedelta
-from functools import partial
 
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.launchers import batch
@@ -20,7 +19,25 @@ OVER = (
     "PREEMPTED", "REVOKED", "TIMEOUT",
 )  # fmt: skip
 """Any other state, also one of a later version, is that of a job that is alive."""
-ask = partial(batch.ask, "Slurm")
+CLEAN = r"""
+for name in $(env | sed -nE 's/^((SLURM|SBATCH|SQUEUE|SCANCEL|SACCT|SINFO)_[A-Za-z0-9_]*)=.*/\1/p'); do
+  case $name in SLURM_CONF | SLURM_CONF_SERVER | SLURM_JWT) ;; *) unset "$name" ;; esac
+done
+exec "$@"
+"""
+
+
+def clean(command: str) -> list[str]:
+    """Return the words that run a command of Slurm's without the variables that it would take for options.
+
+    They come from a job in which it runs, or from a profile: SQUEUE_PARTITION hides the jobs of other partitions.
+    """
+    return ["sh", "-c", CLEAN, "sh", command]
+
+
+def ask(host: Host, command: str, *words: str) -> str:
+    """Run a command of Slurm's and return its output; see `batch.ask`."""
+    return batch.ask("Slurm", host, *clean(command), *words)
 
 
 class Entry(batch.Entry):
@@ -48,7 +65,7 @@ def jobs(host: Host, run_ids: Sequence[str]) -> dict[str, Entry]:
         HostError: Slurm does not answer.
     """
     wanted = f"--name={','.join(run_ids)}"
-    return parsed(ask(host, "squeue", "--noheader", "--states=all", wanted, "--format=%i|%j|%T|%N|%r"))
+    return parsed(ask(host, "squeue", "--noheader", "--all", "--states=all", wanted, "--format=%i|%j|%T|%N|%r"))
 
 
 def recorded(host: Host, run_ids: Sequence[str]) -> dict[str, Entry]:
@@ -61,9 +78,11 @@ def recorded(host: Host, run_ids: Sequence[str]) -> dict[str, Entry]:
         return {}
     first = date.fromisoformat(min(run_ids)[:8]) - timedelta(days=2)  # time zones differ by up to 26 hours
     words = ["sacct", "--noheader", "--parsable2", "--allocations", "--format=JobID,JobName,State,NodeList"]
-    since = f"--starttime={first}"
+    # Without --state, sacct omits jobs that were cancelled while held or dependent. It would also list a job that lost
+    # a node as RESIZING, and one that the controller lost in a crash as running for ever.
+    ended = ["--state=BF,CA,CD,DL,F,NF,OOM,PR,TO", f"--starttime={first}", "--endtime=now"]
     try:
-        return parsed(ask(host, *words, since, f"--name={','.join(run_ids)}"))
+        return parsed(ask(host, *words, *ended, f"--name={','.join(run_ids)}"))
     except HostError:
         return {}
 
@@ -101,5 +120,5 @@ def queue(host: Host) -> list[int]:
     Raises:
         HostError: Slurm does not answer.
     """
-    lines = ask(host, "squeue", "--noheader", "--states=PENDING", "--sort=-p,i", "--format=%i")
+    lines = ask(host, "squeue", "--noheader", "--all", "--states=PENDING", "--sort=-p,i", "--format=%i")
     return [int(found[0]) for line in lines.splitlines() if (found := re.match(r"\d+", line.strip()))]

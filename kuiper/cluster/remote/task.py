@@ -28,6 +28,7 @@ def main(folders: list[str]) -> int:
     job = os.environ.get("SLURM_JOB_ID")  # None of another scheduler, which starts a job once only
     rank, server = int(os.environ[RANK if job is None else "SLURM_PROCID"]), folders[0]
     rank += int(os.environ.pop(FIRST_RANK, "0"))
+    bind_gpu()
     start = {
         "host": os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or os.uname().nodename,
         "start": "%s.%s" % (job, os.environ.get("SLURM_RESTART_COUNT", "0")),
@@ -84,6 +85,13 @@ def await_end(server: str, cancelled: list[int]) -> None:
                 return
             pause, asked = min(2 * pause, MAX_PAUSE), time.monotonic()
         time.sleep(POLL)
+
+
+def bind_gpu() -> None:
+    """Leave this task its own GPU only: Slurm 20.11 shows it those of all tasks of the node."""
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(",")
+    if os.environ.get("SLURM_GPUS_PER_TASK") == "1" and len(visible) > 1:
+        os.environ["CUDA_VISIBLE_DEVICES"] = visible[int(os.environ["SLURM_LOCALID"]) % len(visible)]
 
 
 def hosts(names: str) -> list[str]:
