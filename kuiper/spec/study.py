@@ -57,6 +57,7 @@ class Study:
 
     Attributes:
         exclude: {key: value} or {key: [values]}; a cell that has all of one of them is left out.
+        only: {key: [value]}; a cell that lacks one of them is left out.
         tune: {over, by, worst_over}, or None.
         parallel: runs at once on a host; None: as many as fit.
         on_workers: whether each job is a simulation on a host of the workers, instead of on this machine.
@@ -64,6 +65,7 @@ class Study:
 
     axes: tuple[Axis, ...]
     exclude: tuple[Mapping[str, Any], ...] = ()
+    only: Mapping[str, Any] = field(default_factory=dict)
     tune: Mapping[str, Any] | None = None
     parallel: int | None = None
     on_workers: bool = False
@@ -93,7 +95,8 @@ class Study:
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        return [cell for cell in self._every() if not any(matches(rule, cell.settings) for rule in self.exclude)]
+        chosen = (cell for cell in self._every() if matches(self.only, cell.settings))
+        return [cell for cell in chosen if not any(matches(rule, cell.settings) for rule in self.exclude)]
 
     def _every(self) -> list[Cell]:
         labels, words = self.labels(), short_keys(self.keys)

@@ -26,7 +26,8 @@ class Reader(Protocol):
 def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> Study | None:
     """Read the study of a spec; None where there is none.
 
-    A list of seeds in job_conf becomes its last axis. An option for a key that is an axis takes the axis out.
+    A list of seeds in job_conf becomes its last axis. An option for a key that is an axis takes the axis out;
+    options for only some keys of an axis choose among its values.
     """
     known = reader.table((BLOCK,), STUDY, dict(block))
     axes = [axis for key, values in known["grid"].items() if (axis := _axis(reader, {key: values}, ("grid",)))]
@@ -38,6 +39,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
             axes.append(axis)
     fixed = {key: job_conf.get(key) for axis in axes if _fixed(reader, axis) for key in axis.values}
     given, axes = len(axes), [axis for axis in axes if not _fixed(reader, axis)]
+    only = {key: value for axis in axes for key, value in _chosen(reader, axis, job_conf).items()}
     if isinstance(job_conf.get("seed"), list) and (axis := _seeds(reader, job_conf)):
         axes.append(axis)
     _report_twice(reader, axes)
@@ -46,7 +48,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
         if block and not given and not reader.document.problems:
             reader.problem((BLOCK,), "has no grid", "add what to compare: `grid: {aggregator: [median, multi_krum]}`")
         return None
-    study = Study(tuple(axes))
+    study = Study(tuple(axes), only=only)
     if study.size > MAX_CELLS:
         lengths = " x ".join(f"{len(axis)} {'+'.join(axis.values)}" for axis in axes)
         longest = max(axes, key=len)
@@ -128,8 +130,27 @@ def _axis(reader: Reader, values: Mapping[str, Any], at: KeyPath) -> Axis | None
 
 
 def _fixed(reader: Reader, axis: Axis) -> bool:
-    """Tell if an option sets a key of an axis, which then has that value in every job."""
-    return any(reader.document.location("job_conf", key).startswith("-o ") for key in axis.values)
+    """Tell if options set all keys of an axis, which then have those values in every job."""
+    return all(_overridden(reader, key) for key in axis.values)
+
+
+def _overridden(reader: Reader, key: str) -> bool:
+    return reader.document.location("job_conf", key).startswith("-o ")
+
+
+def _chosen(reader: Reader, axis: Axis, job_conf: Mapping[str, Any]) -> dict[str, list[Any]]:
+    """Return {key: [value]} of the keys of an axis that options set; {}, and a problem, if it lacks these values."""
+    chosen = {key: [job_conf.get(key)] for key in axis.values if _overridden(reader, key)}
+    if any(matches(chosen, {key: axis.values[key][index] for key in chosen}) for index in range(len(axis))):
+        return chosen
+    others = " and ".join(key for key in axis.values if key not in chosen)
+    shown = ", ".join(f"{key}: {schema.shown(value)}" for key, [value] in chosen.items())
+    reader.problem(
+        ("job_conf", next(iter(chosen))),
+        f"advances together with {others}, and no job of the study has {shown}",
+        f"give values that stand in study.together, or set {others} with -o as well",
+    )
+    return {}
 
 
 def _seeds(reader: Reader, job_conf: dict[str, Any]) -> Axis | None:

@@ -58,6 +58,15 @@ def test_options_fix_an_axis_or_lay_another_over_it(tmp_path: Path) -> None:
         "aggregator=krum", "aggregator=multi_krum.3"]
 
 
+def test_an_option_chooses_among_values_that_advance_together(tmp_path: Path) -> None:
+    block = {"together": [{"num_byzantine": [1, 2, 4], "f": [2, 2, 4]}]}
+    assert names(spec(tmp_path, block, "f=2")) == ["num_byzantine=1,f=2", "num_byzantine=2,f=2"]
+    assert [config["conf"]["num_byzantine"] for _, config in composed(spec(tmp_path, block, "f=4"), True)] == [4]
+    assert spec(tmp_path, block, "f=3", "num_byzantine=3").study is None
+    with pytest.raises(InvalidSpec, match="together with num_byzantine, and no job of the study has f: 3"):
+        composed(spec(tmp_path, block, "f=3"), True)
+
+
 def test_exclude_and_tune_follow_an_axis_that_is_fixed(tmp_path: Path) -> None:
     block = {"grid": {"f": [0, 1], "optimizer.lr": [0.1, 0.2]}, "exclude": [{"f": 1, "optimizer.lr": 0.2}],
              "tune": {"over": "optimizer.lr", "by": "top_1", "worst_over": "f"}}
