@@ -79,7 +79,7 @@ class Chooser:
                 seconds = np.full(len(chosen), time.monotonic() - begun)
             attacked = adversary.arriving(asker, got.nodes, got.rows, step)
             got = replace(got, rows=attacked, seconds=seconds, missing=np.setdiff1d(asked, got.nodes), dropped=dropped)
-            self._count(channel, len(asked), got)
+            self._count(channel, int((asked != asker).sum()), got)  # an answer to oneself does not travel
             received[asker] = got
         return Received(next(iter(received.values())), back, apart=received)
 

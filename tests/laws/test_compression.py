@@ -278,7 +278,7 @@ def test_a_server_gets_what_the_compressor_sends(make: type, compressor: Compres
 
 
 @pytest.mark.parametrize(("make", "rows"), [
-    (AllReduce, 12), (Collectives, 12), (Learn, 16), (ByzSGD, 4),
+    (AllReduce, 12), (Collectives, 12), (Learn, 12), (ByzSGD, 4),
     *((partial(kind, **ROUND), 4) for kind in (QFedAvg, Scaffold, FedDyn)),
     *((partial(kind, topology=Topology(chain, 4, 1)), rows) for kind, rows in (
         (gossip.D2, 6), (gossip.ExactDiffusion, 6), (gossip.GradientTracking, 12), (gossip.RelaySGD, 6), (gossip.ADPSGD, 8))),
