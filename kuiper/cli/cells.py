@@ -62,7 +62,7 @@ def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
         if status.state.value == "SUCCEEDED" and first.started and first.ended
     ]
     left = sum(not status.state.final for status in statuses)
-    if not spans or not left:
+    if not spans or not left or any(status.stalled for status in statuses):
         return None
     at_once = max(1, sum(status.state.value in ("STARTING", "RUNNING") for status in statuses))
     return sum(spans) / len(spans) * left / at_once

@@ -23,7 +23,7 @@ END_TIMEOUT = 10.0
 
 
 class View(Protocol):
-    """Shows events of metrics.jsonl, and warnings of the logs."""
+    """Shows events of metrics.jsonl, a stall as one more event, and warnings of the logs."""
 
     def show(self, event: dict[str, Any]) -> None: ...
 
@@ -99,6 +99,9 @@ class Bar:
             self.progress.update(self.task, completed=step, score=score_text(event, "test "))
         elif kind == "diverged":
             self.progress.update(self.task, description=divergence_text(step, self.unit))
+        elif kind == "stalled":
+            self.progress.reset(self.task, completed=step or 0)  # forgets the speed, and so the time left
+            self.progress.update(self.task, rate=event["reason"].partition(";")[0])
         elif kind == "end":
             self.progress.update(self.task, completed=self.total)
 
@@ -149,6 +152,8 @@ def follow(job: Job, shown: View, warnings: LogWarnings | None = None) -> JobSta
             if time.monotonic() - observed_at >= (FINAL_STATUS_INTERVAL if ended_at else STATUS_INTERVAL):
                 status, observed_at = observe([job], detailed=True)[0], time.monotonic()
                 notices.tell(unreached([status]))
+                if status.stalled:
+                    shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
                 for line in () if isinstance(shown, Silent) else warnings.new(whole=status.over):
                     shown.warn(line)
             try:

@@ -119,10 +119,12 @@ def _view(job: Job, seen: JobStatus) -> Group:
             number(process.pid, "{}"), number(process.step, "{}"), number(process.rate, "{:.3g}", f" {unit}s/s"),
             process.non_finite.get("loss") or number(process.loss), number(process.heartbeat_age, "{:.0f}", " s ago"),
         )  # fmt: skip
-    reasons = [Text(as_called(f"{process.name}: {process.reason}")) for process in seen.processes if process.reason]
-    if not any(process.reason and process.reason in seen.reason for process in seen.processes):
-        reasons += [Text(as_called(seen.reason))] if seen.reason else []  # of the job alone: its submit gave up
-    return Group(head, table, *(() if queued else reasons))
+    reasons = [f"{process.name}: {process.reason}" for process in seen.processes if process.reason]
+    if seen.stalled:
+        reasons = [seen.reason, *(reason for reason in reasons if reason not in seen.reason)]
+    elif not any(process.reason and process.reason in seen.reason for process in seen.processes):
+        reasons += [seen.reason] if seen.reason else []  # of the job alone: its submit gave up
+    return Group(head, table, *(Text(as_called(reason)) for reason in reasons if not queued))
 
 
 def _clients(of: Mapping[str, float]) -> str:

@@ -30,9 +30,9 @@ def test_progress_of_a_process() -> None:
     """Twelve steps in four seconds, in three lines; the values shown are those of the last line and evaluation."""
     evaluation = {"event": "evaluation", "step": 20, "top_1": 60.0, "loss": 0.5}
     status = seen(
-        {"event": "evaluation", "step": 0, "top_1": 10.0}, {"event": "step", "time": 50.0, "step": 8, "loss": 9.0},
-        {"event": "step", "time": 51.0, "step": 14, "loss": 8.0}, evaluation,
-        {"event": "step", "time": 54.0, "step": 20, "loss": 7.0}, {"event": "late", "step": 99, "time": 60.0},
+        {"event": "evaluation", "step": 0, "top_1": 10.0}, {"event": "step", "time": 90.0, "step": 8, "loss": 9.0},
+        {"event": "step", "time": 91.0, "step": 14, "loss": 8.0}, evaluation,
+        {"event": "step", "time": 94.0, "step": 20, "loss": 7.0}, {"event": "late", "step": 99, "time": 99.0},
         heartbeat={"time": 88.0})
     assert (status.step, status.loss, status.rate, status.heartbeat_age) == (20, 7.0, 3.0, 12.0)
     assert status.evaluation == evaluation and status.diverged is None and status.non_finite == {}

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kuiper.cli.cells import _seconds_left
 from kuiper.cli.output import console
 from kuiper.cli.status import _view
 from kuiper.cluster.runs.host_run import HostRun
@@ -86,9 +87,9 @@ def test_process_state(facts: dict[str, Any], state: State, reason: str) -> None
 def test_progress_comes_from_the_end_of_the_metrics_whose_first_line_may_be_cut() -> None:
     lines = [
         'oss": 3}',
-        json.dumps({"event": "step", "time": 10.0, "step": 4, "loss": 2.0}),
-        json.dumps({"event": "evaluation", "time": 11.0, "step": 4, "top_1": 50.0}),
-        json.dumps({"event": "step", "time": 12.0, "step": 8, "loss": 1.0}),
+        json.dumps({"event": "step", "time": 90.0, "step": 4, "loss": 2.0}),
+        json.dumps({"event": "evaluation", "time": 91.0, "step": 4, "top_1": 50.0}),
+        json.dumps({"event": "step", "time": 92.0, "step": 8, "loss": 1.0}),
         '{"event": "step", "ti',
     ]
     seen = status(**{**RUNNING, "metrics": "\n".join(lines), "heartbeat": {"time": 97.0}})
@@ -98,6 +99,26 @@ def test_progress_comes_from_the_end_of_the_metrics_whose_first_line_may_be_cut(
 
 def job(*processes: ProcessStatus, submitting: bool = False, failure: str | None = None) -> JobStatus:
     return job_status(processes, submitting, failure)
+
+
+@pytest.mark.parametrize(("times", "started", "heartbeat", "reason"), [
+    ((57, 58), 1, {"time": 99}, "no step for 42 s"),
+    ((57, 58), 1, {"time": 99, "suspended": True}, "no step for 42 s; worker_1: suspended by a signal (`kill -CONT` continues it)"),
+    ((57, 58), 1, {"time": 60}, "no step for 42 s; worker_1: no heartbeat for 40 s"),
+    ((94, 95), 1, {"time": 99, "suspended": True}, ""),  # a quorum does without it
+    ((28, 58), 1, {"time": 99}, ""),  # slow steps
+    ((57, 58), 95, {"time": 99}, ""),  # just resumed
+])
+def test_a_stall_is_told_instead_of_rate_and_time_left(
+    times: tuple[int, int], started: int, heartbeat: dict[str, Any], reason: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    metrics = "\n".join(json.dumps({"event": "step", "time": time, "step": step}) for step, time in enumerate(times))
+    facts = {**RUNNING, "metrics": metrics, "proc.json": {**IDENTITY, "started": started}}
+    seen = job(status(**facts), status("worker_1", **facts | {"heartbeat": heartbeat}))
+    assert (seen.state, seen.reason) == (State.RUNNING, reason)
+    console().print(_view(Job(Path("/logs/x/r"), "x", "r", "cluster", 0.0, 30.0), seen))
+    shown = " ".join(capsys.readouterr().out.split())
+    assert reason in shown and ("steps/s" in shown) == bool(_seconds_left([job(ended()), seen])) == (not reason)
 
 
 def test_rank_0_decides() -> None:

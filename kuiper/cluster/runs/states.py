@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from itertools import pairwise
 from typing import Any
 
 from kuiper.phases import StepTime, step_time
@@ -41,6 +42,8 @@ INTERRUPTED = "the submit was interrupted"
 """Why a job ended that somebody cancelled before it ran."""
 AT_ONCE = 5.0
 """Seconds that may lie between the ends of processes that one `stop` has ended."""
+STALL_SECONDS, STALL_STEPS = 10.0, 5
+"""A process is stalled after so many seconds without a step, and so many times the longest of its last steps."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +55,8 @@ class ProcessStatus:
         alive: whether the process or its agent is alive.
         heartbeat_age: seconds since the last heartbeat, None before the first and after the end.
         step, rate, loss: of the last step on record; rate in steps a second over the last ones on record.
+        stalled: seconds since its last step, if it runs and the next is overdue; rate and step_time are None then.
+        hung: True if it runs and is suspended, or its heartbeats have ceased; `reason` says which.
         step_time: mean over the last steps on record; None where they are too few.
         clients: of the last round on record: how many updates counted, how many clients were stragglers, dropped and
             offline, seconds of the slowest that counted, the staleness of the oldest update, how many clients have lost
@@ -74,6 +79,8 @@ class ProcessStatus:
     step: int | None = None
     rate: float | None = None
     loss: float | None = None
+    stalled: float | None = None
+    hung: bool = False
     step_time: StepTime | None = None
     clients: dict[str, float] = field(default_factory=dict)
     non_finite: dict[str, str] = field(default_factory=dict)
@@ -108,6 +115,11 @@ class JobStatus:
         return any(process.alive for process in self.processes)
 
     @property
+    def stalled(self) -> bool:
+        """True while it runs and the next step of rank 0 is overdue."""
+        return self.state is State.RUNNING and any(first.stalled for first in self.processes[:1])
+
+    @property
     def over(self) -> bool:
         """True once it has ended on every host that answered."""
         return self.state.final and not self.alive
@@ -133,7 +145,8 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
     if elsewhere:
         reason = f"according to its files: it was started on {elsewhere}, and only that machine can check it"
     beat = (facts["heartbeat"] or {}).get("time")
-    return ProcessStatus(
+    events = parse_events(facts["metrics"])
+    status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,
         state=state,
@@ -146,8 +159,29 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
         ended_ago=now - ended["ended"] if ended else None,
         reached=not elsewhere,
         checkpoint=facts.get("checkpoint"),
-        **_progress(facts["metrics"]),
+        **_progress(events),
     )
+    if state is not State.RUNNING:
+        return status
+    if facts["agent_alive"] and (why := _hung(facts["heartbeat"] or {}, now)):
+        status = replace(status, hung=True, reason=why)
+    stalled = _stalled(events, proc.get("started", 0.0), now)
+    return replace(status, stalled=stalled, rate=None, step_time=None) if stalled else status
+
+
+def _hung(heartbeat: Mapping[str, Any], now: float) -> str:
+    """Describe the sign of a hang in the last heartbeat of a process; '' without one."""
+    age = now - heartbeat.get("time", now)
+    if age > STALL_SECONDS:
+        return f"no heartbeat for {age:.0f} s"
+    return "suspended by a signal (`kill -CONT` continues it)" if heartbeat.get("suspended") else ""
+
+
+def _stalled(events: Sequence[Mapping[str, Any]], started: float, now: float) -> float | None:
+    """Return the seconds since the last step if the next is overdue. Steps from before `started` do not count."""
+    times = [event["time"] for event in events if event.get("event") == "step" and event.get("time", 0) > started]
+    longest = max((later - time for time, later in pairwise(times)), default=0.0)
+    return now - times[-1] if times and now - times[-1] > max(STALL_SECONDS, STALL_STEPS * longest) else None
 
 
 def _state(facts: Mapping[str, Any], alive: bool, boot_id: str) -> tuple[State, str]:
@@ -190,13 +224,12 @@ def _ended(ended: Mapping[str, Any]) -> tuple[State, str]:
     return State.FAILED, f"{how}: {ended['first_error']}" if ended["first_error"] else how
 
 
-def _progress(metrics: str) -> dict[str, Any]:
-    """Read step, rate, loss, times, evaluation and divergence from the end of a metrics.jsonl, maybe cut in a line.
+def _progress(events: list[dict[str, Any]]) -> dict[str, Any]:
+    """Read step, rate, loss, times, evaluation and divergence from the last events of a metrics.jsonl.
 
     Every step and evaluation after a divergence names the step of the divergence.
     """
     steps, evaluation, diverged = [], None, None
-    events = parse_events(metrics)
     for event in events:
         diverged = event.get("step") if event.get("event") == "diverged" else event.get("diverged", diverged)
         if event.get("event") == "step" and "step" in event:
@@ -281,10 +314,20 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
         return rank_0, _explain(processes)
     if rank_0 is State.RUNNING:
         starting = submitting and states & {State.STAGED, State.STARTING}
-        return (State.STARTING if starting else rank_0), _explain(processes)
+        reasons = [*_explain_stall(processes), _explain(processes)]
+        return (State.STARTING if starting else rank_0), "; ".join(filter(None, reasons))
     if rank_0 in (State.QUEUED, State.STARTING) or submitting or not processes[0].reached:
         return rank_0, processes[0].reason
     return State.LOST, "the submit was interrupted before anything ran"
+
+
+def _explain_stall(processes: Sequence[ProcessStatus]) -> list[str]:
+    """Say for how long rank 0 is stalled, if it is, and name the first process that hangs."""
+    first = processes[0]
+    if not first.stalled:
+        return []
+    hung = [f"{process.name}: {process.reason}" for process in processes if process.hung]
+    return [f"no {'round' if first.clients else 'step'} for {first.stalled:.0f} s", *hung[:1]]
 
 
 def _explain(processes: Sequence[ProcessStatus]) -> str:
