@@ -170,8 +170,15 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         asyncio.run(role(builder, job, adversary))
+        if not self.rolls_back:  # else `deploy` has, before its goodbye
+            self.finish(job)
+
+    def finish(self, job: JobParts) -> None:
+        """Complete the record, and tell the agent that nothing is left to start this process again for."""
         self.recorder.end(job.steps)
         write_json(self.folder / "code.json", {"files": imported()})
+        if self.config["job"]["retry"]:
+            write_json(self.folder / "finished", {"step": job.steps})
 
     def warm_up(self, algorithm: Algorithm) -> None:
         """Make the first calls, which import and compile, before the job's clock starts."""
@@ -219,6 +226,9 @@ class Process:
             elif self.attempt and not self.has_server:
                 await self.rejoin(link, job)
             await (algorithm.serve(link) if serves else algorithm.work(link))
+            if self.rolls_back:  # a rollback needs every process: none leaves before rank 0 has finished
+                await link.wait_for_first()
+                self.finish(job)
         except BaseException as error:
             if not self.rolls_back or isinstance(error, FINAL):  # else the others have to take it for a loss
                 await link.close(failed=True)

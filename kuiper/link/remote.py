@@ -521,6 +521,12 @@ class RemoteLink(Link):
         answered = await self._gathered(ANSWER, ANY, number)
         return [float(column[0]) for column in answered.columns.values()]
 
+    async def wait_for_first(self) -> None:
+        """Take no more rows, and wait until process 0 has left or is lost; that one does not wait."""
+        for mailbox in self._mailboxes.values():
+            mailbox.shut()
+        await asyncio.to_thread(self.mesh.wait_gone, 0)
+
     async def close(self, failed: bool = False) -> None:
         for mailbox in self._mailboxes.values():
             mailbox.shut()

@@ -199,6 +199,20 @@ def test_an_error_of_an_attempt_before_is_not_told_again(case: Case) -> None:
     assert (ended["signal"], ended["attempts"], ended["first_error"]) == (9, 2, None)
 
 
+def test_nothing_is_started_again_once_the_server_has_finished(case: Case) -> None:
+    (case.folder / "finished").touch()
+    worker = Case(case.folder.with_name("worker_1"))
+    worker.start(sh("kill -9 $$"), retry=1)
+    assert (worker.ended()["signal"], worker.ended()["attempts"]) == (9, 1)
+
+
+def test_the_heartbeat_tells_of_a_suspended_process(case: Case) -> None:
+    case.start(sh("kill -STOP $$"))
+    until(lambda: case.json("heartbeat")["suspended"])
+    os.kill(case.json("proc.json")["pid"], signal.SIGCONT)
+    assert case.ended()["code"] == 0
+
+
 def test_retry(case: Case) -> None:
     case.start([*sh('cd "$0"; echo x >> tries; test $(wc -l < tries) = 2')[:3], str(case.folder)], retry=2)
     ended = case.ended()

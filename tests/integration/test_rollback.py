@@ -31,6 +31,19 @@ def faulty(step, steps):
             threading.Event().wait()
     return 1.0
 """
+# First ps dies just before it records its end. In the next attempt, ps and a worker die just after that.
+AT_THE_END = """
+import os
+
+from kuiper.record import Recorder
+
+DIES_IN = {("ps", "0"): "end", ("ps", "1"): "close", ("worker_2", "1"): "close"}
+if method := DIES_IN.get((os.environ.get("KUIPER_PROCESS"), os.environ.get("KUIPER_ATTEMPT"))):
+    setattr(Recorder, method, lambda *_: os.kill(os.getpid(), 9))
+
+def faulty(step, steps):
+    return 1.0
+"""
 ONCE = [(25, "worker_2")]
 JOBS: dict[str, tuple[dict[str, Any], list[tuple[int, str]]]] = {
     "choco": ({"algorithm": "choco", "compressor": "top_k"}, [(3, "worker_1"), (15, "error"), (25, "ps")]),
@@ -76,3 +89,12 @@ def test_all_go_by_the_process_with_the_fewest_restarts(tmp_path: Path) -> None:
     job = follow(faulty(tmp_path, {"algorithm": "osgp"}, ONCE, retry=1), "-o", once)
     assert attempts(job) == 1 and {gone["rank"] for gone in events(job["run_dir"], "gone")} == {2}
     assert only(manager("status", "back", "--json"))["processes"][1]["reason"] == "started 2 times"
+
+
+def test_losses_after_the_last_step(tmp_path: Path) -> None:
+    spec = faulty(tmp_path, {"algorithm": "choco", "steps": 15}, [], retry=2)
+    own_choice(tmp_path, "schedule", "faulty", AT_THE_END)
+    job = follow(spec)
+    assert [step["step"] for step in events(job["run_dir"], "step")] == list(range(1, 16)) and events(job["run_dir"], "end")
+    processes = only(manager("status", "back", "--json"))["processes"]
+    assert {(one["state"], one["reason"]) for one in processes} == {("SUCCEEDED", "started 2 times")}

@@ -22,7 +22,9 @@ OVERDUE = 124
 """Exit code of `trial`: the command took too long."""
 CANNOT_START = 127
 """Exit code that is recorded of a process that could not be started."""
-STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock"
+FINISHED = "finished"
+"""File that a process of a job with `retry` writes once its record is complete."""
+STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock", FINISHED
 """Files that say how far a process has come; `renew` removes them."""
 PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop"
 """Files that are not brought to the submitter."""

@@ -46,6 +46,12 @@ def alive(who: Mapping[str, Any] | None) -> bool:
     return same(identity(who["pid"]), who) if who else False
 
 
+def suspended(pid: int) -> bool:
+    """Return whether a signal such as STOP has suspended a process."""
+    found = stat(pid)
+    return found is not None and found[0] == "T"
+
+
 def machine() -> dict[str, str]:
     """Return {node, machine_id} of this machine, which outlast its boots; machine_id is "" where there is none."""
     try:

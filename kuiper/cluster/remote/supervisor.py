@@ -17,8 +17,8 @@ from .files import read, say, write
 from .folders import make_room, write_end
 from .log import first_error, rotate
 from .marker import default_signals, descendants, marked, sweep
-from .names import ATTEMPT, CANNOT_START, LISTENER, PROCESS_MARKER, QUEUED, RUN_MARKER
-from .processes import boot_id, identity, machine, send
+from .names import ATTEMPT, CANNOT_START, FINISHED, LISTENER, PROCESS_MARKER, QUEUED, RUN_MARKER
+from .processes import boot_id, identity, machine, send, suspended
 from .setup import with_setup
 
 TICK, HEARTBEAT, RETRY_PAUSE = 0.25, 2.0, 1.0
@@ -75,10 +75,15 @@ class Supervisor:
         self.started, self.began = time.time(), time.monotonic()
         while True:
             code, error = self.attempt(ready)
+            if self.asked is None and code and os.path.exists(self.path(FINISHED)):
+                say("it ended with %d after it had finished" % code)
+                code, error = 0, None
             failed = self.asked is None and code != 0 and code not in self.plan.get("final_codes", ())
             if not failed or self.child is None or self.attempts > self.plan.get("retry", 0):
                 break
             time.sleep(RETRY_PAUSE)
+            if os.path.exists(os.path.join(self.folder, os.pardir, "ps", FINISHED)):  # no job is left to join
+                break
         by_itself = "not started" if self.child is None else "finished" if code == 0 else "failed"
         reason = self.asked or by_itself
         if reason != "again":
@@ -181,8 +186,9 @@ class Supervisor:
         now = time.monotonic()
         if self.child and (self.beaten is None or now - self.beaten >= HEARTBEAT):
             self.beaten = now
+            beat = {"time": time.time(), "attempt": self.attempts, "suspended": suspended(self.child.pid)}
             try:
-                write(self.path("heartbeat"), {"time": time.time(), "attempt": self.attempts})
+                write(self.path("heartbeat"), beat)
             except OSError as error:  # a full disk must not end the job
                 say("cannot write a heartbeat: %s" % error)
             rotate(self.path("log"), self.plan.get("log_bytes") or 64 << 20, self.plan.get("log_keep") or 3)

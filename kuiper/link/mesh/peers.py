@@ -165,6 +165,11 @@ class Mesh:
         self._acceptor.give_up(absent)
         return set(self.alive)
 
+    def wait_gone(self, rank: int) -> None:
+        """Wait until a rank is not among the connected peers."""
+        with self._changed:
+            self._changed.wait_for(lambda: rank not in self._peers)
+
     def connect_all(self, timeout: float) -> set[int]:
         """Connect every pair of processes that a channel joins. Every rank joins rank 0, then calls this.
 
