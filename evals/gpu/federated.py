@@ -6,7 +6,7 @@ import statistics
 from pathlib import Path
 
 from evals.gpu.session import Session
-from evals.gpu.training import samples, simulated, spec
+from evals.gpu.training import samples, simulated
 
 CLIENTS, POPULATION, ROUNDS = 1300, 2600, 3
 
@@ -17,19 +17,9 @@ def measure(session: Session, folder: Path) -> None:
         return
     model, shape, steps, batch = ("softmax", (4, 4), 1, 2) if session.small else ("mnist_cnn", (28, 28), 5, 20)
     data = samples(folder / "federated.npz", shape, POPULATION * batch, 20)
-    path = spec(
-        folder,
-        "federated",
-        algorithm={"fedavg": {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": steps}},
-        num_workers=POPULATION,
-        model=model,
-        dataset={"npz": {"path": str(data)}},
-        batch_size=batch,
-        rounds=ROUNDS,
-        eval_interval=ROUNDS,
-        device=session.device,
-    )
-    taken, config = simulated(folder, path)
+    fedavg = {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": steps}
+    conf = {"algorithm": {"fedavg": fedavg}, "num_workers": POPULATION, "rounds": ROUNDS, "eval_interval": ROUNDS}
+    taken, config = simulated(session, data, "federated", model=model, batch_size=batch, **conf)
     seconds = statistics.median(taken)
     session.show(
         "",

@@ -65,17 +65,17 @@ def _on_data(name: str, acts_on: str) -> Call:
     def call(rows: Tensor) -> Tensor:
         adversary, nodes = _made(name).adversary, np.arange(N)
         if acts_on == "labels":
-            return adversary.labels(nodes, rows.abs().long() % 10, 10)
+            return adversary.labels(nodes, rows[:, :SMALL].abs().long() % 10, 10)  # all would take 10 GB
         return adversary.inputs(nodes, rows[:, None, :], 1)
 
     return call
 
 
 def random_rows(d: int, device: str) -> Tensor:
-    """(N, d), the last F far from the others, made on the CPU where they are compared."""
+    """(N, d), F of them far from the others: not the last, which a rule that sees only ties leaves out too."""
     generator = torch.Generator(device).manual_seed(1)
     rows = torch.randn(N, d, generator=generator, device=device)
-    rows[N - F :] *= 3
+    rows[:: N // F] *= 3
     return rows
 
 

@@ -56,8 +56,8 @@ class Session:
             said = (str(error).strip().splitlines() or [""])[0][:300]
             self.fail(name, f"{type(error).__name__}: {said} ({frame.filename}:{frame.lineno})")
         finally:
-            self.release()
             self.save()
+            self.release()
 
     def interrupt(self) -> None:
         """End the part that runs at the deadline with a TimeoutError; on a GPU, once its kernels have ended."""
@@ -71,6 +71,7 @@ class Session:
     def release(self) -> None:
         """Give back the GPU memory of a part that has ended."""
         if self.device == "cuda":
+            gc.unfreeze()  # a job has frozen its model and its data
             gc.collect()
             torch.cuda.empty_cache()
 
@@ -105,11 +106,10 @@ class Session:
 
     def seconds(self, call: Callable[[], object]) -> float:
         """The median of some passes after a first one; on a GPU between events on its stream."""
-        began = time.perf_counter()
         call()
         self.wait()
-        first, taken = time.perf_counter() - began, []
-        while len(taken) < (1 if self.small else REPEATS) and (not taken or sum(taken) + first < LONGEST):
+        taken: list[float] = []
+        while len(taken) < (1 if self.small else REPEATS) and sum(taken) < LONGEST:
             taken.append(self._once(call))
         return statistics.median(taken)
 

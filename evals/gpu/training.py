@@ -52,10 +52,11 @@ def events(run_dir: Path, kind: str) -> list[dict[str, Any]]:
     return [event for event in map(json.loads, lines) if event["event"] == kind]
 
 
-def simulated(folder: Path, path: Path) -> tuple[list[float], dict[str, Any]]:
-    """Seconds of each step after some, and the resolved configuration."""
+def simulated(session: Session, data: Path, name: str, **conf: Any) -> tuple[list[float], dict[str, Any]]:
+    """Simulate a job on a file of `samples`; return the seconds of each step after some, and its configuration."""
+    path = spec(data.parent, name, dataset={"npz": {"path": str(data)}}, device=session.device, **conf)
     config = compose(load(path, simulate=True), simulate=True)
-    run_dir = folder / path.stem
+    run_dir = data.parent / name
     (run_dir / "ps").mkdir(parents=True)
     process = Process(config, run_dir, 0)
     with process.recorder:
@@ -109,19 +110,8 @@ def measure(session: Session, folder: Path) -> None:
             with session.part(f"training {name}"):
                 if not session.fits(f"training {name}", 60):
                     continue
-                path = spec(
-                    folder,
-                    name,
-                    num_workers=workers,
-                    model=model,
-                    dataset={"npz": {"path": str(data)}},
-                    batch_size=batch,
-                    steps=steps,
-                    eval_interval=steps,
-                    precision=precision,
-                    device=session.device,
-                )
-                taken, config = simulated(folder, path)
+                conf = {"num_workers": workers, "steps": steps, "eval_interval": steps, "precision": precision}
+                taken, config = simulated(session, data, name, model=model, batch_size=batch, **conf)
                 total = workers * batch
                 loops = [total / session.seconds(plain(config, shape, total, session.device, one)) for one in LAYOUTS]
                 ours = total / statistics.median(taken)
