@@ -49,7 +49,7 @@ def average_finite(rows_nd: Tensor, f: int) -> Tensor:
         TooManyByzantine: there is no row.
     """
     require("average_finite", len(rows_nd), 0, factor=0, plus=1)
-    if rows_nd.device.type == "cpu":
+    if rows_nd.is_cpu:
         return kernels.finite_means(rows_nd)
     total_d = torch.zeros(rows_nd.shape[1], dtype=torch.float64, device=rows_nd.device)
     count_d = torch.zeros_like(total_d)

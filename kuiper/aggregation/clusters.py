@@ -146,7 +146,7 @@ def sign_majority(rows_nd: Tensor, f: int) -> Tensor:
     """
     majority("sign_majority", len(rows_nd), f)
     far = infinitely_far("sign_majority", rows_nd, f)
-    if rows_nd.device.type == "cpu":
+    if rows_nd.is_cpu:
         return kernels.majorities(rows_nd, far)
     votes_d = torch.zeros(rows_nd.shape[1], dtype=torch.int32, device=rows_nd.device)
     for i, row_d in enumerate(rows_nd):
@@ -170,7 +170,7 @@ def _sign_fractions(view: GramView) -> np.ndarray:
 
 
 def _signs(vectors_mw: Tensor) -> np.ndarray:
-    if vectors_mw.device.type == "cpu":
+    if vectors_mw.is_cpu:
         return kernels.signs(vectors_mw)
     return torch.stack([(vectors_mw > 0).sum(1), (vectors_mw < 0).sum(1)], dim=1).cpu().numpy()
 

@@ -343,7 +343,7 @@ def combine(rows_nd: Tensor, weights_mn: np.ndarray, divisors: Sequence[float] |
     A row whose weight is 0 everywhere is not read.
     """
     divisors_m = np.ones(len(weights_mn)) if divisors is None else np.asarray(divisors, float)
-    if rows_nd.device.type == "cpu":
+    if rows_nd.is_cpu:
         return kernels.combine(rows_nd, weights_mn, divisors_m)
     used = np.flatnonzero(weights_mn.any(0)).tolist()
     rows_ud = rows_nd if len(used) == len(rows_nd) else rows_nd[used]
@@ -369,7 +369,7 @@ def gram(
     rows_nd: Tensor, centre_d: Tensor | None, median_of: int = 1, far: Sequence[int] = (), exact: bool = False
 ) -> np.ndarray:
     """Return the inner products of the points about a centre, (p, p) float64; see `kernels.gram`."""
-    if rows_nd.device.type == "cpu":
+    if rows_nd.is_cpu:
         return kernels.gram(rows_nd, centre_d, median_of, far, exact)
     n = len(rows_nd)
     if centre_d is None:
@@ -378,7 +378,7 @@ def gram(
     for columns in _blocks(*rows_nd.shape):
         points_pw = total_pp.new_zeros((n + 1, columns.stop - columns.start))
         points_pw[:n] = rows_nd[:, columns]
-        points_pw[far] = 0
+        points_pw[list(far)] = 0  # an empty tuple would index all
         points_pw -= centre_d[columns]
         total_pp += points_pw @ points_pw.T
     return total_pp.cpu().numpy()
@@ -386,7 +386,7 @@ def gram(
 
 def squared_norms(rows_nd: Tensor, centre_d: Tensor | None = None) -> np.ndarray:
     """Return the squared distances of the rows from a centre, or from the origin, (n,) float64."""
-    if rows_nd.device.type == "cpu":
+    if rows_nd.is_cpu:
         return kernels.squared_norms(rows_nd, centre_d)
     total_n = torch.zeros(len(rows_nd), dtype=torch.float64, device=rows_nd.device)
     for columns in _blocks(*rows_nd.shape):

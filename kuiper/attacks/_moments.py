@@ -33,7 +33,7 @@ def mean_and_deviation(honest_hd: Tensor) -> tuple[Tensor, Tensor]:
 
 def shifted(mean_d: Tensor, along_d: Tensor, factor: float, dtype: torch.dtype) -> Tensor:
     """Return mean + factor along, of vectors (d,) float64, in a dtype."""
-    if mean_d.device.type == "cpu" and dtype == torch.float32:
+    if mean_d.is_cpu and dtype == torch.float32:
         return kernels.shifted(mean_d, along_d, factor)
     return (mean_d + factor * along_d).to(dtype)
 
@@ -45,7 +45,7 @@ def _moments(honest_hd: Tensor, count: int) -> Tensor:
             "an omniscient attack found no honest row in the gather",
             "raise the quorum or lower num_byzantine: some honest rows must be among those gathered",
         )
-    if honest_hd.device.type == "cpu":
+    if honest_hd.is_cpu:
         return kernels.moments(honest_hd, count)
     moments = torch.zeros((count, honest_hd.shape[1]), dtype=torch.float64, device=honest_hd.device)
     for row_d in honest_hd:

@@ -112,7 +112,7 @@ class Adversary:
             return rows
         state, rule = self.states.setdefault(receiver, {}), self.rules.get(receiver, self.rule)
         if shared:
-            rows = (kernels.empty(len(rows), rows) if rows.device.type == "cpu" else torch.empty_like(rows)).copy_(rows)
+            rows = (kernels.empty(len(rows), rows) if rows.is_cpu else torch.empty_like(rows)).copy_(rows)
         return self.replaced(nodes, rows, state, step, rule=rule)
 
     def estimating(self, nodes: np.ndarray) -> np.ndarray:

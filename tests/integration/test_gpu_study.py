@@ -9,7 +9,9 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+import torch
 
+from evals.gpu import rows
 from evals.gpu.session import Session
 from tests.integration import fork_server
 
@@ -28,6 +30,13 @@ def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     for said in ("Gram products (at", "of the copy's bandwidth", "| plain, channels_last |", "1,300 of 2,600 clients", "NCCL needs"):
         assert said in results
     assert ("| trimmed_mean | TrMean |" if find_spec("byzfl") else "ByzFL is not installed") in results
+
+
+def test_the_code_for_gpus_computes_what_the_kernels_do(monkeypatch: pytest.MonkeyPatch) -> None:
+    given = rows.random_rows(37, "cpu")
+    expected = [(name, make, make()(given)) for _, name, make in rows.calls()]
+    monkeypatch.setattr(torch.Tensor, "is_cpu", False)
+    assert [name for name, make, value in expected if not rows.difference(make()(given), value) <= rows.TOLERANCE] == []
 
 
 def test_failures_are_collected_and_what_does_not_fit_is_skipped(tmp_path: Path) -> None:
