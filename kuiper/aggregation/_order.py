@@ -86,7 +86,7 @@ def _ordered(
     n, d = len(chosen), rows_nd.shape[1]
     wide = {"median": (low, high), "trimmed_mean": (f, n - f - 1)}.get(what, (0, n - 1))
     dtype = torch.float64 if rows_nd.dtype == torch.float64 else torch.float32
-    width = min(d, max(1, min(_WIDTH, n * d // (8 * n) + 1)))
+    width = min(_WIDTH, d // 8 + 1)
     for start in range(0, d, width):
         columns = slice(start, min(start + width, d))
         block = rows_nd[:, columns].to(dtype, copy=True)

@@ -21,7 +21,7 @@ from torch import Tensor
 from kuiper.aggregation import kernels
 from kuiper.aggregation._blas import on_one_thread
 from kuiper.aggregation._bounds import require
-from kuiper.aggregation._finite import refuse_beyond
+from kuiper.aggregation._finite import non_finite_rows, refuse_beyond
 from kuiper.aggregation._order import statistic
 from kuiper.arguments import as_count, as_rows
 
@@ -340,17 +340,20 @@ def majority(rule: str, n: int, f: int) -> None:
 def combine(rows_nd: Tensor, weights_mn: np.ndarray, divisors: Sequence[float] | None = None) -> Tensor:
     """Return weights @ rows / divisors, (m, d) in the rows' dtype, added in float64.
 
-    A row whose weight is 0 everywhere is not read.
+    A row has no effect where its weight is 0, even if it is not finite.
     """
     divisors_m = np.ones(len(weights_mn)) if divisors is None else np.asarray(divisors, float)
     if rows_nd.is_cpu:
         return kernels.combine(rows_nd, weights_mn, divisors_m)
     used = np.flatnonzero(weights_mn.any(0)).tolist()
     rows_ud = rows_nd if len(used) == len(rows_nd) else rows_nd[used]
-    weights_mu = torch.from_numpy(weights_mn[:, used] / divisors_m[:, None]).to(rows_nd.device)
+    if not weights_mn[:, used].all() and non_finite_rows(rows_ud):  # 0 times NaN would spoil every vector
+        return torch.cat([combine(rows_nd, weights_mn[[i]], [divisor]) for i, divisor in enumerate(divisors_m)])
+    weights_mu = torch.tensor(weights_mn[:, used], dtype=torch.float64, device=rows_nd.device)
+    divisors_m1 = weights_mu.new_tensor(divisors_m[:, None])
     result = torch.empty((len(weights_mn), rows_nd.shape[1]), dtype=rows_nd.dtype, device=rows_nd.device)
     for columns in _blocks(*rows_nd.shape):
-        result[:, columns] = (weights_mu @ rows_ud[:, columns].double()).to(rows_nd.dtype)
+        result[:, columns] = (weights_mu @ rows_ud[:, columns].double() / divisors_m1).to(rows_nd.dtype)
     return result
 
 
