@@ -288,7 +288,7 @@ class RemoteLink(Link):
             requests.put(step, other, nodes)
         else:
             senders = np.array([other]) if channel.shared else nodes
-            self._mailbox(channel, other).put(step, senders, rows, columns)
+            self._mailbox(channel, other).put(step, senders, rows.cpu(), columns)
 
     def _rejoin_deadline(self, asked: SentRows | None) -> float:
         """Send the request of this step to processes that have rejoined.

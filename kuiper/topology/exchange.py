@@ -67,7 +67,7 @@ class Exchange:
         """
         edges = self.where(np.isin(self.senders, senders))
         receivers, begins = np.unique(edges.receivers, return_index=True)
-        ends = [*begins[1:].tolist(), len(edges.receivers)]
+        ends = np.searchsorted(edges.receivers, receivers, "right").tolist()
         for receiver, begin, end in zip(receivers.tolist(), begins.tolist(), ends, strict=True):
             yield receiver, edges.senders[begin:end], slice(begin, end)
 

@@ -35,9 +35,8 @@ class RelaySGD(GossipMethod):
         edges = block.mixing.exchange
         total, models = self.with_sums(block, x, state)
         senders, back = reversed_edges(edges, block.nodes)
-        await block.send(
-            total[senders] - state["sums"][back], columns={"models": (models[senders] - state["models"][back]).numpy()}
-        )
+        counts = (models[senders] - state["models"][back]).cpu().numpy()
+        await block.send(total[senders] - state["sums"][back], columns={"models": counts})
         state = await self.arrived(block)
         total, models = self.with_sums(block, x, state)
         x[:, self.mixed] = total / models[:, None].to(x)
@@ -55,7 +54,7 @@ class RelaySGD(GossipMethod):
         received = await block.gather()
         got = [received.of(node) for node in np.unique(received.exchange.to(block.nodes).receivers).tolist()]
         if not got:
-            return {"sums": torch.empty(0, self.mixed.stop), "models": torch.empty(0, dtype=torch.float64)}
+            return self.init(self.job.theta, received.exchange.to(block.nodes))
         models = np.concatenate([one.columns["models"] for one in got])
         sums = torch.cat([one.rows for one in got])
         return {"sums": sums, "models": torch.from_numpy(models).to(sums.device)}
