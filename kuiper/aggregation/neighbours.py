@@ -156,7 +156,7 @@ def _on_groups(factors: Callable[..., np.ndarray]) -> Callable[..., Tensor | Non
         rows_bnd: Tensor, f: int, *, reference: np.ndarray, weights: np.ndarray, **parameters: Any
     ) -> Tensor | None:
         _, n, d = rows_bnd.shape
-        if rows_bnd.device.type != "cpu" or rows_bnd.dtype not in kernels.NATIVE or d > chunk_size(n):
+        if not rows_bnd.is_cpu or rows_bnd.dtype not in kernels.NATIVE or d > chunk_size(n):
             return None
         squares_bn = kernels.squared_norms_each(rows_bnd, reference)
         if not np.isfinite(squares_bn).all():

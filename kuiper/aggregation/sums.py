@@ -50,7 +50,7 @@ def partial_sum(rows_md: torch.Tensor, weights: Sequence[float], total: torch.Te
     """
     if total is None:
         total = torch.zeros(rows_md.shape[1], dtype=torch.float64, device=rows_md.device)
-    is_native = rows_md.device.type == "cpu" and rows_md.dtype in kernels.NATIVE and rows_md.stride(1) == 1
+    is_native = rows_md.is_cpu and rows_md.dtype in kernels.NATIVE and rows_md.stride(1) == 1
     if is_native and rows_md.shape[1] >= _BLOCK:  # narrower rows do not pay for the import of Numba
         kernels.add_on_grid(rows_md, np.array(weights, float).reshape(len(rows_md)), _TO_GRID, total)
         return total

@@ -126,7 +126,7 @@ class Batched:
     def __init__(self, model: FlatModel, batches: Batches) -> None:
         self.model = model
         self.batches = batches
-        at_once = _ON_CPU if model.theta.device.type == "cpu" else _ON_GPU
+        at_once = _ON_CPU if model.theta.is_cpu else _ON_GPU
         self.chunk_size = max(1, at_once // (model.size + batches.batch_size * batches.data.train_x[0].numel()))
 
         def loss(tensors: dict[str, torch.Tensor], x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:

@@ -307,5 +307,5 @@ def _share(data: Dataset, memory: Shared) -> tuple[Dataset, dict[str, object]]:
     for name, (offset, shape, _) in layout.items():
         tensors[name] = memory.tensor(shape, getattr(data, name).dtype, offset).copy_(getattr(data, name))
     message: dict[str, object] = {"tensors": layout, "values": {name: getattr(data, name) for name in _VALUES}}
-    on_cpu = data.train_x.device.type == "cpu"
+    on_cpu = data.train_x.is_cpu
     return (replace(data, **tensors) if on_cpu else data), message

@@ -177,7 +177,7 @@ def encode(
         ProtocolError: the rows or columns are not what the channel declares.
     """
     count = rows_of(channel, len(nodes))
-    in_memory = rows.is_contiguous() and rows.device.type == "cpu"
+    in_memory = rows.is_contiguous() and rows.is_cpu
     if not in_memory or rows.dtype != channel.wire_dtype or rows.numel() != count * channel.wire_width:
         raise ProtocolError(
             f"channel {channel.name}: rows {tuple(rows.shape)} {rows.dtype} to send,"
