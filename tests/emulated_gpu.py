@@ -1,0 +1,121 @@
+"""An emulated GPU: values are computed on the CPU, under CUDA's rules about devices.
+
+A tensor is on the GPU if its storage is marked, so its views are too. Moving a tensor copies it. CUDA's kernels,
+rounding, random numbers and streams are not emulated.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from torch import Tensor
+from torch._C import _functorch
+from torch.overrides import TorchFunctionMode
+
+PROPERTIES = {"device": torch.device("cuda", 0), "is_cpu": False, "is_cuda": True}
+UNCHECKED = {"__set__", "_parse_to", "device", "_has_compatible_shallow_copy_type", "copy_", "view_as", "expand_as"}
+NEED_HOST_MEMORY = {"numpy", "__array__", "data_ptr"}
+TAKE_NO_CPU_SCALARS = {"stack", "cat"}
+TAKE_NO_INTEGERS = {"matmul", "__matmul__", "mm", "bmm", "mv", "dot", "addmm"}
+UNINITIALISED = {"empty", "empty_like", "new_empty"}
+
+
+class DeviceError(AssertionError):
+    """A call that CUDA refuses; no RuntimeError, which the code under test may catch."""
+
+
+def _storage(tensor: Tensor) -> torch.UntypedStorage:
+    while _functorch.is_functorch_wrapped_tensor(tensor):
+        tensor = _functorch.get_unwrapped(tensor)
+    return tensor.untyped_storage()
+
+
+def _on_gpu(tensor: Tensor) -> bool:
+    return hasattr(_storage(tensor), "on_gpu")
+
+
+def _tensors(values: Iterable[Any]) -> Iterator[Tensor]:
+    for value in values:
+        if isinstance(value, Tensor):
+            yield value
+        elif isinstance(value, (list, tuple)):
+            yield from _tensors(value)
+
+
+def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Raise DeviceError where CUDA refuses a call that has a tensor on the GPU."""
+    if name in NEED_HOST_MEMORY:
+        raise DeviceError(f"{name} of a tensor on the GPU")
+    if name in ("__getitem__", "__setitem__"):
+        indexed, index, *value = args
+        if not _on_gpu(indexed) and any(_on_gpu(one) and one.dim() for one in _tensors([index])):
+            raise DeviceError("a tensor on the CPU with an index on the GPU")
+        scatters = any(np.ndim(one) for one in (index if isinstance(index, tuple) else [index]))
+        if scatters and any(one.dim() and _on_gpu(one) != _on_gpu(indexed) for one in _tensors(value)):
+            raise DeviceError("index_put of values on another device")
+        return
+    written = args[0] if name.endswith("_") and not name.endswith("__") else kwargs.get("out")
+    for one in _tensors([*args, *kwargs.values()]):
+        if not _on_gpu(one) and (one.dim() or one is written or name in TAKE_NO_CPU_SCALARS):
+            raise DeviceError(f"{name} of tensors on two devices")
+    if name != "new_tensor" and any(isinstance(one, np.ndarray) for one in args):
+        raise DeviceError(f"{name} of a tensor on the GPU and an array")
+    if name in TAKE_NO_INTEGERS and not args[0].is_floating_point():
+        raise DeviceError(f"{name} of integers on the GPU")
+
+
+class _Rules(TorchFunctionMode):
+    def __torch_function__(self, function: Callable[..., Any], types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        name, kwargs = function.__name__, dict(kwargs or {})
+        if name == "__get__" and (asked := getattr(function.__self__, "__name__", "")) != "grad":
+            return PROPERTIES[asked] if asked in PROPERTIES and _on_gpu(args[0]) else function(*args)
+        if name in UNCHECKED:
+            return function(*args, **kwargs)
+        if name == "numpy" and kwargs.get("force") and _on_gpu(args[0]):
+            args = (args[0].clone(),)
+        to_gpu = False if name == "cpu" or (name in ("tensor", "as_tensor") and isinstance(args[0], list)) else None
+        if str(kwargs.get("device")).startswith(("cpu", "cuda")):
+            to_gpu, kwargs["device"] = str(kwargs["device"]) != "cpu", "cpu"
+        elif name in ("to", "type_as") and args[1:] and isinstance(args[1], Tensor):
+            to_gpu = _on_gpu(args[1])
+        elif name == "to" and args[1:] and str(args[1]).startswith(("cpu", "cuda")):
+            to_gpu, args = str(args[1]) != "cpu", (args[0], "cpu", *args[2:])
+        moves = to_gpu is not None
+        if not moves and any(map(_on_gpu, _tensors([*args, *kwargs.values()]))):
+            _check(name, args, kwargs)
+            to_gpu = name != "__getitem__" or _on_gpu(args[0])
+        if to_gpu and kwargs.get("generator") is not None:
+            raise DeviceError(f"{name} on the GPU with a generator of the CPU")
+        result = function(*args, **kwargs)
+        if moves and _on_gpu(result) != to_gpu:
+            result = result.clone()
+        for tensor in _tensors([result]) if to_gpu else ():
+            _storage(tensor).on_gpu = True
+            if name in UNINITIALISED and tensor.is_floating_point():
+                tensor.detach().fill_(torch.nan)  # CUDA's allocator hands out used memory
+        return result
+
+
+@contextmanager
+def emulated_gpu() -> Iterator[None]:
+    """Provide the device "cuda" to this thread and to those that it starts; every process of a job takes it."""
+    run, autocast = threading.Thread._bootstrap_inner, torch.autocast.__init__
+
+    def run_under_rules(thread: threading.Thread) -> None:
+        with _Rules():
+            run(thread)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kuiper.process.device_of", lambda *_: "cuda")
+        patch.setattr(threading.Thread, "_bootstrap_inner", run_under_rules)  # subclasses replace `run`
+        patch.setattr(torch.autocast, "__init__", lambda self, device_type, *args, **more: autocast(self, "cpu", *args, **more))
+        patch.setattr(torch.cuda, "get_device_name", lambda: "emulated")
+        patch.setattr(torch.cuda, "is_bf16_supported", lambda **_: True)
+        with _Rules():
+            yield

@@ -1,0 +1,162 @@
+"""Every choice of the registry gives on an emulated GPU what it gives on the CPU: simulated, resumed, and over the mesh."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from kuiper import registry
+from kuiper.config.build import Builder
+from kuiper.data import Dataset
+from kuiper.data.augment import AUGMENTATIONS
+from tests.emulated_gpu import DeviceError, emulated_gpu
+from tests.integration import forked, test_collective, test_tasks, test_virtual
+from tests.integration.jobs import events, write_spec
+from tests.integration.test_parity import COMMON, FAMILIES, NORMALISED
+from tests.integration.test_resume import simulate
+
+Conf = dict[str, Any]
+SERVER = {"algorithm": "parameter_server", "num_workers": 3, "steps": 3}
+ATTACKED = {**SERVER, "num_workers": 7, "num_byzantine": 1, "attack": "ipm", "aggregator": "median"}
+GOSSIP = {**ATTACKED, "algorithm": "robust_gossip", "topology": "complete"}
+FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "num_workers": 6, "rounds": 3,
+             "clock": "virtual"}
+IMAGES = {**SERVER, "num_workers": 1, "batch_size": 4, "dataset": "cifar10", "optimizer": {"sgd": {"lr": 0.001}}}
+MASKED = {**SERVER, "dataset": {"user_texts": {"root": "/made/up"}}, "partition": "natural", "scores": ["nodes"]}
+TAGGED = {**SERVER, "dataset": {"stackoverflow_tags": {"root": "/made/up"}}, "partition": "iid"}
+GROUPS = {
+    "server": (SERVER, "compressor optimizer"),
+    "anytime": (SERVER | {"optimizer": "anytime"}, "worker_momentum"),
+    "choco": (FAMILIES["choco"], "compressor"),
+    "attacked": (ATTACKED, "aggregator pre_aggregator attack"),
+    "gossip": (GOSSIP, "aggregator pre_aggregator attack optimizer"),
+    "federated": (FEDERATED, "compressor optimizer selector server_optimizer local_dp"),
+}
+"""A job, and the groups of which it takes each choice in turn."""
+VIRTUAL = {f"virtual-{name}": conf | {"clock": "virtual"} for name, conf in (test_virtual.STARS | test_virtual.QUORUMS).items()}
+
+
+def jobs() -> Iterator[tuple[str, Conf]]:
+    yield from (FAMILIES | VIRTUAL).items()
+    yield "relay_sgd-alone", {**SERVER, "algorithm": "relay_sgd", "topology": "chain", "num_workers": 1}
+    for kind, (conf, groups) in GROUPS.items():
+        for group in groups.split():
+            for choice, about in registry.table(group).items():
+                if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
+                    yield f"{kind}-{group}-{choice}", conf | {group: choice}
+    for model, about in registry.table("model").items():
+        texts = TAGGED if model == "bag_of_words" else MASKED
+        yield f"model-{model}", (texts if about.get("_inputs_") == "tokens" else IMAGES) | {"model": model}
+    for model in ("lstm", "transformer"):
+        yield f"tags-{model}", TAGGED | {"model": model}
+        yield f"next-{model}", SERVER | {"model": model, "dataset": {"synthetic_text": {"test_samples": 20}}}
+    for engine in ("sequential", "batched"):
+        for task, (conf, *_) in test_tasks.JOBS.items():
+            yield f"{engine}-{task}", {**FEDERATED, "engine": engine, "selector": "oort", "model": "softmax", **conf}
+        for buffers in ("reestimate", "aggregate", "local"):
+            yield f"{engine}-{buffers}", {**GOSSIP, **NORMALISED, "engine": engine, "buffers": buffers}
+        yield f"{engine}-augmented", {**IMAGES, "engine": engine, "model": "softmax"}
+    yield "scores", {**FEDERATED, "scores": ["per_class", "confusion", "nodes"], "validation": 0.1, "save_model": "best"}
+
+
+JOBS = dict(jobs())
+QUICK = ["parameter_server_top_k", "relay_sgd", "relay_sgd-alone", "osgp", "ad_psgd", "scaffold", "fedbuff", "learn",
+         "batched-augmented"]
+PLACED = FAMILIES | VIRTUAL | {name: conf for name, conf in JOBS.items() if "compressor" in conf} | {
+    "collective-server": test_collective.ROBUST | {"transport": "collective"},
+    "collective-all_reduce": test_collective.ALL_REDUCE | {"transport": "collective"},
+}
+
+
+@pytest.fixture(autouse=True)
+def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replace the data sets that need files; the images get every augmentation."""
+    rng, clients, read = np.random.default_rng(0), torch.arange(12) % 3, Builder.samples
+    images = torch.from_numpy(rng.standard_normal((12, 3, 32, 32), np.float32))
+    texts, tags = torch.from_numpy(rng.integers(20, size=(12, 8))), torch.eye(3)[clients]
+    made = {
+        "cifar10": Dataset(images, clients, images, clients, 3, augment=tuple(AUGMENTATIONS)),
+        "user_texts": Dataset(texts, texts, texts, texts, 20, masked=0.3, train_clients=clients, test_clients=clients),
+        "stackoverflow_tags": Dataset(texts, tags, texts, tags, 3, tokens=20),
+    }
+    monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
+
+
+def slow_but(names: Collection[str], quick: Collection[str]) -> list[Any]:
+    assert set(quick) <= set(names)
+    return [pytest.param(name, marks=() if name in quick else pytest.mark.slow) for name in names]
+
+
+def spec_of(conf: Conf, folder: Path, processes: int = 0) -> Path:
+    """Write the spec of three steps, with a checkpoint after the second."""
+    short = {f"{registry.unit(conf)}s": 3, "checkpoint_interval": 2, "device": "cpu"}
+    servers = [f"localhost:{min(2, conf.get('num_servers', 1))}"]
+    return write_spec(folder, "job", COMMON | conf | short, processes, ps_ip=servers)
+
+
+def losses(run_dir: Path, device: str = "cuda: emulated") -> list[float]:
+    """Return the losses of all steps and evaluations of a run, which must have had this device."""
+    assert json.loads((run_dir / "environment.json").read_text())["device"] == device
+    return [event["loss"] for kind in ("step", "evaluation") for event in events(run_dir, kind)]
+
+
+@pytest.mark.parametrize("job", slow_but(JOBS, QUICK))
+def test_a_simulation_and_its_resumption(job: str, tmp_path: Path) -> None:
+    spec = spec_of(JOBS[job], tmp_path)
+    expected = losses(simulate(spec, tmp_path / "cpu"), "cpu")
+    with emulated_gpu():
+        whole = losses(simulate(spec, tmp_path / "gpu"))
+        resumed = losses(simulate(spec, tmp_path / "gpu", resume=True))
+    assert whole == pytest.approx(expected, rel=1e-5)
+    assert resumed == whole
+
+
+def be_on_gpu(*arguments: Any) -> None:
+    with emulated_gpu():
+        forked.be(*arguments)
+
+
+@pytest.mark.parametrize("job", slow_but(PLACED, ["all_reduce"]))
+def test_processes_and_their_resumption(job: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    spec = spec_of(PLACED[job], tmp_path, processes=2)
+    expected = losses(forked.follow(spec), "cpu")
+    monkeypatch.setattr(forked, "be", be_on_gpu)
+    run = forked.Forked(spec)
+    whole = losses(run.succeeded())
+    run.resume()
+    assert whole == pytest.approx(expected, rel=1e-5)
+    assert losses(run.run_dir) == whole
+
+
+REFUSED: dict[str, Callable[[torch.Tensor, torch.Tensor], object]] = {
+    "sum": lambda gpu, cpu: gpu + cpu,
+    "scalar of the GPU": lambda gpu, cpu: gpu.sum() * cpu,
+    "array": lambda gpu, cpu: gpu * cpu.numpy(),
+    "numpy": lambda gpu, cpu: gpu[1:].numpy(),
+    "asarray": lambda gpu, cpu: np.asarray(gpu),
+    "index": lambda gpu, cpu: cpu[gpu.long()],
+    "index_select": lambda gpu, cpu: gpu.index_select(0, cpu.long()),
+    "index_put": lambda gpu, cpu: gpu.__setitem__([0, 1], cpu),
+    "generator": lambda gpu, cpu: gpu.normal_(generator=torch.Generator()),
+}
+
+
+@pytest.mark.parametrize("call", REFUSED)
+def test_the_emulation_refuses_what_cuda_does(call: str) -> None:
+    with emulated_gpu(), pytest.raises(DeviceError):
+        REFUSED[call](torch.ones(2, device="cuda"), torch.ones(2))
+
+
+def test_the_emulation_copies_what_moves() -> None:
+    cpu = torch.ones(2)
+    with emulated_gpu():
+        gpu = cpu.to("cuda").mul_(cpu.sum())
+        gpu.cpu().zero_()
+        assert gpu[cpu.long()].is_cuda and gpu.to("cuda") is gpu
+    assert cpu.tolist() == [1, 1] and gpu.tolist() == [2, 2]
