@@ -19,7 +19,8 @@ def program() -> str:
     script = sys.argv[0]
     name = Path(script).name
     if name == "kuiper":
-        return name if (found := shutil.which(name)) and Path(found).samefile(script) else shlex.quote(script)
+        found = shutil.which(name)
+        return name if found and Path(found).resolve() == Path(script).resolve() else shlex.quote(script)
     typed = sys.orig_argv[: len(sys.orig_argv) - len(sys.argv) + 1]
     if (name == "manager.py" and len(typed) > 1) or typed[-2:] == ["-m", "kuiper.cli"]:
         return shlex.join(typed)
