@@ -93,6 +93,7 @@ METADATA: dict[str, Key] = {
         "inputs that a model takes (numbers where it says none), or that a dataset has (any where it says none)",
         choices=("numbers", "tokens"),
     ),
+    "_per_token_": Key("bool", "true if a model can only predict at each token, false if only once a text"),
     "_task_": Key("text", "task of a dataset; classification where it says none"),
     "_targets_": Key(
         "text",

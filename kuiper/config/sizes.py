@@ -91,14 +91,27 @@ def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 
 
 def inputs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
-    """The model takes numbers, or tokens, as the dataset has them."""
+    """The model takes numbers, or tokens, as the dataset has them, and predicts as often as the task asks."""
     takes, has = conf["model"].get("_inputs_", "numbers"), conf["dataset"].get("_inputs_")
+    per_token = conf["task"]["_targets_"] == "tokens"
+    fits = [
+        name
+        for name, one in registry.table("model").items()
+        if one.get("_inputs_", "numbers") == (has or takes) and one.get("_per_token_", per_token) == per_token
+    ]
     if has not in (None, takes):
-        fits = [name for name, one in registry.table("model").items() if one.get("_inputs_", "numbers") == has]
         report(
             "model",
             f"is {conf['model']['_name_']}, which takes {takes}, and {conf['dataset']['_name_']} has {has}",
             f"choose one of {', '.join(fits)}; the yaml of a model of your own says `_inputs_: {has}`",
+        )
+    elif conf["model"].get("_per_token_", per_token) != per_token:
+        made, asked = ("text", "token") if per_token else ("token", "text")
+        report(
+            "model",
+            f"is {conf['model']['_name_']}, which predicts once a {made}, and task {conf['task']['_name_']} "
+            f"has targets for each {asked}",
+            f"choose {' or '.join(fits)}",
         )
 
 
@@ -210,7 +223,7 @@ def loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 CHECKS = (
     ({"dataset", "validation"}, validation),
     ({"dataset", "validation", "partition", "num_workers"}, nodes),
-    ({"dataset", "model"}, inputs),
+    ({"dataset", "model", "task"}, inputs),
     ({"dataset", "model"}, images),
     ({"dataset", "validation", "partition", "num_workers", "model", "batch_size"}, batch_norm),
     ({"model", "engine"}, engine),

@@ -76,6 +76,8 @@ SIZES: list[tuple[dict[str, Any], str, str, str]] = [
     ({"loss": "nll"}, "loss", "softmax puts out logits", "loss: cross_entropy"),
     ({"task": "language"}, "task", "learns tokens, and digits has classes", "task: classification"),
     ({"dataset": "synthetic_text"}, "model", "softmax, which takes numbers, and synthetic_text has tokens", "bigram"),
+    ({"dataset": "synthetic_text", "model": "bag_of_words"}, "model", "predicts once a text", "bigram or lstm"),
+    ({"dataset": "synthetic_tags", "model": "bigram"}, "model", "predicts once a token", "bag_of_words"),
     ({"dataset": "synthetic_tags", "task": "regression"}, "task", "learns numbers, and synthetic_tags has tags", "tagging"),
     ({"dataset": "synthetic_regression", "partition": "dirichlet"}, "partition", "goes by classes", "iid or zipf"),
     ({"dataset": "synthetic_tags", "attack": "label_flip", "num_byzantine": 1}, "attack", "changes classes", "sign_flip"),

@@ -2,4 +2,5 @@ _target_: kuiper.models.bag_of_words.bag_of_words
 _doc_: logistic regression on the words of a text, in any order
 _engine_: sequential
 _inputs_: tokens
+_per_token_: false
 _losses_: [cross_entropy, mse, bce]
