@@ -21,12 +21,14 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.agents import START_TIMEOUT, rollback_on_failure, start_all
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.remote.processes import alive
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.identity import myself
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.locks import names_locked
 from kuiper.cluster.runs.paths import RunPaths
+from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord, of_spec, remove_empty
 from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.prepared_hosts import PreparedHost, prepare, snapshot_of
@@ -262,10 +264,12 @@ def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
     """Raise ConflictError while a job or series of one of these names is running, but for some run ids."""
     same = [job for job in ledger.of_names(names) if job.final is None and job.run_id not in but]
     for job, status in zip(same, ledger.observe(same), strict=True):
-        if status.alive or not status.state.final:
+        # until a resume has submitted its job, a scheduler tells of the one before
+        state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
+        if status.alive or not state.final:
             name = next(name for name in names if name in (job.job_name, job.series))
             raise ConflictError(
-                f"job {job.job_name!r} is {status.state} as {job.run_id} in {job.run_dir}",
+                f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}",
                 f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
                 "or give this job another job_name",
             )

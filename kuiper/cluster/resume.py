@@ -20,7 +20,7 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.identity import myself
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.locks import names_locked
+from kuiper.cluster.runs.locks import names_locked, records_locked
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.recorded_code import code_folders, report_changes
@@ -85,8 +85,10 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
             _renew(unfinished)
             for job in unfinished:
                 job.final, job.failure, job.submitter = None, None, myself()
+                job.resumes += 1
             taken += unfinished
-            ledger.save(taken)
+            with records_locked():
+                ledger.save(taken)
         paths = {
             run.address.host: f"{run.run_dir}/series.json"
             for job in reversed(taken)

@@ -19,6 +19,7 @@ from kuiper.cluster.remote.names import NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.locks import records_locked
 from kuiper.cluster.runs.paths import RunPaths
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
 from kuiper.cluster.stop import stop_all
@@ -46,7 +47,8 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
         raise
     for job in jobs:
         job.submitter = None
-    ledger.save(jobs)
+    with records_locked():
+        ledger.save(jobs)
 
 
 def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], progress: Progress) -> None:

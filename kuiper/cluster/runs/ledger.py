@@ -57,6 +57,7 @@ class Job:
         retry_of: the run id that this one repeats, "" for a new one.
         smoke: whether it is a smoke test, two steps long.
         cell: of a cell of a study, a short text for the value of each key that the study compares.
+        resumes: how often it was resumed.
     """
 
     run_dir: Path
@@ -79,6 +80,7 @@ class Job:
     retry_of: str = ""
     smoke: bool = False
     cell: dict[str, str] = field(default_factory=dict)
+    resumes: int = 0
 
     @property
     def lock(self) -> str:
@@ -295,15 +297,15 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
 
 
 def follow_moves(seen: Sequence[Job]) -> bool:
-    """Read again on which hosts the cells of studies are; return whether one was moved, or is just being moved."""
+    """Read again what other commands have done to jobs; return whether one was, or is being, moved or started."""
     moved = False
     for job in seen:
         succeeded = job.final is not None and job.final["state"] == State.SUCCEEDED  # there, and never moved
-        now = load(job.run_dir) if job.movable and not succeeded else None
-        if now and (now.host_runs, now.submitter) != (job.host_runs, job.submitter):
+        now = None if succeeded else load(job.run_dir)
+        if now and (now.host_runs, now.submitter, now.resumes) != (job.host_runs, job.submitter, job.resumes):
             moved = True
             job.host_runs, job.submitter, job.seen, job.final = now.host_runs, now.submitter, now.seen, now.final
-            job.processes, job.at_once = now.processes, now.at_once
+            job.processes, job.at_once, job.failure, job.resumes = now.processes, now.at_once, now.failure, now.resumes
     return moved
 
 
@@ -330,6 +332,8 @@ def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) ->
     seen = {process.name: process.state.value for process in processes}
     if reports is not None:
         job.seen = seen
+    if any(process.alive and process.reached for process in processes):  # a node was silent, or a scheduler late
+        job.final = None
     if job.final is not None:
         return JobStatus(
             State(job.final["state"]), job.final["reason"], tuple(processes), job.final.get("evaluation"),
