@@ -6,16 +6,17 @@ import json
 import os
 import signal
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import marker, processes
 from kuiper.cluster.remote.files import read
 from tests.cluster.conftest import share_kernels, slurm_lab_or_skip
-from tests.cluster.jobs import LONG, SHORT, nothing_left, status, submit
+from tests.cluster.jobs import LONG, SHORT, cmdline, nothing_left, status, submit
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
@@ -61,15 +62,27 @@ def tracking(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
     lab.down()
 
 
+def agent_of(job: dict[str, Any], process: str) -> int:
+    found = marker.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process)
+    [pid] = [who["pid"] for who in found if " supervise " in cmdline(who["pid"])]
+    return pid
+
+
 def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
     """By `stop`, by `scancel`, and by `clean` where Slurm has killed all that would have found them."""
     for name in ("stopped", "cancelled", "killed"):
         job = submit(spec(tracking, tmp_path, name, 1, setup_commands=STRAYS))
         wait_for(lambda job=job: step(job) > 0)
         number = tracking.job(job["run_id"], "%i")
-        [agent] = [who for who in marker.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS="worker_1")
-                   if b"supervise" in Path(f"/proc/{who['pid']}/cmdline").read_bytes()]
-        os.kill(agent["pid"], signal.SIGKILL)
+        agent = agent_of(job, "worker_1")
+        _, task, _ = processes.stat(agent)
+        if name == "cancelled":  # until `scancel` wakes it: it would end the worker at once
+            os.kill(task, signal.SIGSTOP)
+        elif name == "killed":
+            os.kill(agent_of(job, "ps"), signal.SIGSTOP)  # or it might record that the worker is lost
+            os.kill(task, signal.SIGKILL)
+        with suppress(ProcessLookupError):  # in a cgroup it ends with its task
+            os.kill(agent, signal.SIGKILL)
         if name == "stopped":
             assert manager("stop", name).returncode == 0
         elif name == "cancelled":
@@ -102,6 +115,7 @@ def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None
     before = step(job)
     trains(job)
     assert step(job) > before >= 20 and states("day") == ["RUNNING"] * 4
+    assert "Requeue=0" in slurm.run("scontrol", "show", "job", number)  # by anybody else it would wait as STOPPED
 
     slurm.fail(status("day")["processes"][0]["host"])
     assert manager("wait", "day").returncode == 100

@@ -17,6 +17,8 @@ from typing import Any
 import pytest
 
 from kuiper.cluster import carried
+from kuiper.cluster.hosts.local import LocalHost
+from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.remote import files, marker, names, processes, setup
 
 pytestmark = pytest.mark.cluster
@@ -327,6 +329,24 @@ def test_a_process_that_cannot_listen_on_its_node_of_slurm(case: Case) -> None:
         subprocess.run([*AGENT, "task", str(case.folder)], env=env, timeout=60, check=True)
     ended = case.json("exit.json")
     assert ended["reason"] == "not started" and ended["first_error"].startswith("cannot listen")
+
+
+def test_a_task_does_not_wait_for_ever_for_a_server_whose_task_has_died(case: Case) -> None:
+    worker = Case(case.folder.with_name("worker_1"))
+    (worker.folder / "agent.json").write_text(json.dumps({"join_timeout": 0.1}))
+    env = {**os.environ, names.RANK: "1"}
+    subprocess.run([*AGENT, "task", str(case.folder), str(worker.folder)], env=env, timeout=60, check=True)
+    assert case.json("exit.json")["reason"] == "not started"
+
+
+def test_a_process_that_its_scheduler_has_forgotten_is_stopped(case: Case) -> None:
+    class Forgetful(Batch):
+        def jobs(self, host: object, names: object) -> dict[str, Any]:
+            return {}
+
+    case.start(SLEEP)
+    Forgetful().stop(LocalHost(), {str(case.folder): case.run_id}, 5.0)
+    assert case.ended()["reason"] == "stopped"
 
 
 def test_the_log_is_rotated_while_it_is_written(case: Case) -> None:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import signal
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kuiper.cluster.hosts.host import Result
+from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.launchers.slurm import Slurm
 from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, parsed, queue, recorded
+from kuiper.cluster.remote import batch as script
 from kuiper.cluster.runs.states import State, process_status
 from kuiper.errors import HostError
 
@@ -102,6 +106,24 @@ def test_what_it_means(facts: dict[str, Any], entry: Entry | None, state: State,
     seen = process_status("ps", "login", Slurm().facts(facts, entry, 1000.0), "here", 1000.0)
     assert (seen.state, seen.reason) == (state, reason) and seen.reached
     assert seen.alive is (entry is not None and not state.final) and seen.host == ("n3" if facts["agent"] else "login")
+
+
+def test_a_job_is_queued_again_once_the_controller_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    codes = [1, 1, 0, 0]
+    monkeypatch.setattr(script.subprocess, "call", lambda words: codes.pop(0))
+    assert script.requeue("7", set()) == 0 and not codes
+
+
+def test_the_time_limit_does_not_undo_a_stop(tmp_path: Path) -> None:
+    (tmp_path / "stop").write_text('{"grace": 2}')
+    script.attend([str(tmp_path)], {signal.SIGUSR1})
+    assert not script.interrupted(str(tmp_path))
+
+
+def test_a_resume_waits_for_a_job_that_is_ending(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    states = ["COMPLETING", "FAILED"]
+    monkeypatch.setattr(Slurm, "jobs", lambda *_: {A: Entry(7, states.pop(0))})
+    assert Slurm().renew(LocalHost(), {str(tmp_path): A}) == ""
 
 
 def test_the_agent_is_sent_before_a_job_can_start() -> None:

@@ -5,6 +5,7 @@ A subclass knows four things: how a script looks, and how jobs are submitted, li
 
 from __future__ import annotations
 
+import json
 import shlex
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,6 +18,7 @@ from kuiper.cluster.hosts.limits import in_batches
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.remote.names import STATE_FILES
+from kuiper.cluster.remote.supervisor import HEARTBEAT
 from kuiper.errors import HostError
 
 SCRIPT, LOG = "batch.sh", "scheduler.log"
@@ -30,6 +32,8 @@ SILENT = 60.0
 """Seconds without a heartbeat after which a process is lost, though its job goes on: its node may be down."""
 BY_ITSELF, GONE = 5.0, 60.0
 """Seconds that a job may take to end once its processes have, and once it was cancelled."""
+ENDING = 15.0
+"""Seconds for which `resume` waits for a job whose processes have ended."""
 POLL = 0.2
 CANCELLED = {"code": None, "signal": None, "reason": "stopped", "first_error": None, "started": None}
 """The end of a process whose job was cancelled before it could write it down."""
@@ -218,9 +222,8 @@ class Batch(Direct):
             return known | ({"lost": f"{self.name} does not know its job any more"} if agent else {})
         if entry.waits:
             place = f"number {entry.place} " if entry.place else ""
-            return known | {
-                "agent_alive": True, "queue": f"{place}in {self.name}'s queue: {entry.reason or 'submitted'}",
-            }  # fmt: skip
+            why = entry.reason or (entry.state.lower() if agent else "submitted")
+            return known | {"agent_alive": True, "queue": f"{place}in {self.name}'s queue: {why}"}
         if entry.is_active:
             silent = now - (facts["heartbeat"] or {}).get("time", now)
             if silent > SILENT:
@@ -240,7 +243,8 @@ class Batch(Direct):
             raise
         if waiting := [str(entry.number) for entry in found.values() if entry.waits]:
             self.cancel(host, waiting)
-        alive = {name: entry for name, entry in found.items() if entry.is_active and not entry.waits}
+        active = {name: entry for name, entry in found.items() if entry.is_active}  # one that waits may be suspended
+        alive = {name: entry for name, entry in active.items() if not entry.waits}
         if own := {folder: run_id for folder, run_id in folders.items() if run_id in alive}:
             with suppress(HostError):  # a node does not answer; the job is cancelled below
                 self.stop_processes(host, own, grace, alive)
@@ -253,7 +257,27 @@ class Batch(Direct):
                 self.cancel(host, left)
                 cancelled = True
             time.sleep(POLL)
-        self._end(host, folders, alive)
+        self._stop_forgotten(host, [folder for folder, run_id in folders.items() if run_id not in alive], grace)
+        self._end(host, folders, active)
+
+    def _stop_forgotten(self, host: Host, folders: Sequence[str], grace: float) -> None:
+        """Stop processes that have a heartbeat and no job: a scheduler that has crashed may forget what it started."""
+        deadline = time.monotonic() + grace + GONE
+        while folders:
+            report = super().look(host, folders)
+            if isinstance(report, str):
+                raise HostError(report)
+            each, since = report["folders"], report["time"] - 2 * HEARTBEAT
+            folders = [
+                folder for folder in folders
+                if not each[folder]["exit.json"] and (each[folder]["heartbeat"] or {}).get("time", since) > since
+            ]  # fmt: skip
+            if folders and time.monotonic() > deadline:
+                raise HostError(f"{host.name}: {folders[0]} has a heartbeat, though {self.name} has no job for it", "")
+            for folder in folders:
+                if not each[folder]["stop"]:
+                    host.put(json.dumps({"grace": grace}).encode(), PurePosixPath(folder, "stop"))
+            time.sleep(POLL if folders else 0.0)
 
     def stop_processes(self, host: Host, folders: Mapping[str, str], grace: float, jobs: Mapping[str, Entry]) -> None:
         """Ask the processes of running jobs to end, and wait for that; `jobs` has them by run id."""
@@ -277,9 +301,12 @@ class Batch(Direct):
 
     def renew(self, host: Host, folders: Mapping[str, str]) -> str:
         self._said.clear()
-        for entry in self.entries(host, folders.values()).values():
-            if entry.is_active:
-                return f"{self.name}'s job {entry.number} is {entry.state}"
+        deadline = time.monotonic() + ENDING
+        while left := [entry for entry in self.entries(host, folders.values()).values() if entry.is_active]:
+            if left[0].waits or time.monotonic() > deadline:
+                return f"{self.name}'s job {left[0].number} is {left[0].state}"
+            time.sleep(PAUSE)
+        self._stop_forgotten(host, list(folders), 0.0)
         self._forget(host, folders)
         return ""
 

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 
 from .files import read, say, write, write_bytes
 from .folders import in_hand, plan_of, write_end
 from .look import newest_checkpoint
 from .names import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
-from .task import interrupted
+from .processes import alive, boot_id
+from .task import OUTLIVED, end_unsupervised, has, interrupted
 
 SWEEP_SECONDS = 60
 POLL = 0.1
+REQUEUE_SECONDS = 90
 OF_WORKERS = "SLURM_GPU", "SLURM_TRES_", "SLURM_CPUS_PER_", "SLURM_MEM_PER_", "SLURM_NTASKS_PER_"
 """Beginnings of the variables from which `srun` takes what each task needs."""
 RESUME = "resume"
@@ -31,27 +35,39 @@ def main(folders: list[str]) -> int:
     """Run the processes of FOLDER..., by rank; exit code 0 if the first one has succeeded."""
     here = [sys.executable, "-I", PROGRAM]
     server, job = folders[0], os.environ["SLURM_JOB_ID"]
+    run_id = os.path.basename(os.path.dirname(server))
+    if has(server, "agent.lock"):  # a controller that has crashed may forget a start
+        say("Slurm has started job %s twice: it ends, and `resume` continues the run" % job)
+        clean_up(here, job, run_id)
+        return exit_code(server)
     begun_at = newest_checkpoint(os.path.join(server, "checkpoint")) or 0
     secrets = {folder: read(os.path.join(folder, "secrets.json")) for folder in folders}  # agents delete them
-    cancelled: list[int] = []
-    signal.signal(signal.SIGTERM, lambda number, _: cancelled.append(number))
-    signal.signal(signal.SIGUSR1, lambda *_: interrupt(folders))
+    signals: set[int] = set()
+    for number in (signal.SIGTERM, *OUTLIVED):
+        signal.signal(number, lambda number, _: signals.add(number))
+    if os.environ.get("SLURM_RESTART_COUNT"):  # as at its first start: only `renew` makes a run ready for another one
+        subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=0"])
     for ended in [start_apart([*srun, *here, "task", *folders]) for srun in steps(len(folders))]:
-        os.read(ended, 1)
+        while not select.select([ended], [], [], POLL)[0]:
+            attend(folders, signals)
         os.close(ended)
-        if not cancelled and not any(os.path.exists(os.path.join(server, name)) for name in STATE_FILES):
+        if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
-    if cancelled:  # tasks have cleaned up, and Slurm starts nothing more
+    if signal.SIGTERM in signals:  # tasks have cleaned up, and Slurm starts nothing more
         return 1
-    clean_up(here, job, os.path.basename(os.path.dirname(server)))
-    if not os.path.exists(os.path.join(server, "exit.json")) and interrupted(server):
+    clean_up(here, job, run_id)
+    if not has(server, "exit.json") and interrupted(server) and signal.SIGTERM not in signals:
         if (newest_checkpoint(os.path.join(server, "checkpoint")) or 0) > begun_at:
             renew(folders, secrets)
-            requeue(job)
-            return 0
+            return requeue(job, signals)
         for folder in folders:
-            if not os.path.exists(os.path.join(folder, "exit.json")):
+            if not has(folder, "exit.json"):
                 write_end(folder, "duration", error="Slurm's time limit is over, and no checkpoint is new", attempts=1)
+    return exit_code(server)
+
+
+def exit_code(server: str) -> int:
+    """Return the exit code of a run: 0 if its server has finished."""
     end = read(os.path.join(server, "exit.json")) or {}
     return 0 if end.get("reason") == "finished" else int(end.get("code") or 1)
 
@@ -85,12 +101,25 @@ def start_apart(words: list[str]) -> int:
     return ended
 
 
-def interrupt(folders: list[str]) -> None:
-    """End a run that is to continue: first its server, for others end without it, and not the other way round."""
+def attend(folders: list[str], signals: set[int]) -> None:
+    """Do what is due while tasks run: pass on the signals that have come, and end a server that has no agent."""
+    server = folders[0]
+    if signal.SIGTERM in signals:  # it does not reach an agent whose task was killed
+        ask(folders, {})
+    elif signal.SIGUSR1 in signals:  # first the server, for others end without it, and not the other way round
+        ask(folders[:1] if in_hand(server) else folders, {"again": True})
+    agent = read(os.path.join(server, "agent.lock"))
+    dead = agent and agent["boot_id"] == boot_id() and not alive(agent)
+    if dead and not has(server, "exit.json") and not interrupted(server):  # its task may have been killed with it
+        end_unsupervised(server, signal.SIGTERM in signals)
+
+
+def ask(folders: list[str], request: dict[str, bool]) -> None:
+    """Ask processes to end, unless that was done before: a run that its user stops must not continue."""
     for folder in folders:
-        write(os.path.join(folder, "stop"), {"again": True})
-        while folder == folders[0] and in_hand(folder):  # it is on this node
-            time.sleep(POLL)
+        if not has(folder, "stop"):
+            with suppress(OSError):  # a full disk; Slurm ends them
+                write(os.path.join(folder, "stop"), request)
 
 
 def renew(folders: list[str], secrets: dict[str, dict[str, str] | None]) -> None:
@@ -106,11 +135,16 @@ def renew(folders: list[str], secrets: dict[str, dict[str, str] | None]) -> None
                 os.unlink(os.path.join(folder, name))
 
 
-def requeue(job: str) -> None:
-    """Queue this job again, which ends it; it can start after two minutes."""
+def requeue(job: str, signals: set[int]) -> int:
+    """Queue this job again, which ends it; it can start after two minutes. Return 1 if Slurm has not done so."""
     say("the time limit is near: job %s is queued again and continues from its checkpoints" % job)
-    subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=1"])
-    subprocess.call(["scontrol", "requeue", job])
+    deadline = time.monotonic() + REQUEUE_SECONDS
+    while signal.SIGTERM not in signals and time.monotonic() < deadline:  # the controller may be away
+        subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=1"])
+        if signal.SIGTERM not in signals and not subprocess.call(["scontrol", "requeue", job]):
+            return 0
+        time.sleep(1)
+    return 1
 
 
 def clean_up(here: list[str], job: str, run_id: str) -> None:

@@ -8,7 +8,8 @@ a submit: file and position, see series.py; the process is started when fewer ru
 are alive on this host, however they ended), warm (a module: the process may be forked from one that has imported
 it, see warm.py), listen (of a process that others connect to: address, host, and ports, "first-last" or null),
 server (endpoint.json of the server on another host: `start` tries whether it can be reached, if it is there; and
-that server is told when the process has failed for good: argv is run once more, with "ended" as its last word).
+that server is told when the process has failed for good: argv is run once more, with "ended" as its last word),
+join_timeout (seconds for which a task of a batch scheduler waits for the agent of the server).
 Values of secrets, if any, are in secrets.json, which is deleted once read.
 agent.lock names the process that has the folder in hand: the agent of the process, or before its turn the
 queue. The agent writes proc.json, heartbeat, log and exit.json.

@@ -7,10 +7,11 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 
 from .files import read
 from .folders import plan_of, write_end
-from .marker import marked, sweep
+from .marker import become_subreaper, marked, sweep
 from .names import CANNOT_START, ENDPOINT, FIRST_RANK, PROCESS_MARKER, RANK, RUN_MARKER
 from .start import agent_of
 from .sweep import GRACE
@@ -18,6 +19,8 @@ from .sweep import GRACE
 POLL = 0.1
 MAX_PAUSE = 60.0
 """Longest time between two questions to Slurm."""
+OUTLIVED = signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2
+"""Signals of `scancel --signal` that may end a process, but not what cleans up after it."""
 
 
 def main(folders: list[str]) -> int:
@@ -32,9 +35,15 @@ def main(folders: list[str]) -> int:
         "host": os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or os.uname().nodename,
         "start": "%s.%s" % (job, os.environ.get("SLURM_RESTART_COUNT", "0")),
     }
-    if rank and not await_server(server, start["start"]):
+    folder, endpoint = folders[rank], os.path.join(server, "endpoint.json")
+    for number in OUTLIVED:
+        signal.signal(number, lambda *_: None)
+    if rank and not await_server(server, folder, lambda: (read(endpoint) or {}).get("start") == start["start"]):
+        if has(server, "stop") and not interrupted(server):
+            write_end(folder, "stopped")
         return 0
-    child = agent_of(folders[rank], plan_of(folders[rank]), dict(os.environ, **{ENDPOINT: json.dumps(start)}))
+    become_subreaper()  # Slurm may find processes by descent only
+    child = agent_of(folder, plan_of(folder), dict(os.environ, **{ENDPOINT: json.dumps(start)}))
     cancelled: list[int] = []
 
     def end(number: int, _: object) -> None:
@@ -46,22 +55,26 @@ def main(folders: list[str]) -> int:
     assert child.stdout is not None
     said = child.stdout.readline().decode().strip()
     if said.startswith("cannot"):  # `start` would tell the submitter
-        write_end(folders[rank], "not started", CANNOT_START, said)
+        write_end(folder, "not started", CANNOT_START, said)
+    if child.returncode:
+        end_unsupervised(folder, bool(cancelled))
     if job is not None:
-        await_end(server, cancelled)
-    if cancelled:  # its agent may have been killed before
-        plan = plan_of(folders[rank])
-        sweep(lambda: marked(**{RUN_MARKER: plan["run_id"], PROCESS_MARKER: plan["process"]}), GRACE)
+        await_server(server, folder, lambda: bool(cancelled))
     return 0
 
 
-def await_server(server: str, start: str) -> bool:
-    """Wait until the server of this start listens; return False if it has ended instead."""
-    while (read(os.path.join(server, "endpoint.json")) or {}).get("start") != start:
-        if os.path.exists(os.path.join(server, "exit.json")):
-            return False
-        time.sleep(POLL)
-    return True
+def end_unsupervised(folder: str, cancelled: bool) -> None:
+    """End a process of this node whose agent has died, and write its end: others wait for that."""
+    plan, proc = plan_of(folder), read(os.path.join(folder, "proc.json")) or {}
+    sweep(lambda: marked(**{RUN_MARKER: plan["run_id"], PROCESS_MARKER: plan["process"]}), GRACE)
+    if not has(folder, "exit.json") and not interrupted(folder):
+        reason = "stopped" if cancelled or has(folder, "stop") else "failed"
+        write_end(folder, reason, -signal.SIGTERM, "its agent died", proc.get("attempt", 0), proc.get("started"))
+
+
+def has(folder: str, name: str) -> bool:
+    """Return whether a process has a file."""
+    return os.path.exists(os.path.join(folder, name))
 
 
 def interrupted(folder: str) -> bool:
@@ -69,21 +82,28 @@ def interrupted(folder: str) -> bool:
     return bool((read(os.path.join(folder, "stop")) or {}).get("again"))
 
 
-def await_end(server: str, cancelled: list[int]) -> None:
-    """Wait for the end of the server; cancel the job if its node is lost: nothing else of the job would do that.
+def await_server(server: str, folder: str, done: Callable[[], bool]) -> bool:
+    """Wait until `done()`; return False if the server has ended before, or the process of `folder` is to stop.
 
-    Args:
-        cancelled: not empty once the job was cancelled; there is nothing to wait for then.
+    Cancels a job of Slurm whose first node is lost: its script ran there, and nothing else would end it.
     """
-    job, pause, asked = os.environ["SLURM_JOB_ID"], 1.0, time.monotonic()
-    while not cancelled and not os.path.exists(os.path.join(server, "exit.json")) and not interrupted(server):
-        if time.monotonic() - asked > pause:
+    job, pause, asked = os.environ.get("SLURM_JOB_ID"), 1.0, time.monotonic()
+    polls = 1 + int(plan_of(folder).get("join_timeout", MAX_PAUSE) / POLL)
+    while not done():
+        if has(server, "exit.json") or has(folder, "stop"):
+            return False
+        polls -= 1  # not by the clock: the job may be suspended
+        if polls == 0 and "agent.lock" not in os.listdir(server):  # its task has died, or its node
+            write_end(server, "not started", CANNOT_START, "its task did not begin within join_timeout")
+            if job is not None:
+                subprocess.call(["scancel", job])
+        if job is not None and time.monotonic() - asked > pause:
             left = hosts(output("squeue", "--noheader", "--jobs=" + job, "--format=%N"))
             if left and hosts(os.environ["SLURM_JOB_NODELIST"])[0] not in left:
                 subprocess.call(["scancel", job])
-                return
             pause, asked = min(2 * pause, MAX_PAUSE), time.monotonic()
         time.sleep(POLL)
+    return True
 
 
 def hosts(names: str) -> list[str]:
