@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -96,6 +97,17 @@ class Slurm(Site):
     def lose(self, job: dict[str, Any], process: str) -> None:
         [node] = (one["host"] for one in jobs.status(job["run_id"])["processes"] if one["name"] == process)
         self.lab.fail(node)
+
+    def processes(self) -> dict[int, str]:
+        """Commands of all that lives on the nodes and is not Slurm's own, by pid; with a marker or without."""
+        nodes = {os.readlink(f"/proc/{process.pid}/ns/uts") for name, process in self.lab.running.items()
+                 if name in self.lab.nodes} - {os.readlink("/proc/self/ns/uts")}  # a node that boots has ours
+        found = {}
+        for pid in sorted(marker.pids()):
+            with suppress(OSError):
+                if os.readlink(f"/proc/{pid}/ns/uts") in nodes and b"SLURM_JOB_ID=" in marker.environ(pid):
+                    found[pid] = jobs.cmdline(pid)
+        return {pid: command for pid, command in found.items() if command}
 
     def leave(self) -> None:
         self.lab.stop_controller()

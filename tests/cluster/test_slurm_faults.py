@@ -1,0 +1,106 @@
+"""Faults on Slurm that come together or at a bad moment, each exactly; test_slurm_sequences has random ones."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from kuiper.cluster import resume
+from kuiper.cluster.runs import ledger
+from tests.cluster.jobs import LONG, nothing_left, status, submit
+from tests.cluster.sites import Slurm
+from tests.cluster.slurm_lab import SECONDS, SlurmLab
+from tests.integration.jobs import manager
+from tests.integration.test_faults import wait_for
+
+pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
+CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10}
+
+
+class Starting:
+    """A job whose server never comes to listen, and whose worker waits for it."""
+
+    def __init__(self, lab: SlurmLab, folder: Path) -> None:
+        self.lab, self.site = lab, Slurm(lab)
+        options = ["-o", "launcher.slurm.extra=[--hold]"]  # or the submit would wait for the worker
+        never = 'test "$KUIPER_PROCESS" != ps || exec sleep 987'
+        self.job = submit(self.site.spec(folder, "job", CONF, 1, "1h", setup_commands=[never]), *options)
+        self.number = lab.job(self.job["run_id"], "%i")
+        self.server = self.site.folder(self.job, "ps")
+        lab.run("scontrol", "release", self.number)
+        wait_for(lambda: self.pids("sleep 987 ") and (self.server / "heartbeat").exists(), SECONDS)
+
+    def pids(self, end: str) -> list[int]:
+        return [pid for pid, command in self.site.processes().items() if command.endswith(end)]
+
+    def ends(self) -> str:
+        """Wait until Slurm has nothing of it; return its state and the reason."""
+        wait_for(lambda: not self.lab.run("squeue", "-h"), SECONDS)
+        nothing_left(self.job)
+        return "{state} {reason}".format(**status("job")).strip()
+
+
+@pytest.fixture
+def starting(slurm: SlurmLab, tmp_path: Path) -> Starting:
+    return Starting(slurm, tmp_path)
+
+
+def test_the_servers_agent_is_killed(starting: Starting) -> None:
+    [agent] = starting.pids(f"supervise {starting.server} ")
+    os.kill(agent, signal.SIGKILL)
+    assert starting.ends() == "FAILED ps: signal 15: its agent died"
+
+
+def test_the_servers_node_fails_before_it_listens(starting: Starting) -> None:
+    wait_for(lambda: len(starting.pids("worker_1 ")) == 5, SECONDS)  # the script, two of srun, and both tasks
+    starting.site.lose(starting.job, "ps")
+    assert starting.ends().startswith("LOST")
+
+
+def test_the_time_limit_comes_before_the_server_listens(starting: Starting) -> None:
+    starting.lab.run("scancel", "--signal=USR1", "--batch", starting.number)
+    assert starting.ends().startswith("FAILED ps: duration")
+
+
+def test_term_for_the_script_alone_and_a_second_start(starting: Starting) -> None:
+    starting.lab.run("scancel", "--signal=TERM", "--batch", starting.number)
+    assert starting.ends() == "STOPPED"
+
+    for name in ("exit.json", "stop"):  # as a controller that has crashed kills a job, and starts it again
+        (starting.server / name).unlink()
+    starting.lab.run("scontrol", "release", starting.lab.run("sbatch", "--parsable", str(starting.server.with_name("batch.sh"))))
+    starting.ends()
+    assert "twice" in starting.server.with_name("slurm.log").read_text()
+
+
+def test_a_suspended_job_waits_and_is_stopped(starting: Starting) -> None:
+    starting.lab.run("scontrol", "suspend", starting.number)
+    assert status("job")["reason"] == "in Slurm's queue: suspended"
+    assert manager("stop", "job").returncode == 0
+    assert starting.ends() == "STOPPED"
+
+
+def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second resume is refused, and a command that had read the record before does not put the old end back."""
+    submit(Slurm(slurm).spec(tmp_path, "job", CONF), "-o", "launcher.slurm.extra=[--hold]")
+    assert manager("stop", "job").returncode == 0
+    before, start_all = ledger.find("job"), resume.start_all
+    second: list[subprocess.CompletedProcess] = []
+
+    def start_late(*arguments: object) -> None:
+        second.append(manager("resume", "job"))
+        start_all(*arguments)
+
+    monkeypatch.setattr(resume, "start_all", start_late)
+    resume.resume(ledger.find("job"))
+    assert second[0].returncode == 5 and slurm.run("squeue", "-h", "-o", "%T") == "PENDING"
+    assert ledger.observe(before)[0].state == "QUEUED"
+
+    before[0].final = {"state": "LOST", "reason": "as it seemed while Slurm did not know the job"}
+    before[0].save()
+    assert status("job")["state"] == "QUEUED"
+    assert manager("stop", "job").returncode == 0
