@@ -16,7 +16,7 @@ import yaml
 from kuiper.cluster.remote import marker, processes
 from kuiper.cluster.remote.files import read
 from tests.cluster.conftest import share_kernels, slurm_lab_or_skip
-from tests.cluster.jobs import LONG, SHORT, cmdline, nothing_left, status, submit
+from tests.cluster.jobs import LONG, SHORT, asleep, cmdline, nothing_left, status, submit
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
@@ -93,10 +93,11 @@ def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
             tracking.run("scancel", "--signal=KILL", "--full", number)
             assert manager("wait", name).returncode == 103
             wait_for(lambda: tracking.idle == 2)
-            left = marker.marked(KUIPER_RUN=job["run_id"])
+            wait_for(lambda job=job: asleep(job) == marker.marked(KUIPER_RUN=job["run_id"]))
+            left = asleep(job)
             found = json.loads(manager("clean", "--older-than", "0s", "--dry-run", "--json").stdout)
             print(left, found)
-            assert sum(len(one["pids"]) for one in found["leftovers"]) == len(left)
+            assert sum(len(one["pids"]) for one in found["leftovers"] if one["host"] in tracking.nodes) == len(left)
             done = manager("clean", "--older-than", "0s", "--yes", "--json")
             assert done.returncode == 0, done.stdout
         nothing_left(job)

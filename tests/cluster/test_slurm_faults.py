@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -56,7 +57,8 @@ def test_the_servers_agent_is_killed(starting: Starting) -> None:
 
 
 def test_the_servers_node_fails_before_it_listens(starting: Starting) -> None:
-    wait_for(lambda: len(starting.pids("worker_1 ")) == 5, SECONDS)  # the script, two of srun, and both tasks
+    task = re.compile(r"\S+ -I \S+ task ")
+    wait_for(lambda: len(list(filter(task.match, starting.site.processes().values()))) == 2, SECONDS)
     starting.site.lose(starting.job, "ps")
     assert starting.ends().startswith("LOST")
 

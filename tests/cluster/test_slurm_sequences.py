@@ -172,7 +172,7 @@ class Sequence:
         """Let the job run, and wait until it trains or nothing is left of it; its state must say the same."""
         if "slurmctld" not in self.lab.running:
             self.lab.start_controller()
-        deadline, step = time.monotonic() + SETTLES, self.site.step(self.run)
+        deadline, step, idle = time.monotonic() + SETTLES, self.site.step(self.run), 0
         while True:
             jobs, seen = self.jobs(), status("job")
             state, now = State(seen["state"]), self.site.step(self.run)
@@ -182,6 +182,9 @@ class Sequence:
                 self.note("settled:", state, now, seen["reason"][:150])
                 return state
             assert time.monotonic() < deadline, f"{state}, trains: {trains}, {jobs}, {self.site.processes()}"
+            idle = idle + 1 if "RUNNING" in jobs.values() and (state.final or not self.site.processes()) else 0
+            if self.crashed and idle > 10:  # the controller has forgotten that the job has ended, or is suspended
+                self.stop()
             if "SUSPENDED" in jobs.values():
                 self.slurm("scontrol", "resume")
             if "PENDING" in jobs.values():
@@ -215,7 +218,7 @@ class Sequence:
         assert self.verbs("stop")[0][0] == 0
         if self.settle() is not State.SUCCEEDED:
             [(code, said)] = self.verbs("resume")
-            if "without a checkpoint" in said:
+            if "without a checkpoint" in said or "submit the job again" in said:  # it was hit that early
                 return
             assert code == 0, said
             assert only(manager("wait", "job", "--json", "--timeout", "120s"))["state"] == self.settle() == "SUCCEEDED"

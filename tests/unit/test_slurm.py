@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -124,6 +126,11 @@ def test_a_resume_waits_for_a_job_that_is_ending(tmp_path: Path, monkeypatch: py
     states = ["COMPLETING", "FAILED"]
     monkeypatch.setattr(Slurm, "jobs", lambda *_: {A: Entry(7, states.pop(0))})
     assert Slurm().renew(LocalHost(), {str(tmp_path): A}) == ""
+
+
+def test_srun_does_not_outlive_the_script() -> None:
+    code = "from kuiper.cluster.remote.batch import start_apart; start_apart(['sleep', '120'])"
+    subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=60, check=True)  # `sleep` holds the pipe
 
 
 def test_the_agent_is_sent_before_a_job_can_start() -> None:

@@ -27,6 +27,8 @@ POLL = 0.1
 REQUEUE_SECONDS = 90
 OF_WORKERS = "SLURM_GPU", "SLURM_TRES_", "SLURM_CPUS_PER_", "SLURM_MEM_PER_", "SLURM_NTASKS_PER_"
 """Beginnings of the variables from which `srun` takes what each task needs."""
+APART = 'exec 3<&0 4>&1 >&2; "$@" & (exec 4>&-; read _ <&3; kill -s KILL 0) &'
+"""Starts a command that keeps the standard output open and writes to the errors; kills it at the end of the input."""
 RESUME = "resume"
 """The last word of the command of a process that continues (see kuiper.run)."""
 
@@ -94,9 +96,12 @@ def start_apart(words: list[str]) -> int:
     """Start a command, not as a descendant of this process; return a pipe that closes at its end.
 
     `scancel` sends TERM to all descendants, and `srun` then KILLs its tasks before they can end in order.
+    It is killed when this process ends, as Slurm may not find it.
     """
     ended, held = os.pipe()
-    subprocess.call(["sh", "-c", '"$@" &', "sh", *words], pass_fds=[held], start_new_session=True)
+    watched, _ = os.pipe()  # the other end stays open for as long as this process lives
+    subprocess.call(["sh", "-c", APART, "sh", *words], stdin=watched, stdout=held, start_new_session=True)
+    os.close(watched)
     os.close(held)
     return ended
 
