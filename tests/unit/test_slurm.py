@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import json
 import math
+import signal
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kuiper.cluster.hosts.host import Result
+from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.launchers.slurm import Slurm
 from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, jobs, parsed, queue, recorded
 from kuiper.cluster.launchers.slurm_partitions import Partition, check_partitions, partitions
+from kuiper.cluster.remote import batch as script
 from kuiper.cluster.runs.states import State, process_status
 from kuiper.errors import HostError
 from tests.cluster.record_slurm import DAY, NAMES, RECORDS, command
@@ -146,6 +151,29 @@ def test_what_it_means(facts: dict[str, Any], entry: Entry | None, state: State,
     seen = process_status("ps", "login", Slurm().facts(facts, entry, 1000.0), "here", 1000.0)
     assert (seen.state, seen.reason) == (state, reason) and seen.reached
     assert seen.alive is (entry is not None and not state.final) and seen.host == ("n3" if facts["agent"] else "login")
+
+
+def test_a_job_is_queued_again_once_the_controller_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    codes = [1, 1, 0, 0]
+    monkeypatch.setattr(script.subprocess, "call", lambda words: codes.pop(0))
+    assert script.requeue("7", set()) == 0 and not codes
+
+
+def test_the_time_limit_does_not_undo_a_stop(tmp_path: Path) -> None:
+    (tmp_path / "stop").write_text('{"grace": 2}')
+    script.attend([str(tmp_path)], {signal.SIGUSR1})
+    assert not script.interrupted(str(tmp_path))
+
+
+def test_a_resume_waits_for_a_job_that_is_ending(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    states = ["COMPLETING", "FAILED"]
+    monkeypatch.setattr(Slurm, "jobs", lambda *_: {A: Entry(7, states.pop(0))})
+    assert Slurm().renew(LocalHost(), {str(tmp_path): A}) == ""
+
+
+def test_srun_does_not_outlive_the_script() -> None:
+    code = "from kuiper.cluster.remote.batch import start_apart; start_apart(['sleep', '120'])"
+    subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=60, check=True)  # `sleep` holds the pipe
 
 
 def test_the_agent_is_sent_before_a_job_can_start() -> None:
