@@ -31,6 +31,11 @@ def stop(
     found = find(job)
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile
         statuses = stop_all(found, grace)
+        for one, status in zip(found, statuses, strict=True):
+            if any(host_run.address.launcher for host_run in one.host_runs):
+                from kuiper.cluster.nodes import sweep_cancelled
+
+                sweep_cancelled(one, status)
     if as_json:
         print_json([job_json(one, status) for one, status in zip(found, statuses, strict=True)])
     elif not quiet and is_study(found):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.resume import config_of
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.errors import HostError, PartlyDone
 
 NOWHERE = "/nonexistent"
 
@@ -35,6 +37,20 @@ def sweep(job: Job, status: JobStatus) -> None:
         HostError: a node does not answer, or something survives KILL.
     """
     list(_on_nodes(job, status, "sweep", job.run_id))
+
+
+def sweep_cancelled(job: Job, status: JobStatus) -> None:
+    """Sweep the nodes of processes whose job was cancelled before they wrote their end; lost nodes are left out.
+
+    Raises:
+        PartlyDone: a node is down or busy, or something survives KILL.
+    """
+    try:
+        sweep(job, replace(status, processes=tuple(one for one in status.processes if one.state is State.STOPPED)))
+    except HostError as error:
+        raise PartlyDone(
+            f"{job.run_id} has ended, but may have left processes on {error.message}", error.remedy
+        ) from error
 
 
 def _on_nodes(job: Job, status: JobStatus, *words: str) -> Iterator[str]:

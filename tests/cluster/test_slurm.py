@@ -71,8 +71,8 @@ def agent_of(job: dict[str, Any], process: str) -> int:
 
 
 def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
-    """By `stop`, by `scancel`, and by `clean` where Slurm has killed all that would have found them."""
-    for name in ("stopped", "cancelled", "killed"):
+    """By `stop`, by `scancel`, and by `clean` or `stop` where Slurm has killed all that would have found them."""
+    for name in ("stopped", "cancelled", "killed", "killed-and-stopped"):
         job = submit(spec(tracking, tmp_path, name, 1, setup_commands=STRAYS))
         wait_for(lambda job=job: step(job) > 0)
         number = tracking.job(job["run_id"], "%i")
@@ -80,7 +80,7 @@ def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
         _, task, _ = processes.stat(agent)
         if name == "cancelled":  # until `scancel` wakes it: it would end the worker at once
             os.kill(task, signal.SIGSTOP)
-        elif name == "killed":
+        elif name != "stopped":
             os.kill(agent_of(job, "ps"), signal.SIGSTOP)  # or it might record that the worker is lost
             os.kill(task, signal.SIGKILL)
         with suppress(ProcessLookupError):  # in a cgroup it ends with its task
@@ -100,7 +100,7 @@ def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
             found = json.loads(manager("clean", "--older-than", "0s", "--dry-run", "--json").stdout)
             print(left, found)
             assert sum(len(one["pids"]) for one in found["leftovers"] if one["host"] in tracking.nodes) == len(left)
-            done = manager("clean", "--older-than", "0s", "--yes", "--json")
+            done = manager("clean", "--older-than", "0s", "--yes", "--json") if name == "killed" else manager("stop", name)
             assert done.returncode == 0, done.stdout
         nothing_left(job)
 

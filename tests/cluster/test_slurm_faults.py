@@ -86,6 +86,12 @@ def test_a_suspended_job_waits_and_is_stopped(starting: Starting) -> None:
     assert starting.ends() == "STOPPED"
 
 
+def test_a_preempted_job_says_so(starting: Starting) -> None:
+    starting.lab.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
+    starting.lab.run("srun", "--partition=urgent", f"--nodes={len(starting.lab.nodes)}", "true")
+    assert starting.ends() == "STOPPED" and "ps: ended by Slurm: preemption" in manager("status", "job").stdout
+
+
 def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A second resume is refused, and a command that had read the record before does not put the old end back."""
     submit(Slurm(slurm).spec(tmp_path, "job", CONF), "-o", "launcher.slurm.extra=[--hold]")

@@ -59,7 +59,7 @@ class Sequence:
         self.conf = CONF | {"f": 2 * (seed % 2)}
         own_choice(folder, "schedule", "slow", SLOW.format(hurry=str(folder / "hurry")))
         self.spec = self.site.spec(
-            folder, "job", self.conf, time="1h", allow=["slow"], limits={"grace": 2}, setup_commands=STRAYS)
+            folder, "job", self.conf, workers=2, time="1h", allow=["slow"], limits={"grace": 2}, setup_commands=STRAYS)
         self.began = time.monotonic()
         self.crashed = False  # the script of a job that the controller has forgotten ends a moment after `stop`
         # Forked processes start at once, but Slurm neither signals nor suspends them.

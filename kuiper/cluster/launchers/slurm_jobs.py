@@ -52,7 +52,7 @@ class Entry(batch.Entry):
         return self.state not in OVER
 
     def was_cancelled(self, node: str) -> bool:
-        return self.state == "CANCELLED" and not self.has_lost(node)
+        return self.state in ("CANCELLED", "PREEMPTED") and not self.has_lost(node)
 
     def has_lost(self, node: str) -> bool:
         return bool(node) and not is_among(node, self.nodes)

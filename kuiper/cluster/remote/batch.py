@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import select
 import signal
 import subprocess
@@ -44,6 +45,7 @@ def main(folders: list[str]) -> int:
         return exit_code(server)
     begun_at = newest_checkpoint(os.path.join(server, "checkpoint")) or 0
     secrets = {folder: read(os.path.join(folder, "secrets.json")) for folder in folders}  # agents delete them
+    logged = os.fstat(sys.stderr.fileno()).st_size
     signals: set[int] = set()
     for number in (signal.SIGTERM, *OUTLIVED):
         signal.signal(number, lambda number, _: signals.add(number))
@@ -56,6 +58,7 @@ def main(folders: list[str]) -> int:
         if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
     if signal.SIGTERM in signals:  # tasks have cleaned up, and Slurm starts nothing more
+        note_cause(server, logged)
         return 1
     clean_up(here, job, run_id)
     if not has(server, "exit.json") and interrupted(server) and signal.SIGTERM not in signals:
@@ -66,6 +69,15 @@ def main(folders: list[str]) -> int:
             if not has(folder, "exit.json"):
                 write_end(folder, "duration", error="Slurm's time limit is over, and no checkpoint is new", attempts=1)
     return exit_code(server)
+
+
+def note_cause(server: str, logged: int) -> None:
+    """Add to the server's end why Slurm has cancelled the job, if its log says so after the first `logged` bytes."""
+    path = os.path.join(server, "exit.json")
+    with open(os.path.join(os.path.dirname(server), "slurm.log"), "rb") as log:
+        found, end = re.search(rb" DUE TO ([A-Z ]+[A-Z])", log.read()[logged:]), read(path)
+    if found and end:
+        write(path, dict(end, cause="ended by Slurm: %s" % found[1].decode().lower()))
 
 
 def exit_code(server: str) -> int:

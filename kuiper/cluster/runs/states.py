@@ -216,7 +216,7 @@ def _restarts(attempts: int | None) -> str:
 
 def _ended(ended: Mapping[str, Any]) -> tuple[State, str]:
     if ended["reason"] == "stopped":
-        return State.STOPPED, ""
+        return State.STOPPED, ended.get("cause", "")
     if ended["code"] == 0:
         return State.SUCCEEDED, _restarts(ended.get("attempts"))
     how = f"signal {ended['signal']}" if ended["signal"] else f"exit code {ended['code']}"
@@ -318,7 +318,7 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
         return (State.STARTING if starting else rank_0), "; ".join(filter(None, reasons))
     if rank_0 in (State.QUEUED, State.STARTING) or submitting or not processes[0].reached:
         return rank_0, processes[0].reason
-    return State.LOST, "the submit was interrupted before anything ran"
+    return State.LOST, "nothing ran: the submit was interrupted, or a scheduler has forgotten the job"
 
 
 def _explain_stall(processes: Sequence[ProcessStatus]) -> list[str]:
