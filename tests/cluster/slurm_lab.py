@@ -77,7 +77,7 @@ StorageType=accounting_storage/mysql
 StorageUser=root
 """
 NODE = """
-hostname {name}; mount --bind {folder}/{name}.boot /proc/sys/kernel/random/boot_id
+hostname {name}; mount --bind {folder}/{name}.boot /proc/sys/kernel/random/boot_id; mount --bind {folder}/hosts /etc/hosts
 slurmd -D -N {name} & wait
 """
 """What a node runs: the shell collects the orphans of its processes."""
@@ -132,6 +132,7 @@ class SlurmLab:
         (folder / "munge" / "key").chmod(0o600)
         (folder / "cgroup.conf").write_text(_cgroup_conf())  # slurmd starts one anyway
         (folder / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")  # GPUs to Slurm only
+        (folder / "hosts").write_text(Path("/etc/hosts").read_text() + "".join(f"\n127.0.0.1 {node}" for node in self.nodes) + "\n")
         port = _free_ports(nodes + 2)
         self.conf.write_text(CONF.format(
             folder=folder, port=port, last=nodes - 1, first=port + 1, end=port + nodes, cpus=cpus, track=track))
@@ -218,7 +219,8 @@ class SlurmLab:
         self.run("sacctmgr", "-i", "add", "cluster", "lab")
 
     def start_controller(self, forget: bool = False) -> None:
-        self.start("slurmctld", "slurmctld", "-D", *(["-c"] if forget else []))
+        named = f'mount --bind {self.folder}/hosts /etc/hosts; exec "$@"'  # it calls `srun` by the name of its node
+        self.start("slurmctld", "unshare", "--mount", "sh", "-c", named, "sh", "slurmctld", "-D", *(["-c"] if forget else []))
         self.until(lambda: "UP" in self.run("scontrol", "ping"), "slurmctld does not answer")
 
     def stop_controller(self) -> None:
