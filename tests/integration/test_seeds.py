@@ -97,7 +97,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
 
     def configure(one: Spec, run_id: str) -> dict[str, Any]:
         return {"job": {"mode": "simulate", "run_id": run_id}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
-                "conf": {"num_workers": 1, "ports": None, "threads": 1, "seed": one.job_conf["seed"]}}
+                "conf": {"num_workers": 1, "ports": None, "threads": 1, "join_timeout": 60, "seed": one.job_conf["seed"]}}
 
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         if job_of(run_dir) == spoil:
