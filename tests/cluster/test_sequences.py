@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.cluster.remote import marker
 from tests.cluster.jobs import LONG, cmdline, few, idle, spec
 from tests.cluster.lab import Lab
 from tests.cluster.sshd import descendants, signalled
@@ -84,6 +86,8 @@ class Storm:
             return "none"
         pid = self.random.choice(there)
         what = cmdline(pid)
+        if " trial " in what:  # it tries the setup commands before there is a run: no `stop` is for what they start
+            return "none"
         if " supervise " in what:  # what has no marker can be told by its agent only
             signalled([child for child in descendants(pid) if not marked(child)], signal.SIGKILL)
         signalled([pid], signal.SIGKILL)
@@ -149,7 +153,7 @@ def test_stop_finds_everything(network: Lab, tmp_path: Path) -> None:
         assert stopped.returncode == 0, (run, stopped.stderr, storm.done)
     for host in storm.hosts:
         host.drop_connections()  # of verbs that were killed while a link was cut: their end is told late
-    left = [cmdline(pid) for host in network.hosts for pid in host.processes]
-    left = [words for words in left if words and not words.startswith(SHELL)]
-    assert not left, (left, storm.done)
+    left = [(cmdline(pid), marker.environ(pid)) for host in network.hosts for pid in host.processes]
+    left = [(words, re.findall(rb"KUIPER_RUN=[^\0]*", env)) for words, env in left if words and not words.startswith(SHELL)]
+    assert not left, "\n".join(map(str, [*left, *storm.done]))
     print(f"{len(storm.done)} events, {len(runs)} runs:", *storm.done, sep="\n")
