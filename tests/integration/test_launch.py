@@ -72,7 +72,7 @@ def start(spec: Spec, does: str = "work", join_timeout: float = 20.0) -> Job:
         return {
             "job": {"mode": "cluster", "run_id": run_id},
             "processes": [one.record() for one in processes],
-            "conf": {"num_workers": 4, "ports": None, "threads": 1, "join_timeout": 60, "security": "tls",
+            "conf": {"num_workers": 4, "ports": None, "threads": 1, "security": "tls",
                      "join_timeout": join_timeout, "algorithm": {"_server_": True}},
         }
 
