@@ -99,7 +99,7 @@ class Key:
 
 JOB_NAME = Key(
     "text",
-    "name of the run directory; also the JOB of stop, logs and status",
+    "job name; names the run directory and is the JOB argument of commands",
     required=True,
     pattern=r"(?!.*\.\.)[A-Za-z0-9][A-Za-z0-9._-]{0,99}",
     shape="1 to 100 letters, digits, '.', '_' or '-', beginning with a letter or digit, without '..'",
@@ -114,22 +114,22 @@ SPEC: dict[str, Key] = {
     "job_name": JOB_NAME,
     "ps_ip": Key(
         "list",
-        "host of the server (of the observer, in a peer-to-peer job), or a mapping; a list: several servers",
+        "host of the server (the observer in a peer-to-peer job); a list for several servers",
         default=[],
     ),
-    "worker_ips": Key("list", "hosts of the workers: host:n, host:[a,b] or a mapping", default=[]),
+    "worker_ips": Key("list", "worker hosts: host:n, host:[a,b] or a mapping", default=[]),
     "launcher": Key(
         "mapping",
-        "{slurm: {...}}, or one of your own: a batch scheduler that places the processes, not ps_ip and worker_ips",
+        "batch scheduler, {slurm: {...}} or a custom one; replaces ps_ip and worker_ips",
         default={},
     ),
-    "exp_path": Key("text", "folder of the code on every host", default="~/kuiper", pattern=PATH, shape=A_PATH),
-    "log_path": Key("text", "folder of the run directories", default="logs", pattern=PATH, shape=A_PATH),
+    "exp_path": Key("text", "folder for code and runs on remote hosts", default="~/kuiper", pattern=PATH, shape=A_PATH),
+    "log_path": Key("text", "folder for run directories on this machine", default="logs", pattern=PATH, shape=A_PATH),
     "auth": Key("mapping", "ssh_user and ssh_private_key", default={}),
-    "setup_commands": Key("list", "shell commands before python starts", default=[], items="text"),
+    "setup_commands": Key("list", "shell commands to run before Python starts", default=[], items="text"),
     "secrets": Key(
         "list",
-        "names of environment variables that processes get",
+        "environment variables to pass from your shell to the processes",
         default=[],
         items="text",
         pattern=IDENTIFIER,
@@ -141,49 +141,52 @@ SPEC: dict[str, Key] = {
     ),
     "allow": Key(
         "list",
-        "more modules from which objects may be built",
+        "additional modules that _target_ may refer to",
         default=[],
         items="text",
         pattern=rf"{IDENTIFIER}(\.{IDENTIFIER})*\.?",
         shape="module names such as mypackage.rules",
     ),
     "mode": Key(
-        "text", "cluster, or simulate: the same job in one process", default="cluster", choices=("cluster", "simulate")
+        "text",
+        "cluster runs real processes; simulate runs all nodes in one process",
+        default="cluster",
+        choices=("cluster", "simulate"),
     ),
-    "study": Key("mapping", "a comparison: one job for each combination of values", default={}),
+    "study": Key("mapping", "parameter sweep: one job per combination of values", default={}),
     "job_conf": Key("mapping", "the experiment: groups and values", required=True),
 }
 STUDY: dict[str, Key] = {
-    "grid": Key("mapping", "{KEY: [values]}, of any keys of job_conf: one job for each combination", default={}),
-    "together": Key("list", "{KEY: [values], KEY: [values]}: lists that advance together, as one axis", default=[]),
+    "grid": Key("mapping", "{KEY: [values]} for any keys of job_conf: one job per combination", default={}),
+    "together": Key("list", "{KEY: [values], KEY: [values]}: lists that are zipped into one axis", default=[]),
     "exclude": Key("list", "{KEY: value, KEY: value}: combinations to leave out", default=[]),
-    "tune": Key("mapping", "choice of one value for each method, see over, by and worst_over", default={}),
+    "tune": Key("mapping", "select the best value of a hyperparameter per method: over, by, worst_over", default={}),
     "parallel": Key(
-        "int", "jobs at once on a host; empty: as many simulations as it has cores, or one", low=1, high=1024
+        "int", "concurrent jobs per host; empty: one simulation per core, or one real job", low=1, high=1024
     ),
     "on_workers": Key(
         "bool",
-        "true: each job is a simulation on a host of worker_ips, in turn, `parallel` for each process there",
+        "run each job as a simulation on a host of worker_ips, `parallel` at a time per listed process",
         default=False,
     ),
 }
 TUNE: dict[str, Key] = {
-    "over": Key("text", "key of the study whose value is chosen", required=True),
+    "over": Key("text", "study key to tune", required=True),
     "by": Key(
         "text",
-        "score of the last evaluation by which it is chosen",
+        "metric of the last evaluation that decides the best value",
         default="validation_top_1",
         pattern="(validation_)?(top_1|top_5|loss|perplexity|rmse|r2)",
         shape="validation_top_1, or top_1 for the test set; or top_5, loss, perplexity, rmse or r2 in place of top_1",
     ),
-    "worst_over": Key("text", "key over which the worst score counts, such as attack", null=True),
+    "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
 }
 NODES: dict[str, Key] = {
     "workers": Key("int", "number of worker processes", low=1, high=4096, default=1),
     "servers": Key("int", "number of server processes", low=1, high=64, default=1),
     "login": Key(
         "choice",
-        "login node that is reached over ssh; empty: the scheduler's commands are on this machine",
+        "login node to reach over ssh; empty: run the scheduler's commands on this machine",
         null=True,
         shape="a host, or a mapping as in worker_ips",
     ),
@@ -195,11 +198,16 @@ SLURM: dict[str, Key] = {
     "qos": Key("text", "quality of service", pattern=WORD, shape="a word"),
     "constraint": Key("text", "features that nodes must have", pattern=WORD, shape="a word"),
     "time": Key("seconds", "time limit; a job with checkpoints is queued again and continues", low=120),
-    "cpus": Key("int", "cores of each process; empty: as many as it has threads", low=1, high=4096),
-    "gpus": Key("int", "GPUs of each worker process or simulation; servers get none", low=0, high=1, default=0),
+    "cpus": Key("int", "cores per process; empty: the value of threads", low=1, high=4096),
+    "gpus": Key("int", "GPUs per worker process or simulation; servers get none", low=0, high=1, default=0),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
     "extra": Key(
-        "list", "more options of sbatch", items="text", default=[], pattern=r"--?[a-zA-Z][^\x00-\x1f]*", shape="options"
+        "list",
+        "additional sbatch options",
+        items="text",
+        default=[],
+        pattern=r"--?[a-zA-Z][^\x00-\x1f]*",
+        shape="options",
     ),
 }
 AUTH: dict[str, Key] = {
@@ -207,18 +215,18 @@ AUTH: dict[str, Key] = {
     "ssh_private_key": Key("text", "path of the private key on this machine", pattern=rf"({PATH})?", shape=A_PATH),
 }
 LIMITS: dict[str, Key] = {
-    "duration": Key("seconds", "longest time of the run; it is stopped after this", above=0, null=True),
+    "duration": Key("seconds", "stop the run after this time", above=0, null=True),
     "grace": Key("seconds", "time between asking a process to end and killing it", default=30.0, low=0),
 }
 ON_FAILURE: dict[str, Key] = {
     "tolerate": Key(
         "int",
-        "worker processes that may be lost at once; empty: as many as leave n - f nodes, in gossip all but one",
+        "worker processes that may be down at once; empty: any that leave n - f nodes (gossip: all but one)",
         low=0,
     ),
     "retry": Key(
         "int",
-        "how often a worker process that died is started again, alone or with all others from a checkpoint",
+        "maximum restarts of each failed process; some algorithms roll back to a checkpoint",
         low=0,
         high=1000,
         default=0,
@@ -227,7 +235,7 @@ ON_FAILURE: dict[str, Key] = {
 WORKER: dict[str, Key] = {
     "host": Key("text", "name or address of the host", required=True, pattern=HOST, shape="a host name or address"),
     "processes": Key("int", "number of processes", low=1, high=4096),
-    "gpus": Key("list", "GPU index of each process, in turn", items="int", low=0, high=63, default=[]),
+    "gpus": Key("list", "GPU indices, assigned to the processes round-robin", items="int", low=0, high=63, default=[]),
     "port": Key("int", "port of sshd", low=1, high=65535),
     "python": Key(
         "text",
@@ -254,35 +262,35 @@ TRACKERS = ("wandb", "tensorboard")
 SCORES = ("per_class", "confusion", "nodes")
 
 VALUES: dict[str, Key] = {
-    "seed": Key("int", "seed of every random draw; a list: one job for each", low=0, high=2**63 - 1, several=True),
-    "num_workers": Key("int", "workers, peers or clients", low=1, high=10_000_000, required=True),
+    "seed": Key("int", "random seed; a list runs one job per seed", low=0, high=2**63 - 1, several=True),
+    "num_workers": Key("int", "number of workers, peers or clients", low=1, high=10_000_000, required=True),
     "num_byzantine": Key("int", "number of Byzantine workers", low=0),
-    "f": Key("int", "Byzantine workers that the rule tolerates; empty: num_byzantine", low=0, null=True),
-    "byzantine": Key("list", "node ids of the Byzantine workers; empty: drawn by seed", items="int", low=0, null=True),
-    "num_servers": Key("int", "servers, each with a model of its own; nodes from num_workers on", low=1, null=True),
+    "f": Key("int", "Byzantine workers that the aggregator must tolerate; empty: num_byzantine", low=0, null=True),
+    "byzantine": Key("list", "node ids of the Byzantine workers; empty: random", items="int", low=0, null=True),
+    "num_servers": Key("int", "number of servers; their node ids start at num_workers", low=1, null=True),
     "num_byzantine_servers": Key("int", "number of Byzantine servers", low=0),
     "f_servers": Key(
-        "int", "Byzantine servers that the rule for models tolerates; empty: num_byzantine_servers", low=0, null=True
+        "int",
+        "Byzantine servers that the model aggregator must tolerate; empty: num_byzantine_servers",
+        low=0,
+        null=True,
     ),
-    "byzantine_servers": Key(
-        "list", "node ids of the Byzantine servers; empty: drawn by seed", items="int", low=0, null=True
-    ),
+    "byzantine_servers": Key("list", "node ids of the Byzantine servers; empty: random", items="int", low=0, null=True),
     "server_attack": Key("choice", "attack of the Byzantine servers on the models that they send", null=True),
     "quorum": Key(
-        "int", "rows that a gather waits for: a number, or n-f; empty: all", low=1, literals=("n-f",), null=True
+        "int", "gradients to wait for per step: a number, or n-f; empty: all", low=1, literals=("n-f",), null=True
     ),
-    "pre_aggregator": Key("list", "pre-aggregators such as nnm, applied before the rule in this order"),
-    "deadline": Key("seconds", "longest wait of a gather", above=0, null=True),
+    "pre_aggregator": Key("list", "pre-aggregators such as nnm, applied in order before the aggregator"),
+    "deadline": Key("seconds", "maximum wait for gradients or updates per step", above=0, null=True),
     "on_nan": Key(
         "text",
-        "action when a node's loss or row is not finite; empty: the rule gets the row",
+        "action when a node's loss or update is NaN or infinite; empty: pass the update to the aggregator",
         null=True,
         choices=("stop", "drop"),
     ),
     "on_divergence": Key(
         "text",
-        "action when the run's loss or model is not finite, or its loss 1000 times the first: "
-        "go_on marks the run, stop ends it as FAILED",
+        "action when the run diverges: go_on marks it and continues, stop ends it as FAILED",
         choices=("go_on", "stop"),
     ),
     "steps": Key("int", "length of the run in steps", low=1, null=True),
@@ -290,7 +298,7 @@ VALUES: dict[str, Key] = {
     "rounds": Key("int", "length of a federated run in rounds", low=1, null=True),
     "scores": Key(
         "list",
-        "more scores of each evaluation: accuracy per_class, the confusion matrix, and the spread over nodes",
+        "extra evaluation metrics: per-class accuracy, the confusion matrix, the spread over nodes",
         items="text",
         pattern="|".join(SCORES),
         shape=" or ".join(SCORES),
@@ -300,15 +308,13 @@ VALUES: dict[str, Key] = {
         "int", "steps or rounds between checkpoints, from which `resume` continues", low=1, null=True
     ),
     "batch_size": Key("int", "samples per node and step", low=1, high=10_000_000),
-    "validation": Key(
-        "float", "part of the training set that is held out and evaluated beside the test set", low=0, high=0.99
-    ),
+    "validation": Key("float", "fraction of the training set to hold out for validation", low=0, high=0.99),
     "partition_among": Key(
         "text",
-        "workers that the training set is divided among; honest: each Byzantine one has the samples of an honest one",
+        "workers that share the training set; with honest, each Byzantine worker copies an honest worker's data",
         choices=("all", "honest"),
     ),
-    "allow_different_data": Key("bool", "true if processes may have different data sets; each keeps its own"),
+    "allow_different_data": Key("bool", "allow each process to load a different dataset"),
     "loss": Key(
         "text",
         "loss of the task; empty: the first that it has; nll: of log-probabilities",
@@ -318,22 +324,19 @@ VALUES: dict[str, Key] = {
     ),
     "buffers": Key(
         "text",
-        "BatchNorm's running statistics: reestimate from training samples at evaluation, "
-        "aggregate as a part of every row, or local to each peer",
+        "running statistics such as BatchNorm's: re-estimate at evaluation, aggregate with updates, or keep local",
         choices=("reestimate", "aggregate", "local"),
     ),
     "init_from": Key(
         "text",
-        "weights that the model starts from: a run directory, a .safetensors file, or a state dict of torch.save, on "
-        "this machine; empty: drawn by seed",
+        "initial weights: a local run directory, .safetensors file or torch.save state dict; empty: random",
         null=True,
         pattern=PATH,
         shape=A_PATH,
     ),
     "save_model": Key(
         "text",
-        "trained model to write to ps/model.safetensors: that after the last step, or of the best evaluation; "
-        "empty: last, and none in a study",
+        "model to save as ps/model.safetensors; empty: last for a single job, none in a study",
         null=True,
         choices=("last", "best", "none"),
     ),
@@ -344,17 +347,17 @@ VALUES: dict[str, Key] = {
     ),
     "engine": Key(
         "text",
-        "way to compute gradients; auto: the one that suits the model",
+        "compute gradients one node at a time (sequential) or vectorised over nodes (batched); auto: by model",
         choices=("auto", "sequential", "batched"),
     ),
     "clock": Key(
         "text",
-        "auto: virtual in a simulation, else wall; processes can be virtual too",
+        "time base; auto: virtual in a simulation, wall-clock time otherwise",
         choices=("auto", "virtual", "wall"),
     ),
     "transport": Key(
         "text",
-        "mesh, or collective: torch.distributed, between trusted hosts, waiting for every row",
+        "mesh (TCP with TLS), or collective (torch.distributed; needs trusted hosts and a full quorum)",
         choices=("mesh", "collective"),
     ),
     "row_dtype": Key(
@@ -362,26 +365,26 @@ VALUES: dict[str, Key] = {
         "dtype of gradients, updates and peers' parameters on the network; models stay float32",
         choices=("float32", "bfloat16", "float16"),
     ),
-    "security": Key("text", "security of the mesh; none only on an isolated network", choices=("tls", "none")),
+    "security": Key("text", "encryption of the mesh; use none only on an isolated network", choices=("tls", "none")),
     "device": Key(
         "text",
-        "device of every process; auto: a GPU where there is one; workers that name GPUs (host:[2,2]) use those",
+        "device of every process; auto: a GPU if available; workers with explicit GPUs (host:[2,2]) use those",
         choices=("auto", "cpu", "cuda"),
     ),
     "threads": Key("int", "torch threads per process", low=1, high=1024),
     "pool": Key(
-        "int", "processes that compute a simulation together, one per core; empty: none", low=1, high=1024, null=True
+        "int", "local processes that share the work of one simulation; empty: no pool", low=1, high=1024, null=True
     ),
-    "join_timeout": Key("seconds", "longest wait of the server for processes to join", above=0),
+    "join_timeout": Key("seconds", "maximum time that the server waits for processes to join", above=0),
     "silence": Key(
         "seconds",
-        "time without a sign from a host after which it, or the link to it, counts as lost",
+        "time without any traffic after which a host counts as lost",
         low=3,
         high=3600,
     ),
     "tracker": Key(
         "list",
-        "dashboards beside metrics.jsonl; wandb is online if WANDB_API_KEY is set",
+        "experiment trackers, in addition to metrics.jsonl; wandb is online if WANDB_API_KEY is set",
         items="text",
         literals=("none", *TRACKERS),
         pattern="none|" + "|".join(TRACKERS),
