@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.nearest.aksel
-_doc_: mean of the rows nearest the coordinate median, floor((n + 1) / 2) or n - f of them
+_doc_: mean of the floor((n + 1) / 2) or n - f updates nearest the coordinate-wise median
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n log^2(n) d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.geometric_median.auto_gm
-_doc_: geometric median that weighs its rows; remote ones end with weight zero (lamb null is n)
+_doc_: auto-weighted geometric median; outliers get weight zero (lamb defaults to n)
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

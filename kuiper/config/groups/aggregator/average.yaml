@@ -1,6 +1,6 @@
 _target_: kuiper.aggregation.average.average
 _default_: true
-_doc_: mean of all rows; one Byzantine row breaks it
+_doc_: arithmetic mean; not robust
 _needs_: {f: 0, plus: 1}
 _breakdown_: "0"
 _cost_: n d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.krum.bulyan
-_doc_: n - 2f rows picked by Krum, then per coordinate the mean of the values nearest their median
+_doc_: selects n - 2f updates with Krum, then averages the values nearest their median in each coordinate
 _needs_: {f: 4, plus: 3}
 _breakdown_: f < (n-2)/4
 _cost_: n^2 d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.clipping.centered_clipping
-_doc_: the last result, moved by the mean of the rows' differences from it, clipped to tau
+_doc_: mean of the updates after clipping them to radius tau around the previous aggregate
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

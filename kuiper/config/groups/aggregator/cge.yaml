@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.nearest.cge
-_doc_: mean of the n - f rows of smallest norm
+_doc_: comparative gradient elimination; mean of the n - f updates with the smallest norms
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.nearest.ctma
-_doc_: mean of exactly the n - f rows nearest what a base rule gives
+_doc_: centered trimmed meta-aggregator; mean of the n - f updates nearest a base aggregator's result
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2, and the base's
 _cost_: n^2 d + base

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.caf.dnc
-_doc_: mean without the f rows with the largest projections on the top singular vector of random coordinates
+_doc_: divide and conquer; drops the f updates with the largest projections on the top singular vector of sampled coordinates
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2, attackers that agree
 _cost_: n d + n^2 coordinates

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.clusters.fltrust
-_doc_: mean of the rows, scaled to a trusted one's norm and weighted by their cosine to it
+_doc_: mean of the updates, rescaled to a trusted update's norm and weighted by cosine similarity to it
 _needs_: {f: 2, plus: 1}
 _trusts_: true
 _breakdown_: f < n/2, reference honest

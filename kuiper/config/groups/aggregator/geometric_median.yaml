@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.geometric_median.geometric_median
-_doc_: the point whose sum of distances to the rows is smallest
+_doc_: the point that minimises the sum of distances to the updates
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

@@ -1,8 +1,8 @@
 _target_: kuiper.aggregation.neighbours.gts
-_doc_: a node's own row, moved towards all neighbours' but the f farthest
+_doc_: gossip averaging without the f neighbours farthest from the node's own model
 _needs_: {f: 1, plus: 1}
 _trusts_: true
-_breakdown_: by the graph
+_breakdown_: depends on the graph
 _cost_: n d
 _source_: Gaucher, Dieuleveut & Hendrikx 2025
 _also_: {remove_f_farthest: {}}

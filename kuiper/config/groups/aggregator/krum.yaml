@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.krum.multi_krum
-_doc_: the row nearest to its n - f - 2 nearest neighbours
+_doc_: the update closest to its n - f - 2 nearest neighbours
 _needs_: {f: 2, plus: 3}
 _breakdown_: f < (n-2)/2
 _cost_: n^2 d

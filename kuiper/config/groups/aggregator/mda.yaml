@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.subsets.mda
-_doc_: "minimum-diameter average: mean of the n - f rows that lie closest together (Garfield's brute)"
+_doc_: minimum-diameter averaging; mean of the n - f updates with the smallest diameter (Garfield's brute)
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d + search

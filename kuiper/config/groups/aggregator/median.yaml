@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.median.median
-_doc_: median of every coordinate
+_doc_: coordinate-wise median
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n log^2(n) d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.geometric_median.medoid
-_doc_: the row whose distances to the others have the smallest sum
+_doc_: the update with the smallest sum of distances to the others
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.nearest.monna
-_doc_: mean of the n - f (or n - 2f) rows nearest a trusted one
+_doc_: mean of the n - f (or n - 2f) updates nearest a trusted one
 _needs_: {f: 2, plus: 1}
 _trusts_: true
 _breakdown_: f < n/2, reference honest

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.subsets.mva
-_doc_: "minimum-variance average: mean of the n - f rows of smallest variance"
+_doc_: minimum-variance averaging; mean of the n - f updates with the smallest variance
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d + search

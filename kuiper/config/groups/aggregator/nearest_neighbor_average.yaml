@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.nearest.monna
-_doc_: monna, by the name of its aggregation step
+_doc_: alias of monna
 _needs_: {f: 2, plus: 1}
 _trusts_: true
 _breakdown_: f < n/2, reference honest

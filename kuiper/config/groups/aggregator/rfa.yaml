@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.geometric_median.geometric_median
-_doc_: three steps of the geometric median from zero, as ByzFL takes them; the mean for small gradients
+_doc_: three Weiszfeld iterations from zero, as in ByzFL; reduces to the mean for small gradients
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

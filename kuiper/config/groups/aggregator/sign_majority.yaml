@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.clusters.sign_majority
-_doc_: the sign that most rows have in every coordinate
+_doc_: coordinate-wise majority vote on signs
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n d

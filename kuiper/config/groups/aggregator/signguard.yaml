@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.clusters.signguard
-_doc_: mean of the rows with a usual norm and usual signs, clipped to the median norm
+_doc_: filters updates by norm and sign statistics, clips them to the median norm and averages
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n d

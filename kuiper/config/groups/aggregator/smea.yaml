@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.subsets.smea
-_doc_: "mean of the n - f rows whose covariance has the smallest top eigenvalue"
+_doc_: mean of the n - f updates whose covariance has the smallest top eigenvalue
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d + search

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.ADPSGD
-_doc_: pairs of neighbours average when one has a gradient; none waits for a slow one
+_doc_: asynchronous decentralized SGD; a node averages with one neighbour after each gradient
 _source_: Lian et al. 2018
 _uses_: [topology, compressor]
 _server_: false

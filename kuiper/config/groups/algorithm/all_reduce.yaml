@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.synchronous.AllReduce
-_doc_: every node steps with the mean of all gradients; equals one process at the aggregate batch
+_doc_: synchronous data-parallel SGD; equivalent to one process with the combined batch
 _uses_: [compressor]
 _server_: false
 _transports_: [mesh, collective]

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.byzsgd.ByzSGD
-_doc_: several servers, each with a rule for gradients and one for the models of the others
+_doc_: replicated servers that robustly aggregate both gradients and each other's models
 _source_: El Mhamdi et al. 2020
 _uses_: [aggregator, pre_aggregator, quorum, deadline, servers, compressor]
 _server_: true

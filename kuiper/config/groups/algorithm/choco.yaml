@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.Choco
-_doc_: nodes send the compressed change of their models
+_doc_: CHOCO-SGD; nodes send compressed model differences
 _source_: Koloskova et al. 2020
 _uses_: [topology, compressor]
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.decentralized.Collectives
-_doc_: every node gathers the gradients of all and applies the rule
+_doc_: every node all-gathers the gradients and applies the aggregator
 _source_: Garfield (Guerraoui et al. 2021)
 _uses_: [aggregator, pre_aggregator, quorum, deadline, compressor]
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.D2
-_doc_: corrects the bias of nodes whose data differ
+_doc_: decentralized SGD with bias correction for non-IID data
 _source_: Tang et al. 2018
 _uses_: [topology, compressor]
 _server_: false

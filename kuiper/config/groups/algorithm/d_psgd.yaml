@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.DPSGD
-_doc_: local steps, and the weighted mean of the neighbours' models
+_doc_: decentralized parallel SGD; local steps and weighted averaging with neighbours
 _source_: Lian et al. 2017
 _uses_: [deadline, topology, compressor]
 _server_: false

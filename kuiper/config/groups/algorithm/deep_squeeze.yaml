@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.DeepSqueeze
-_doc_: nodes send compressed models, and make up for what compression takes
+_doc_: nodes send compressed models with error feedback
 _source_: Tang et al. 2019
 _uses_: [deadline, topology, compressor]
 _server_: false

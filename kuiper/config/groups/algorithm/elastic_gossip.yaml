@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.ElasticGossip
-_doc_: nodes that exchange move towards each other by alpha
+_doc_: random pairs of nodes move towards each other by a factor alpha
 _source_: arXiv 1812.02407
 _uses_: [deadline, topology, compressor]
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.federated_variants.FedProx
-_doc_: fedavg whose clients are held near the server's model
+_doc_: FedAvg with a proximal term in the client loss
 _source_: Li et al. 2020 (FedProx), equation 2
 _uses_: [aggregator, pre_aggregator, compressor, selector, availability, server_optimizer, local_dp, deadline]
 _server_: true

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.GradientTracking
-_doc_: each node follows the mean gradient of all; twice the bytes of d_psgd
+_doc_: each node tracks the global mean gradient; sends twice the bytes of d_psgd
 _source_: Di Lorenzo & Scutari 2016
 _uses_: [topology, compressor]
 _server_: false

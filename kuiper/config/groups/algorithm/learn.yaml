@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.decentralized.Learn
-_doc_: every node asks all others for gradients at its own model, then applies the rule to their models
+_doc_: serverless robust training; each node aggregates all gradients at its own model, then all models
 _source_: Garfield (Guerraoui et al. 2021)
 _uses_: [aggregator, pre_aggregator, compressor]
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.NoComm
-_doc_: nodes that never exchange, against which the others are compared
+_doc_: baseline in which nodes train without communicating
 _also_: {local: {}}
 _uses_: []
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.OSGP
-_doc_: sgp whose messages travel during the next step
+_doc_: overlap SGP; communication overlaps with the next step
 _source_: Assran et al. 2019
 _uses_: [deadline, topology, compressor]
 _server_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.synchronous.ParameterServer
-_doc_: a server sends the model, gathers a quorum of gradients, applies the rule and steps
+_doc_: a server sends the model, aggregates a quorum of gradients and takes an optimizer step
 _uses_: [aggregator, pre_aggregator, compressor, quorum, deadline, worker_momentum]
 _moved_: [worker_momentum]
 _server_: true

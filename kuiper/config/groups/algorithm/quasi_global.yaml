@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.QuasiGlobal
-_doc_: momentum along the way of the mixed model, for nodes whose data differ
+_doc_: quasi-global momentum, for non-IID data
 _source_: Lin et al. 2021
 _uses_: [deadline, topology, compressor]
 _server_: false

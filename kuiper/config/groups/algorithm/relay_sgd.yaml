@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.RelaySGD
-_doc_: sums of models travel along a tree and reach every node
+_doc_: RelaySGD; relays sums of models along a tree to every node
 _source_: Vogels et al. 2021
 _uses_: [topology, compressor]
 _server_: false

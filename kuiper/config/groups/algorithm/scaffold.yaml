@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.control_variates.Scaffold
-_doc_: fedavg whose clients and server correct gradients by control variates
+_doc_: FedAvg with control variates that correct client drift
 _source_: Karimireddy et al. 2020, algorithm 1, option II
 _uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]
 _server_: true

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.gossip.SGP
-_doc_: "push-sum: nodes divide their model among their receivers; for graphs whose edges have one direction"
+_doc_: stochastic gradient push (push-sum); supports directed graphs
 _source_: Assran et al. 2019
 _uses_: [deadline, topology, compressor]
 _server_: false

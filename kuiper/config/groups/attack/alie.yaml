@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.alie.alie
-_doc_: a little is enough, the honest mean less z standard deviations (z null follows from n and f)
+_doc_: A Little Is Enough; the honest mean minus z standard deviations (by default z is derived from n and f)
 _acts_on_: gather
 _derives_: z
 _beside_: [knowledge, batches]

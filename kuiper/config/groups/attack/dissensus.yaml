@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.dissensus.dissensus
-_doc_: pulls a node in gossip eps times as hard from its honest neighbours as they pull it
+_doc_: pushes a gossip node away from its honest neighbours with eps times their pull
 _acts_on_: neighbours
 _source_: He, Karimireddy & Jaggi 2022, definition 3
 _bounds_: {eps: [0, null]}

@@ -1,3 +1,3 @@
 _target_: kuiper.attacks.dissensus.echo
-_doc_: sends each node in gossip its own model back; parts of a graph that only attackers join never hear of each other
+_doc_: returns each gossip node's own model, which isolates subgraphs connected only through attackers
 _acts_on_: neighbours

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.ipm.ipm
-_doc_: ipm under Garfield's name, and with its eps
+_doc_: Garfield's name for ipm, with its default eps
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Xie, Koyejo & Gupta 2019, equation 3

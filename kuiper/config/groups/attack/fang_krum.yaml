@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.fang.fang_krum
-_doc_: minus lambda times the signs of the honest mean, lambda as large as Krum still selects
+_doc_: -lambda times the sign of the honest mean, with the largest lambda that Krum still selects
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Fang et al. 2020, section 4.2

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.ipm.ipm
-_doc_: a large multiple of the gradient, negated; the honest mean stands in for that of all data
+_doc_: a large negative multiple of the full gradient, estimated by the honest mean
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Blanchard et al. 2017

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.own.random_row
-_doc_: random with normal noise of deviation 200
+_doc_: Gaussian noise with standard deviation scale
 _acts_on_: rows
 _source_: Blanchard et al. 2017
 _choices_: {distribution: [uniform, gaussian]}

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.data.label_flip
-_doc_: Byzantine nodes compute honestly on labels classes - 1 - y
+_doc_: trains with each label y replaced by classes - 1 - y
 _acts_on_: labels
 _source_: Biggio, Nelson & Laskov 2012
 _also_: {LabelFlipping: {}}

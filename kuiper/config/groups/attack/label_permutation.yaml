@@ -1,4 +1,4 @@
 _target_: kuiper.attacks.data.label_permutation
-_doc_: Byzantine nodes compute honestly on labels that one fixed random permutation changes, no label keeping its own
+_doc_: trains with a fixed random permutation of the labels that changes every label
 _acts_on_: labels
 _source_: Oort (Lai et al. 2021)

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.alie.alie
-_doc_: alie under Garfield's name
+_doc_: Garfield's name for alie
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Baruch, Baruch & Goldberg 2019

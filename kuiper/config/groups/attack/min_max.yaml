@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.distance.min_max
-_doc_: as far from the honest mean as the largest distance among honest rows allows
+_doc_: the largest perturbation within the maximum distance between honest updates
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Shejwalkar & Houmansadr 2021

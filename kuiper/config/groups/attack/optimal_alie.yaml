@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.optimal.optimal_alie
-_doc_: alie with the factor, of either sign, that moves the rule's result farthest
+_doc_: alie with the factor, of either sign, that maximises the aggregator's error
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Shejwalkar & Houmansadr 2021; ByzFL (Gonzalez et al. 2025)

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.own.random_row
-_doc_: noise, uniform in [0, scale) or gaussian of deviation scale
+_doc_: noise, either uniform in [0, scale) or Gaussian with standard deviation scale
 _acts_on_: rows
 _source_: Garfield (Guerraoui et al. 2021)
 _also_: {noise: {distribution: gaussian}}

@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.perturbation.small_perturbation
-_doc_: the honest mean, changed in one coordinate or in all by as much as the rule still selects
+_doc_: the honest mean plus the largest shift, in one or all coordinates, that the aggregator still selects
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: El Mhamdi, Guerraoui & Rouault 2018, section 3

@@ -1,3 +1,3 @@
 _target_: kuiper.attacks.spoof.spoof
-_doc_: sends each node in gossip the model of its nearest honest neighbour once more
+_doc_: sends each gossip node a duplicate of its nearest honest neighbour's model
 _acts_on_: neighbours

@@ -1,3 +1,3 @@
 _target_: kuiper.devices.availability.always
 _default_: true
-_doc_: every client is there at any time
+_doc_: every client is always online

@@ -1,5 +1,5 @@
 _target_: kuiper.devices.availability.diurnal
-_doc_: clients that are there mostly at night, drawn by seed, with the statistics of FedScale's trace of phones
+_doc_: clients are online mostly at night, with the statistics of FedScale's phone trace
 _source_: Lai et al. 2022 (FedScale)
 _bounds_: {share: [0.001, 1], slots: [0.01, 1000], peak: [0, 24], spread: [0, 1000], sigma: [0, 10], days: [1, 3650]}
 # part of the time that a client's intervals take, on average

@@ -1,5 +1,5 @@
 _target_: kuiper.devices.availability.trace
-_doc_: "intervals of a trace: a pickle of Oort or FedScale, CSV or JSON"
+_doc_: online intervals from a file (Oort or FedScale pickle, CSV or JSON)
 _source_: Lai et al. 2022 (FedScale)
 _files_: {path: [.]}
 _types_: {path: str}

@@ -1,3 +1,3 @@
 _target_: kuiper.compression.bfloat16
-_doc_: values of 16 bits, 8 of them significant, with the range of float32; the same bits as row_dtype bfloat16
+_doc_: casts to bfloat16 (8-bit precision, float32's range); equivalent to row_dtype bfloat16
 _source_: Kalamkar et al. 2019

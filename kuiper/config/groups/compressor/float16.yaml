@@ -1,3 +1,3 @@
 _target_: kuiper.compression.float16
-_doc_: values of 16 bits, 11 of them significant, up to 65504; the same bits as row_dtype float16
+_doc_: casts to float16 (11-bit precision, maximum 65504); equivalent to row_dtype float16
 _source_: IEEE 754

@@ -1,4 +1,4 @@
 _target_: kuiper.compression.float32
 _default_: true
-_doc_: rows travel as they are, in row_dtype
+_doc_: no compression; updates are sent in row_dtype
 _source_: ""

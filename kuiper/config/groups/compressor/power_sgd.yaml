@@ -1,5 +1,5 @@
 _target_: kuiper.compression.PowerSGD
-_doc_: matrices of low rank in place of the parameters that are matrices or convolutions
+_doc_: low-rank approximation of matrix and convolution parameters
 _source_: Vogels, Karimireddy & Jaggi 2019, algorithm 1
 _only_changes_: true
 _bounds_: {rank: [1, null]}

@@ -1,5 +1,5 @@
 _target_: kuiper.compression.TopK
-_doc_: the values with the largest magnitudes, and their indices
+_doc_: keeps the values with the largest magnitudes, and their indices
 _source_: Stich, Cordonnier & Jaggi 2018, definition 2.1
 _only_changes_: true
 _bounds_: {ratio: [1.0e-9, 1]}

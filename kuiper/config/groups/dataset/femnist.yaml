@@ -1,5 +1,5 @@
 _target_: kuiper.data.client_images.femnist
-_doc_: grey images that root/client_data_mapping/{train,test}.csv list with their clients; LEAF's files are dataset leaf
+_doc_: grayscale images listed in root/client_data_mapping/{train,test}.csv; for LEAF's JSON files use leaf
 _source_: Lai et al. 2022
 _choices_: {augment: [random_crop, random_flip]}
 _shape_: [1, size, size]

@@ -1,5 +1,5 @@
 _target_: kuiper.data.npz.npz_numbers
-_doc_: arrays x_train, y_train, x_test, y_test of a .npz file; y are numbers to predict, (N,) or (N, k)
+_doc_: like npz, with regression targets of shape (N,) or (N, k)
 _task_: regression
 _choices_: {augment: [random_crop, random_flip]}
 _files_: {path: [.]}

@@ -1,5 +1,5 @@
 _target_: kuiper.data.npz.npz_numbers
-_doc_: arrays x_train, y_train, x_test, y_test of a .npz file; y are ones and zeros, (N, tags)
+_doc_: like npz, with multi-label 0/1 targets of shape (N, tags)
 _task_: tagging
 _choices_: {augment: [random_crop, random_flip]}
 _files_: {path: [.]}

@@ -1,5 +1,5 @@
 _target_: kuiper.data.synthetic.synthetic
-_doc_: Gaussian blobs of any size and difficulty, made from the seed
+_doc_: Gaussian blobs, generated from the seed
 _samples_: {samples: 1}
 _shape_: [features]
 _classes_: classes

@@ -1,5 +1,5 @@
 _target_: kuiper.data.synthetic.synthetic_regression
-_doc_: numbers that are linear in the features but for noise, made from the seed
+_doc_: linear regression with noise, generated from the seed
 _task_: regression
 _samples_: {samples: 1}
 _shape_: [features]

@@ -1,5 +1,5 @@
 _target_: kuiper.data.synthetic.synthetic_tags
-_doc_: several tags a sample, linear in the features, made from the seed
+_doc_: linear multi-label classification, generated from the seed
 _task_: tagging
 _samples_: {samples: 1}
 _shape_: [features]

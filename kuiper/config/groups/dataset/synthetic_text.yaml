@@ -1,5 +1,5 @@
 _target_: kuiper.data.synthetic.synthetic_text
-_doc_: texts of a Markov chain, made from the seed; the next token is predicted
+_doc_: next-token prediction on a Markov chain, generated from the seed
 _task_: language
 _inputs_: tokens
 _samples_: {samples: 1}

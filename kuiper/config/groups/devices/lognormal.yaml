@@ -1,5 +1,5 @@
 _target_: kuiper.devices.profiles.lognormal
-_doc_: log-normal speeds and bandwidths around the medians, drawn by seed; units as in uniform
+_doc_: log-normal speeds and bandwidths with the given medians; units as in uniform
 _bounds_:
   ms_per_sample: [0, null]
   kbit_per_s: [0.001, null]

@@ -1,5 +1,5 @@
 _target_: kuiper.devices.profiles.lognormal
-_doc_: log-normal speeds and bandwidths that differ as widely as those of phones; units as in uniform
+_doc_: log-normal speeds and bandwidths with the spread of mobile phones; units as in uniform
 _source_: Lai et al. 2021 (Oort)
 _bounds_:
   ms_per_sample: [0, null]

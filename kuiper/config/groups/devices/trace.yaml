@@ -1,5 +1,5 @@
 _target_: kuiper.devices.profiles.trace
-_doc_: "speeds and bandwidths of a trace: a pickle of Oort or FedScale, CSV or JSON"
+_doc_: speeds and bandwidths from a file (Oort or FedScale pickle, CSV or JSON)
 _source_: Lai et al. 2021 (Oort), 2022 (FedScale)
 _files_: {path: [.]}
 _types_: {path: str, clock_factor: float, server_kbit_per_s: float}

@@ -1,6 +1,6 @@
 _target_: kuiper.devices.profiles.uniform
 _default_: true
-_doc_: all nodes alike; ms of compute per sample, bandwidths in kbit/s (null is infinite), latency in seconds
+_doc_: identical devices; compute in ms per sample, bandwidth in kbit/s (null is unlimited), latency in seconds
 _bounds_:
   ms_per_sample: [0, null]
   kbit_per_s: [0.001, null]

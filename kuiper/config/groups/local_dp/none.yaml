@@ -1,3 +1,3 @@
 _target_: kuiper.optim.local_dp.LocalPrivacy
 _default_: true
-_doc_: clients send their updates as they are
+_doc_: no clipping or noise

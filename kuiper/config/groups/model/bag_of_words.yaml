@@ -1,5 +1,5 @@
 _target_: kuiper.models.bag_of_words.bag_of_words
-_doc_: logistic regression on the words of a text, in any order
+_doc_: logistic regression on a bag of words
 _engine_: sequential
 _inputs_: tokens
 _per_token_: false

@@ -1,5 +1,5 @@
 _target_: kuiper.models.bigram.bigram
-_doc_: the logits of the next token by the present one, a table; the baseline of language models
+_doc_: bigram lookup table; a baseline for language modelling
 _engine_: batched
 _inputs_: tokens
 _per_token_: true

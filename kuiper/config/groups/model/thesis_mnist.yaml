@@ -1,5 +1,5 @@
 _target_: kuiper.models.thesis_mnist.thesis_mnist
-_doc_: 784-1024-1024-1024-10 with dropout, of the elastic-gossip thesis; 2,913,290 parameters on MNIST
+_doc_: the elastic-gossip thesis's 784-1024-1024-1024-10 MLP with dropout; 2,913,290 parameters on MNIST
 _engine_: sequential
 _draws_: [dropout, input_dropout]
 _losses_: [cross_entropy, mse, bce]

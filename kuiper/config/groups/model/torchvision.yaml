@@ -1,5 +1,5 @@
 _target_: kuiper.models.torchvision_model.torchvision_model
-_doc_: any classifier of torchvision by name, untrained
+_doc_: any torchvision classifier by name, untrained
 _engine_: sequential
 _image_: {}
 _also_:

@@ -1,5 +1,5 @@
 _target_: kuiper.models.transformer.transformer
-_doc_: small transformer for texts, whose next or masked tokens, class or tags it predicts
+_doc_: small transformer for causal or masked language modelling, text classification and tagging
 _source_: Vaswani et al. 2017; Lan et al. 2020
 _engine_: sequential
 _inputs_: tokens

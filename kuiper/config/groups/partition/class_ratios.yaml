@@ -1,5 +1,5 @@
 _target_: kuiper.data.partition.class_ratios
-_doc_: every class shared out in ratios that are drawn uniformly for each node
+_doc_: splits each class among the nodes in uniformly random ratios
 _targets_: classes
 _per_node_: min_samples
 _bounds_: {min_samples: [1, null]}

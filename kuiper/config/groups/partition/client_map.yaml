@@ -1,5 +1,5 @@
 _target_: kuiper.data.clients.natural
-_doc_: one node for each client of a file, Oort's or FedScale's, that says which samples it holds
+_doc_: one node per client, from an Oort or FedScale file that maps samples to clients
 _source_: Lai et al. 2021
 _by_client_: true
 _client_map_: path

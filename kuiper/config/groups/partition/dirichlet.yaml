@@ -1,5 +1,5 @@
 _target_: kuiper.data.partition.dirichlet
-_doc_: skewed by label with proportions from Dirichlet(alpha); small alpha, strong skew
+_doc_: label skew with Dirichlet(alpha) proportions; smaller alpha is more skewed
 _source_: Hsu, Qi & Brown 2019
 _targets_: classes
 _per_node_: min_samples

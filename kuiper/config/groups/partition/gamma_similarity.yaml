@@ -1,5 +1,5 @@
 _target_: kuiper.data.partition.gamma_similarity
-_doc_: a part gamma of the samples dealt at random, the rest in order of their labels
+_doc_: a fraction gamma of the samples is split IID, the rest sorted by label
 _source_: Karimireddy et al. 2020 (SCAFFOLD), section 7
 _even_: true
 _targets_: classes

@@ -1,4 +1,4 @@
 _target_: kuiper.data.partition.iid
 _default_: true
-_doc_: shuffled, in parts of equal size
+_doc_: shuffled and split into equal parts
 _even_: true

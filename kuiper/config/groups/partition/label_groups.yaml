@@ -1,5 +1,5 @@
 _target_: kuiper.data.partition.label_groups
-_doc_: groups of nodes that share no class, each with its classes mixed
+_doc_: groups of nodes with disjoint classes, IID within each group
 _source_: He, Karimireddy & Jaggi 2022
 _even_: true
 _targets_: classes

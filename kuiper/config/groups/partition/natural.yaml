@@ -1,5 +1,5 @@
 _target_: kuiper.data.clients.natural
-_doc_: one node for each client that the dataset comes with; those outside the bounds take no part
+_doc_: one node per client of the dataset; clients outside the sample bounds are excluded
 _by_client_: true
 _types_: {max_samples: int}
 _bounds_: {min_samples: [1, null], max_samples: [1, null]}

@@ -1,5 +1,5 @@
 _target_: kuiper.data.partition.shards
-_doc_: sorted by label, cut into shards of equal size, and as many to each node
+_doc_: sorts by label, cuts into equal shards and gives each node shards_per_node of them
 _source_: McMahan et al. 2017
 _even_: true
 _targets_: classes

@@ -1,7 +1,7 @@
 _target_: kuiper.aggregation.mixing.bucketing
-_doc_: means of s rows at a time, in random order (s null is the largest that the rule behind it allows)
+_doc_: averages random buckets of s updates (s defaults to the largest size that the aggregator allows)
 _needs_: {f: 0, plus: 1}
-_breakdown_: what follows, at n / s
+_breakdown_: that of the next stage at n / s
 _cost_: n d
 _source_: Karimireddy, He & Jaggi 2022
 _types_: {s: int}

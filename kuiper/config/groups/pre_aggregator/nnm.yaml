@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.mixing.nnm
-_doc_: replaces every row by the mean of the n - f rows nearest to it
+_doc_: nearest-neighbour mixing; replaces each update with the mean of its n - f nearest updates
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d

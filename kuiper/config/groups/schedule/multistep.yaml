@@ -1,5 +1,5 @@
 _target_: kuiper.optim.schedules.multistep
-_doc_: lr times factor at each milestone (steps or rounds)
+_doc_: multiplies lr by factor at each milestone (in steps or rounds)
 _bounds_: {milestones: [0, null], factor: [0, null], warmup: [0, null]}
 milestones: []
 factor: 0.1

@@ -1,5 +1,5 @@
 _target_: kuiper.optim.schedules.step_decay
-_doc_: lr times factor after every so many steps or rounds, never below floor (a fraction of lr)
+_doc_: multiplies lr by factor at intervals of `every` steps or rounds, down to floor * lr; ahead moves each decay earlier
 _bounds_: {every: [1, null], factor: [0, null], floor: [0, 1], ahead: [0, null], warmup: [0, null]}
 every: 5
 factor: 0.95

@@ -1,5 +1,5 @@
 _target_: kuiper.selection.oort.Oort
-_doc_: oort with the parameters of FedScale
+_doc_: oort with FedScale's defaults
 _source_: Lai et al. 2022
 _bounds_:
   exploration_factor: [0, 1]

@@ -1,5 +1,5 @@
 _target_: kuiper.selection.oort.Oort
-_doc_: oort under Kuiper's name
+_doc_: Kuiper's name for oort
 _source_: Lai et al. 2021
 _bounds_:
   exploration_factor: [0, 1]

@@ -1,5 +1,5 @@
 _target_: kuiper.selection.oort.Oort
-_doc_: guided, high losses and short rounds first, and a part that was never tried
+_doc_: prefers clients with high loss and short round times, and explores untried clients
 _source_: Lai et al. 2021
 _bounds_:
   exploration_factor: [0, 1]

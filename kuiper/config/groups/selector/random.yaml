@@ -1,3 +1,3 @@
 _target_: kuiper.selection.random.Random
 _default_: true
-_doc_: uniform, without replacement, by seed and round
+_doc_: uniform sampling without replacement

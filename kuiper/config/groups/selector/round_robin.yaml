@@ -1,2 +1,2 @@
 _target_: kuiper.selection.round_robin.RoundRobin
-_doc_: those that have waited longest
+_doc_: the least recently selected clients

@@ -1,5 +1,5 @@
 _target_: kuiper.optim.sgd.SGD
-_doc_: adds a running sum of mean updates, server momentum
+_doc_: server momentum on the mean client update
 _source_: Hsu, Qi & Brown 2019, section 4.3
 _bounds_: {lr: [0, null], momentum: [0, 1]}
 lr: 1.0

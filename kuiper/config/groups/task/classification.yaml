@@ -1,6 +1,6 @@
 _target_: kuiper.tasks.classification.Classification
 _default_: true
-_doc_: one class for each sample; top_1 leads
+_doc_: single-label classification; the primary metric is top_1
 _targets_: classes
 _losses_: [cross_entropy, nll, mse, bce]
 _kuiper_: cv

@@ -1,5 +1,5 @@
 _target_: kuiper.tasks.tagging.Tagging
-_doc_: any number of tags for each sample; top_1 leads, the samples that have the most likely tag
+_doc_: multi-label classification; the primary metric top_1 is the precision of the highest-scoring tag
 _targets_: tags
 _losses_: [bce]
 _kuiper_: cv

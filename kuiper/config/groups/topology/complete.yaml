@@ -1,6 +1,6 @@
 _target_: kuiper.topology.graphs.complete
 _default_: true
-_doc_: every node and every other one
+_doc_: fully connected graph
 _beside_: [weights]
 _choices_: {weights: [metropolis, uniform, lazy]}
 weights: metropolis

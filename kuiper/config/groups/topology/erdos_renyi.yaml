@@ -1,5 +1,5 @@
 _target_: kuiper.topology.random_graphs.erdos_renyi
-_doc_: each pair of nodes has an edge with a probability; empty for 2 ln(n) / n
+_doc_: random graph with independent edges; probability defaults to 2 ln(n) / n
 _source_: Erdos & Renyi 1959
 _beside_: [weights]
 _bounds_: {probability: [0, 1]}

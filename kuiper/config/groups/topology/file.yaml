@@ -1,5 +1,5 @@
 _target_: kuiper.topology.known_graphs.file
-_doc_: a graph from a file, GraphML or a line for each edge, perhaps with weights; the submitter reads it
+_doc_: graph from a file, optionally weighted; read on the submitting machine
 _beside_: [weights]
 _choices_: {weights: [metropolis, uniform, lazy, given]}
 _types_: {edges: list, directed: bool}

@@ -1,5 +1,5 @@
 _target_: kuiper.topology.changing_graphs.matchings
-_doc_: random pairs, drawn anew at each step
+_doc_: a new random matching at each step
 _beside_: [weights]
 _choices_: {weights: [metropolis, uniform, lazy]}
 weights: metropolis

@@ -1,5 +1,5 @@
 _target_: kuiper.topology.random_graphs.random_regular
-_doc_: a random graph in which every node has as many neighbours
+_doc_: random graph in which all nodes have the same degree
 _beside_: [weights]
 _bounds_: {degree: [1, null]}
 _choices_: {weights: [metropolis, uniform, lazy]}

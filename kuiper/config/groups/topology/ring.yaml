@@ -1,5 +1,5 @@
 _target_: kuiper.topology.graphs.ring
-_doc_: node i and node i + 1, modulo n
+_doc_: connects node i to node i + 1 modulo n
 _beside_: [weights]
 _choices_: {weights: [metropolis, uniform, lazy]}
 weights: metropolis

@@ -1,5 +1,5 @@
 _target_: kuiper.topology.graphs.star
-_doc_: node 0 and each of the others; a tree
+_doc_: connects node 0 to every other node
 _beside_: [weights]
 _choices_: {weights: [metropolis, uniform, lazy]}
 weights: metropolis

@@ -1,5 +1,5 @@
 _target_: kuiper.topology.graphs.torus
-_doc_: a grid whose ends meet
+_doc_: two-dimensional grid with wrap-around
 _beside_: [weights]
 _bounds_: {rows: [2, null]}
 _types_: {rows: int}

@@ -1,5 +1,5 @@
 _target_: kuiper.topology.graphs.two_cliques
-_doc_: two complete halves, and a few edges between them
+_doc_: two cliques joined by a few bridge edges
 _beside_: [weights]
 _bounds_: {bridges: [1, null]}
 _choices_: {weights: [metropolis, uniform, lazy]}
