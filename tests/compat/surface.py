@@ -1,0 +1,165 @@
+"""Describe the public surface of whichever kuiper is importable, and compare two such descriptions.
+
+    PYTHONPATH=RELEASE python tests/compat/surface.py > tests/compat/releases/VERSION/surface.json
+
+A description maps the name of each public thing to the facts that a user's program can depend on.
+"""
+
+from __future__ import annotations
+
+import dis
+import importlib
+import inspect
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import typer
+
+import kuiper
+from kuiper import registry
+from kuiper.cli.app import app
+from kuiper.config import metadata
+
+DOCUMENTED = {
+    "kuiper.aggregation._bounds": "require",
+    "kuiper.aggregation._finite": "infinitely_far",
+    "kuiper.aggregation.gram": "by_coordinate",
+    "kuiper.algorithms.base": "Algorithm JobParts",
+    "kuiper.analysis.study": "Runs",
+    "kuiper.analysis.runs": "Run",
+    "kuiper.analysis.tables": "Table Cell choose save text",
+    "kuiper.api": "Submitted",
+    "kuiper.attacks._moments": "mean",
+    "kuiper.cluster.hosts.host": "Host",
+    "kuiper.cluster.launchers.batch": "RUNS WAITS Batch Entry",
+    "kuiper.data.dataset": "Dataset",
+    "kuiper.spec.schema": "InvalidSpec Problem",
+}
+"""Names that no `__all__` has, but that the manual imports, returns or subclasses. 0.1.0 had no manual."""
+BLOCKS = ("SPEC", "AUTH", "LIMITS", "ON_FAILURE", "WORKER", "VALUES", "STUDY", "TUNE", "NODES", "SLURM")
+PROTOCOLS = ("__init__", "__call__", "__len__", "__iter__", "__getitem__")
+
+
+def public_names() -> list[str]:
+    """List the exported and documented names and the errors, as `module:name`."""
+    root = Path(kuiper.__file__).parent
+    names = set()
+    for path in root.rglob("__init__.py"):
+        if "__all__" in path.read_text():
+            module = ".".join(path.parent.relative_to(root.parent).parts)
+            names |= {f"{module}:{name}" for name in importlib.import_module(module).__all__}
+    errors = vars(importlib.import_module("kuiper.errors"))
+    names |= {f"kuiper.errors:{name}" for name, value in errors.items() if inspect.isclass(value)}
+    if hasattr(kuiper, "load"):
+        names |= {f"{module}:{name}" for module, listed in DOCUMENTED.items() for name in listed.split()}
+    return sorted(names)
+
+
+def python_surface(names: list[str]) -> dict[str, Any]:
+    """Describe functions, classes and the members of classes. A name that cannot be imported is left out."""
+    found: dict[str, Any] = {}
+    for name in names:
+        module, _, attribute = name.partition(":")
+        try:
+            value = getattr(importlib.import_module(module), attribute)
+        except (ImportError, AttributeError):
+            continue
+        found[f"python {name}"] = facts(value)
+        if inspect.isclass(value):
+            found |= {f"member {name}.{member}": facts(getattr(value, member, None)) for member in _members(value)}
+    return found
+
+
+def _members(cls: type) -> list[str]:
+    """List the public methods, properties and fields of a class, and the attributes that its methods assign."""
+    names: set[str] = set()
+    for base in cls.__mro__:
+        if base.__module__.startswith("kuiper"):
+            names |= {*vars(base), *inspect.get_annotations(base)}
+            for method in filter(inspect.isfunction, vars(base).values()):
+                names |= {one.argval for one in dis.get_instructions(method) if one.opname == "STORE_ATTR"
+                          and method.__name__ in ("__init__", "__post_init__")}
+    return sorted(name for name in names if not name.startswith("_") or name in PROTOCOLS)
+
+
+def facts(value: Any) -> dict[str, Any]:
+    if inspect.isclass(value):
+        code = {"exit_code": value.exit_code} if hasattr(value, "exit_code") else {}
+        return {"required": sorted(getattr(value, "__abstractmethods__", ())), **code}
+    if not inspect.isroutine(value) or inspect.ismethoddescriptor(value):
+        return {}
+    parameters = [one for one in inspect.signature(value).parameters.values() if one.name != "self"]
+    named = [one for one in parameters if one.kind not in (one.VAR_KEYWORD, one.VAR_POSITIONAL)]
+    return {
+        "positional": [one.name for one in named if one.kind is not one.KEYWORD_ONLY],
+        "accepts": [one.name for one in parameters],
+        "required": [one.name for one in named if one.default is one.empty],
+        "defaults": {one.name: repr(one.default) for one in named if isinstance(one.default, int | float | str)},
+    }
+
+
+def declared_surface() -> dict[str, Any]:
+    """Describe the commands and flags, the spec keys, the choices and the metadata keys of group files."""
+    found: dict[str, Any] = {}
+    root: Any = typer.main.get_command(app)
+    for name, command in {"kuiper": root, **root.commands}.items():
+        options = [one for one in command.params if one.param_type_name == "option"]
+        arguments = [one for one in command.params if one.param_type_name == "argument"]
+        found[f"command {name}"] = {
+            "accepts": [flag for one in options for flag in (*one.opts, *one.secondary_opts)]
+            + [f"argument {place}" for place in range(len(arguments))],
+            "required": [one.opts[0] for one in options if one.required]
+            + [f"argument {place}" for place, one in enumerate(arguments) if one.required],
+        }
+    for block in BLOCKS:
+        for name, key in getattr(metadata.schema, block, {}).items():
+            found[f"key {block.lower()}.{name}"] = {"choices": list(key.choices)}
+    for folder in sorted(path.name for path in registry.GROUPS.iterdir() if path.is_dir()):
+        for name, conf in registry.table(folder).items():
+            parameters = {key: value for key, value in conf.items() if not key.startswith("_")}
+            found[f"choice {folder}/{name}"] = {
+                "accepts": [*parameters, *conf.get("_moved_", ())],
+                "required": [key for key, value in parameters.items() if value == metadata.MISSING],
+                "defaults": {key: value for key, value in parameters.items() if value not in (None, metadata.MISSING)},
+            }
+    for name, key in metadata.METADATA.items():
+        found[f"metadata {name}"] = {"choices": list(key.choices)}
+    return found
+
+
+def targets() -> list[str]:
+    """List the `_target_` of every choice. Stored configurations and users' copies of group files name them."""
+    texts = [path.read_text() for path in registry.GROUPS.rglob("*.yaml")]
+    return sorted({name for text in texts for name in re.findall(r"^_target_: (\S+)", text, re.MULTILINE)})
+
+
+def breaks(released: dict[str, Any], today: dict[str, Any]) -> Iterator[str]:
+    """Yield each change that can break a program written for the release. Optional additions are no break."""
+    for name, old in released.items():
+        new = today.get(name)
+        if new is None:
+            yield f"{name} is gone"
+            continue
+        if lost := [one for one in old.get("accepts", ()) if one not in new.get("accepts", ())]:
+            yield f"{name} no longer accepts {', '.join(lost)}"
+        elif "positional" in old and new.get("positional", [None])[: len(old["positional"])] != old["positional"]:
+            yield f"{name} has other positional arguments"
+        if "positional" in new and not old:
+            yield f"{name} has become a method"
+        if added := [one for one in new.get("required", ()) if one not in old.get("required", ())]:
+            yield f"{name} now requires {', '.join(added)}"
+        if new.get("choices") and not set(old["choices"]) <= set(new["choices"]):
+            yield f"{name} has lost choices"
+        if old.get("exit_code") != new.get("exit_code"):
+            yield f"{name} has another exit code"
+        for key, default in old.get("defaults", {}).items():
+            if key not in lost and new.get("defaults", {}).get(key) != default:
+                yield f"{name} has another default for {key}"
+
+
+if __name__ == "__main__":
+    described = {**python_surface(public_names()), **declared_surface(), **{f"target {one}": {} for one in targets()}}
+    print("{\n" + ",\n".join(f"{json.dumps(key)}: {json.dumps(value)}" for key, value in described.items()) + "\n}")
