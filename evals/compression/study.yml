@@ -16,3 +16,4 @@ job_conf:
   batch_size: 16
   steps: 1000
   eval_interval: 50
+  eval_at_bytes: [33.1MB]

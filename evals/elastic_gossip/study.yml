@@ -24,3 +24,4 @@ job_conf:
   batch_size: 32
   epochs: 5
   eval_interval: 586
+  eval_at_bytes: [15.1MB]

@@ -19,6 +19,7 @@ import torch
 from kuiper.aggregation.gram import combine
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
+from kuiper.algorithms.budgets import Budgets
 from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
 from kuiper.compression import ERROR, Compressor
 from kuiper.errors import JobFailed, RecordError
@@ -29,7 +30,7 @@ from kuiper.optim import Optimizer, State
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 
-RULE, ATTACK, SELECTOR = "rule ", "attack ", "selector "
+RULE, ATTACK, SELECTOR, BUDGETS = "rule ", "attack ", "selector ", "budgets "
 """Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
 
 
@@ -74,6 +75,7 @@ class JobParts:
             virtual clock.
         own_models: True if nodes keep models of their own, which differ.
         local_statistics: True if peers do not send BatchNorm's statistics, where rows hold them.
+        eval_at_time, eval_at_bytes: budgets at which the model is evaluated too, see `Budgets`.
     """
 
     seed: int
@@ -113,6 +115,8 @@ class JobParts:
     f_servers: int = 0
     model_rule: Rule | SplitRule | None = None
     compressor: Compressor | None = None
+    eval_at_time: tuple[float, ...] = ()
+    eval_at_bytes: tuple[float, ...] = ()
 
 
 class Algorithm(ABC):
@@ -132,6 +136,7 @@ class Algorithm(ABC):
         self.job = job
         self.records = records
         self.policy = NonFinitePolicy(job.on_nan, job.recorder, job.unit)
+        self.budgets = Budgets(job.eval_at_time, job.eval_at_bytes)
         self._counted = np.zeros(len(job.nodes) + len(job.servers), bool)
 
     @property
@@ -185,6 +190,10 @@ class Algorithm(ABC):
         """Return the rules and other parts with a state that a role uses, by the prefix of it in a checkpoint."""
         return {} if self.job.rule is None or role != "serve" else {RULE: self.job.rule}
 
+    def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
+        parts = self.stateful_parts(role, nodes)
+        return {**parts, BUDGETS: self.budgets} if role == "serve" else parts
+
     def steps(self) -> Iterator[int]:
         """Iterate over the steps that are left."""
         return iter(range(self.job.checkpoints.step + 1, self.job.steps + 1))
@@ -199,7 +208,7 @@ class Algorithm(ABC):
         if saved is None:
             return fresh
         values, state = saved
-        parts = self.stateful_parts(role, link.nodes)
+        parts = self._saved_parts(role, link.nodes)
         kept = {name for name in state if name.startswith((RULE, ATTACK, *parts))}
         for prefix, part in parts.items():
             part.state = self._with_prefix(state, prefix)
@@ -233,7 +242,7 @@ class Algorithm(ABC):
         due = checkpoints.due(role, step)
         if due is None:
             return False
-        for prefix, part in self.stateful_parts(role, link.nodes).items():
+        for prefix, part in self._saved_parts(role, link.nodes).items():
             state = state | {f"{prefix}{name}": each.clone() for name, each in part.state.items()}
         if role == "serve":
             for prefix, attack_state in self._attack_states(link.nodes):
@@ -266,14 +275,31 @@ class Algorithm(ABC):
         """True at the start, every `eval_interval` steps, and at the end."""
         return step % self.job.eval_interval == 0 or step == self.job.steps
 
+    def observes(self, step: int) -> bool:
+        """True if the recording process needs the models of a step: any step may be the last within a budget."""
+        return self.evaluates(step) or bool(self.budgets)
+
     def record(self, link: Link, step: int, **values: Any) -> None:
         """Record a line of metrics for this step, with the traffic since the last."""
         if self.records:
-            self.job.recorder.step(step, clock=link.now(), **link.traffic.take(), **values)
+            self.record_step(step, link.now(), **link.traffic.take(), **values)
+
+    def record_step(self, step: int, clock: float, **values: Any) -> None:
+        """Record a step. If it exceeded a budget, evaluate the step before it first."""
+        moved = values["bytes_out"] + (values["bytes_in"] if len(self.job.servers) else 0)
+        if held := self.budgets.spend(clock, moved):
+            self.evaluate_held(float(held["spent"][0]), step - 1, held)
+        self.job.recorder.step(step, clock=clock, **values)
+
+    def evaluate_held(self, clock: float, step: int, held: State) -> None:
+        """Evaluate what was given to `Budgets.hold` at a step."""
+        self._evaluate(clock, step, held["models"])
 
     def record_model(self, link: Link, step: int, theta: torch.Tensor, **values: Any) -> None:
         """Record a line for a step, after which the server holds the model theta (d,)."""
         self.record(link, step, **values)
+        if not self.evaluates(step):
+            self.budgets.hold(theta)
         if not finite_models(theta[None]).all():
             self.job.recorder.watch(step, fault="the model has values that are not finite")
 
@@ -284,10 +310,13 @@ class Algorithm(ABC):
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
         """Evaluate the model theta (d,) and record its scores."""
+        self._evaluate(link.now(), step, theta)
+
+    def _evaluate(self, clock: float, step: int, theta: torch.Tensor) -> None:
         with self.job.recorder.phase("evaluate"):
             scores = self.job.learner.evaluate(theta)
             scores |= scores_of_nodes(self.job, theta, [scores[self.job.learner.model.task.leading.name]])
-        self.job.recorder.evaluation(step, clock=link.now(), **scores, digest=digest(theta))
+        self.job.recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         save_model(self.job, step, theta, scores, "the server")
 
     @contextmanager

@@ -147,7 +147,7 @@ class ByzSGD(Algorithm):
         link.expect(self.gradient, lambda step: self.star.back)
         link.expect(self.models, lambda step: self.among_servers if self.exchanges(step) else self.nothing)
         link.expect(self.report, lambda step: self.to_first)
-        link.expect(self.snapshot, lambda step: self.to_first if self.evaluates(step) else self.nothing)
+        link.expect(self.snapshot, lambda step: self.to_first if self.observes(step) else self.nothing)
         if first:
             self.evaluate_first(link, job.theta)
         seen = {name: np.full(len(mine), np.nan) for name in ("loss", *_MEASURES)}
@@ -202,7 +202,7 @@ class ByzSGD(Algorithm):
         columns |= {name: np.full(k, moved[name] / k) for name in MOVED if k}
         if k:
             await link.send(self.report, step, mine, thetas[:, :0], along=self.to_first, columns=columns)
-            if self.evaluates(step):
+            if self.observes(step):
                 await link.send(self.snapshot, step, mine, thetas, along=self.to_first)
         if self.job.servers[0] not in link.nodes:
             self.job.recorder.step(step, clock=link.now(), loss=float(seen["loss"].mean()), **moved)
@@ -210,15 +210,21 @@ class ByzSGD(Algorithm):
         with self.job.recorder.phase("wait"):
             reports = (await link.gather(self.report, step, self.to_first, self.models_wanted)).gathered
         self.record_reports(step, reports)
-        if self.evaluates(step):
+        if self.observes(step):
             with self.job.recorder.phase("wait"):
                 wanted = len(reports.nodes)
                 models = await link.gather(self.snapshot, step, self.to_first, wanted, _SNAPSHOT_SECONDS)
             honest = models.gathered.only(self.honest(models.gathered.nodes))
             clock = float(reports.columns["clock"].max())
             if len(honest.nodes):  # only liars may have been fast enough
-                evaluate_models(self.job, clock, step, honest.rows, honest.nodes)
+                if self.evaluates(step):
+                    evaluate_models(self.job, clock, step, honest.rows, honest.nodes)
+                else:
+                    self.budgets.hold(honest.rows, honest.nodes)
         return reports.nodes
+
+    def evaluate_held(self, clock: float, step: int, held: State) -> None:
+        evaluate_models(self.job, clock, step, held["models"], held["nodes"].cpu().numpy())
 
     def record_reports(self, step: int, reports: Gathered) -> None:
         """Record a step from what the servers have reported."""
@@ -231,7 +237,7 @@ class ByzSGD(Algorithm):
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
-        self.job.recorder.step(step, clock=float(columns["clock"].max()), loss=loss, **moved, **each)
+        self.record_step(step, float(columns["clock"].max()), loss=loss, **moved, **each)
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):
             self.job.recorder.watch(step, fault=f"the model of server {bad[0]} has values that are not finite")

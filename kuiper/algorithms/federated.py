@@ -365,6 +365,7 @@ class FedAvg(Algorithm):
         utility = np.full(len(nodes), np.nan)
         seconds = np.maximum(self.expected[nodes], answers.seconds.max(initial=0.0))
         utility[finished], seconds[finished] = answers.columns["utility"], answers.seconds
+        seconds = np.where(seconds > 0, seconds, self.expected[nodes])  # `byzantine_timing: first` is no device speed
         self.selector.update(step, nodes, utility, seconds, finished)
 
     def described(self, step: int, updates: Gathered) -> dict[str, list[float]]:

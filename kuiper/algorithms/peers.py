@@ -53,7 +53,7 @@ class PeerAlgorithm(Algorithm):
 
     def snapshots(self, step: int) -> Exchange:
         """Return the edges of the models that are evaluated at a step."""
-        return self._to_observer(self.observed(step) if self.evaluates(step) else _NOTHING)
+        return self._to_observer(self.observed(step) if self.observes(step) else _NOTHING)
 
     def _to_observer(self, nodes: np.ndarray) -> Exchange:
         return Exchange.complete(nodes, np.array([self.job.observer]))
@@ -93,18 +93,24 @@ class PeerAlgorithm(Algorithm):
                 each.numpy()[reports.nodes] += columns[f"own {name}"]
             if self.records:
                 moved = {name: round(columns[name].sum()) for name in MOVED}
-                job.recorder.step(step, clock=clock, loss=self.honest_loss(reports), **moved, **self.about(step))
+                self.record_step(step, clock, loss=self.honest_loss(reports), **moved, **self.about(step))
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
                 if len(bad):
                     more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
                     job.recorder.watch(step, fault=f"the model of node {bad[0]}{more} has values that are not finite")
-            if self.evaluates(step):
+            if self.observes(step):
                 with job.recorder.phase("wait"):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
-                peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
-                evaluate_models(job, clock, step, models.gathered.rows, peers=peers)
+                if self.evaluates(step):
+                    peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
+                    evaluate_models(job, clock, step, models.gathered.rows, peers=peers)
+                else:
+                    self.budgets.hold(models.gathered.rows)
             if self.keep("serve", link, step, spent, reports.nodes):
                 await link.meet(step)
+
+    def evaluate_held(self, clock: float, step: int, held: State) -> None:
+        evaluate_models(self.job, clock, step, held["models"])
 
     def each(self, models: Gathered, reports: Gathered) -> dict[str, list[float]]:
         """Return the ids of the evaluated peers, and of each the training loss and the clock of this step."""
@@ -126,7 +132,7 @@ class PeerAlgorithm(Algorithm):
     async def report_step(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray, state: State) -> None:
         """Report a step of a block of peers to the observer, and hand in its state."""
         await self._report(link, step, thetas, losses)
-        if self.evaluates(step):
+        if self.observes(step):
             seen = np.isin(link.nodes, self.observed(step))
             if seen.any():
                 rows = thetas[torch.from_numpy(np.flatnonzero(seen))]

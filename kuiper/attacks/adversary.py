@@ -51,6 +51,8 @@ class Adversary:
         publishes: the attackers send models, not gradients: they are servers.
         sides: returns the side (n,) of each node in gossip, True or False; called once, by attacks that ask for it.
         servers: the Byzantine servers, None where there are none; this one has the workers.
+        timing: when their rows arrive: 'first', before all honest ones, or 'device', as their device profiles say.
+            None means 'device' without an attack and for attacks on data, and 'first' otherwise.
     """
 
     byzantine: np.ndarray
@@ -66,6 +68,7 @@ class Adversary:
     publishes: bool = False
     sides: Callable[[], np.ndarray] | None = None
     servers: Adversary | None = None
+    timing: str | None = None
 
     def of(self, role: str | None) -> Adversary:
         """Return the adversary among the nodes of a role."""
@@ -77,6 +80,12 @@ class Adversary:
     def silent(self) -> np.ndarray:
         """Nodes that send nothing: to everyone else they are gone."""
         return self.byzantine if self.acts_on == "nothing_sent" else self.byzantine[:0]
+
+    @property
+    def early(self) -> np.ndarray:
+        """Nodes whose rows arrive before all honest ones, whatever their devices are."""
+        timing = self.timing or ("device" if self.acts_on in ("none", "labels", "inputs") else "first")
+        return self.byzantine if timing == "first" else self.byzantine[:0]
 
     @cached_property
     def takes(self) -> frozenset[str]:

@@ -91,6 +91,7 @@ class Builder:
             nodes=self.n,
             sides=self.sides,
             servers=servers,
+            timing=self.conf.get("byzantine_timing"),
         )
 
     def sides(self) -> np.ndarray:
@@ -111,7 +112,8 @@ class Builder:
         kind = "none" if group is None else registry.acts_on(group)
         attack = factory(group, self.config["job"]["allow"]) if group and group.get("_target_") else None
         nodes = np.sort(np.asarray(listed, np.int64))
-        return Adversary(nodes, kind, attack, self.seed, nodes=len(self.servers), publishes=True)
+        timing = self.conf.get("byzantine_timing")
+        return Adversary(nodes, kind, attack, self.seed, nodes=len(self.servers), publishes=True, timing=timing)
 
     def clock(self) -> Clock:
         if self.conf["clock"] == "wall":
@@ -278,6 +280,8 @@ class Builder:
             seed=self.seed,
             steps=self.steps(learner),
             eval_interval=conf["eval_interval"],
+            eval_at_time=tuple(conf.get("eval_at_time") or ()),
+            eval_at_bytes=tuple(conf.get("eval_at_bytes") or ()),
             nodes=nodes,
             servers=self.servers,
             observer=self.n,

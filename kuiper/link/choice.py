@@ -23,7 +23,7 @@ def answers(
 
     The nodes are shuffled by a draw from seed, step and node, which decides between answers that arrive at one
     instant: by id, the same nodes of a cluster of equal devices would be left out at every step, and their samples
-    with them. The answers of Byzantine nodes arrive before all others.
+    with them. The answers of `adversary.early` arrive before all others.
 
     Args:
         clock: None where nothing takes time.
@@ -34,9 +34,9 @@ def answers(
     order = np.lexsort((_ties(adversary.seed, back, step), back.receivers))
     askers, nodes = back.receivers[order], back.senders[order]
     arrival = clock.answers(model, askers, nodes) if clock else np.zeros(len(nodes))
-    byzantine = np.isin(nodes, adversary.byzantine)
-    arrival[byzantine] = clock.times[askers[byzantine]] if clock else 0.0
-    first = np.lexsort((~byzantine, arrival, askers))
+    early = np.isin(nodes, adversary.early)
+    arrival[early] = clock.times[askers[early]] if clock else 0.0
+    first = np.lexsort((~early, arrival, askers))
     nodes, arrival = nodes[first], arrival[first]
     return {
         int(asker): (nodes[begin : begin + count], arrival[begin : begin + count])
@@ -117,7 +117,7 @@ def first_of_each(
     """Mask (e,) of the edges whose row counts, and move the clock of each receiver to the last of its rows.
 
     Without a quorum all rows count that come by the deadline. With one it is the first of each receiver: its own,
-    those of Byzantine senders, and then the others, with ties as in `first`.
+    those of `adversary.early`, and then the others, with ties as in `first`.
 
     Args:
         clock: None where nothing takes time.
@@ -134,10 +134,10 @@ def first_of_each(
     to, by = edges.receivers, edges.senders
     begun = clock.times[to] if clock else np.zeros(len(to))
     arrival = clock.arriving(channel, departed, edges) if clock else begun.copy()
-    own, byzantine = to == by, np.isin(by, adversary.byzantine)
-    arrival[own | byzantine] = begun[own | byzantine]
+    own, early = to == by, np.isin(by, adversary.early)
+    arrival[own | early] = begun[own | early]
     arrival = np.maximum(arrival, begun)
-    order = np.lexsort((_ties(adversary.seed, edges, step), ~byzantine, ~own, arrival, to))
+    order = np.lexsort((_ties(adversary.seed, edges, step), ~early, ~own, arrival, to))
     nth = np.arange(len(order)) - np.searchsorted(to, to)
     counts = np.zeros(len(to), bool)
     counts[order[nth < quorum]] = True

@@ -65,7 +65,7 @@ class Key:
     """Type and bounds of one key.
 
     Attributes:
-        kind: int, float, bool, text, list, mapping, seconds, choice (of a group), or any (a scalar).
+        kind: int, float, bool, text, list, mapping, seconds, bytes, choice (of a group), or any (a scalar).
         doc: one line for the user.
         default: of a top-level key (the values' own are in groups/config.yaml).
         low, high: inclusive bounds; of each item when kind is list.
@@ -267,6 +267,13 @@ VALUES: dict[str, Key] = {
     "num_byzantine": Key("int", "number of Byzantine workers", low=0),
     "f": Key("int", "Byzantine workers that the aggregator must tolerate; empty: num_byzantine", low=0, null=True),
     "byzantine": Key("list", "node ids of the Byzantine workers; empty: random", items="int", low=0, null=True),
+    "byzantine_timing": Key(
+        "text",
+        "simulated arrival of Byzantine messages: first (before all honest ones) or device (by device profile); "
+        "empty: device for attack none, for attacks on data and in fedbuff, otherwise first",
+        null=True,
+        choices=("first", "device"),
+    ),
     "num_servers": Key("int", "number of servers; their node ids start at num_workers", low=1, null=True),
     "num_byzantine_servers": Key("int", "number of Byzantine servers", low=0),
     "f_servers": Key(
@@ -304,6 +311,16 @@ VALUES: dict[str, Key] = {
         shape=" or ".join(SCORES),
     ),
     "eval_interval": Key("int", "steps or rounds between evaluations", low=1),
+    "eval_at_time": Key(
+        "list",
+        "time budgets on the job's clock; the last step within each is evaluated too",
+        items="seconds",
+        low=0,
+        null=True,
+    ),
+    "eval_at_bytes": Key(
+        "list", "traffic budgets; the last step within each is evaluated too", items="bytes", null=True
+    ),
     "checkpoint_interval": Key(
         "int", "steps or rounds between checkpoints, from which `resume` continues", low=1, null=True
     ),
@@ -414,6 +431,7 @@ _NAMES = {
     "list": "a list",
     "mapping": "a mapping",
     "seconds": "a time such as 30s, 5m, 2h or 1d (a number alone: seconds)",
+    "bytes": "a size such as 500kB, 15MB or 2GB (a number alone: bytes)",
     "any": "a number, a text, or true or false",
     "choice": "a name or {name: {parameter: value}}",
 }
@@ -519,6 +537,15 @@ def seconds(text: str) -> float | None:
     return float(found[1]) * _UNITS[found[2]] if found else None
 
 
+def _bytes(text: str) -> float | None:
+    """Parse '500kB', '1.5 GB' or '64MiB' as bytes; return None for anything else."""
+    found = re.fullmatch(r"(\d{1,18}(?:\.\d+)?)\s*(?:([kKMGT])(i?))?B", text.strip())
+    if not found:
+        return None
+    power = " KMGT".index((found[2] or " ").upper())
+    return float(round(float(found[1]) * (1024 if found[3] else 1000) ** power))
+
+
 def _convert(kind: str, value: Any) -> Any:
     """The value as `kind`, or None when it is something else (a bool is no number here)."""
     number = isinstance(value, int | float) and not isinstance(value, bool) and abs(value) < math.inf
@@ -530,6 +557,8 @@ def _convert(kind: str, value: Any) -> Any:
         case "seconds":
             time = seconds(value) if isinstance(value, str) else value if number else None
             return None if time is None or time > _MAX_SECONDS else float(time)
+        case "bytes":
+            return _bytes(value) if isinstance(value, str) else float(value) if number and 0 <= value < 2**63 else None
         case "bool":
             return value if isinstance(value, bool) else None
         case "text":

@@ -51,7 +51,7 @@ def play(
     """A hub that asks every node at every step, and nodes that answer."""
     n = len(profiles.latency)
     clock = WallClock() if wall else VirtualClock(profiles)
-    hub, block = Switchboard(n, Adversary(np.array(byzantine, np.int64)), clock).links()
+    hub, block = Switchboard(n, Adversary(np.array(byzantine, np.int64), timing="first"), clock).links()
     played = Played()
 
     async def serve() -> None:

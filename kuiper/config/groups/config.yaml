@@ -8,6 +8,7 @@ num_workers: ???
 num_byzantine: 0
 f: null
 byzantine: null
+byzantine_timing: null
 num_servers: null
 num_byzantine_servers: 0
 f_servers: null
@@ -23,6 +24,8 @@ epochs: null
 rounds: null
 scores: []
 eval_interval: 10
+eval_at_time: null
+eval_at_bytes: null
 checkpoint_interval: null
 batch_size: 32
 validation: 0.0
