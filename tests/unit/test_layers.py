@@ -30,7 +30,8 @@ LAYERS: dict[str, str] = {
     "environment": "",
     "plain_pickle": "",
     "yaml_text": "",
-    "traces": "errors plain_pickle",
+    "files": "errors plain_pickle",
+    "traces": "errors files plain_pickle",
     "score": "",
     "registry": "errors yaml_text",
     "arguments": "errors",
@@ -39,13 +40,13 @@ LAYERS: dict[str, str] = {
     "aggregation": f"{_MATHS} registry arguments",
     "attacks": f"{_MATHS} registry arguments aggregation",
     "compression": f"{_MATHS} aggregation.kernels",
-    "topology": f"{_MATHS} registry",
+    "topology": f"{_MATHS} files registry",
     "selection": _MATHS,
     "devices": f"{_MATHS} traces user_paths",
     "optim": _MATHS,
     "models": f"{_MATHS} user_paths",
     "tasks": f"{_MATHS} score data",
-    "data": f"{_MATHS} plain_pickle user_paths models._torchvision models._shapes",  # how to import torchvision; what models pass over
+    "data": f"{_MATHS} files plain_pickle user_paths models._torchvision models._shapes",  # how to import torchvision; what models pass over
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
     "link": f"{_MATHS} certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks attacks.adversary aggregation.sums",  # and on labels
@@ -53,8 +54,8 @@ LAYERS: dict[str, str] = {
     "record": "errors phases plain_pickle score",
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
     # what was asked for
-    "spec": "errors roles registry user_paths plain_pickle",
-    "config": "errors registry random spec topology user_paths",
+    "spec": "errors files roles registry user_paths plain_pickle",
+    "config": "errors files registry random spec topology user_paths",
     # the data plane's way in
     "config.build": f"{_MATHS} registry {_PURE} algorithms link learner record config.instantiate",
     "run_data": "errors user_paths link.mesh.holding record.data",
@@ -68,10 +69,10 @@ LAYERS: dict[str, str] = {
     "warm": "process run data.kept",
     # the control plane
     "cluster.remote": "",  # it runs on hosts that have no kuiper
-    "cluster": "errors phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
-    "analysis": "errors yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
+    "cluster": "errors files phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
+    "analysis": "errors files yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
     "api": "errors config cluster analysis cli.cells cli.follow cli.notebook",
-    "cli": "errors phases score registry spec config cluster analysis record.perf selection topology",
+    "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology",
 }
 NEVER = {"cluster": {"config.build", "config.instantiate"}, "cli": {"config.build", "config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""

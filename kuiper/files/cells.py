@@ -1,0 +1,156 @@
+"""Rows of a table in memory, and the conversion of their cells to text, labels and numbers."""
+
+from __future__ import annotations
+
+import math
+import re
+import unicodedata
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kuiper.files import numerals
+from kuiper.files.messages import FileError, quote, warn
+
+_WHOLE_FLOAT = re.compile(r"-?\d+\.0")
+
+
+@dataclass
+class Origin:
+    """What the batches of one file share.
+
+    Attributes:
+        separator: the field separator, or "" if the file is not delimited text.
+        mark: the decimal mark that the first rows show, or "".
+        has_lines: False if positions are row numbers, as in Parquet.
+        marks: the decimal mark of each column, once a cell has shown it.
+    """
+
+    path: str | Path
+    separator: str = ""
+    mark: str = ""
+    has_lines: bool = True
+    marks: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass
+class Table:
+    """A table, or one batch of its rows. Conversions raise `FileError` with the file, line, column and value.
+
+    Attributes:
+        columns: the raw cells by column name: strings from delimited text, Python values from JSON and Parquet.
+        lines: the line on which each row starts.
+    """
+
+    origin: Origin
+    columns: dict[str, Sequence[Any]]
+    lines: Sequence[int]
+
+    def __len__(self) -> int:
+        return len(self.lines)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self.columns
+
+    def location(self, row: int) -> str:
+        """Return `file:line` for a row of this batch."""
+        return f"{self.origin.path}{':' if self.origin.has_lines else ', row '}{self.lines[row]}"
+
+    def error(self, row: int, name: str, cause: str, remedy: str = "correct the value or remove the row") -> FileError:
+        """Return an error about one cell: "file:line: NAME is VALUE, CAUSE"."""
+        cell = self.columns[name][row]
+        value = "empty" if cell is None or not str(cell).strip() else quote(cell)
+        return FileError(self.location(row), f"{name} is {value}, {cause}", remedy)
+
+    def texts(self, name: str) -> list[str]:
+        """Return a column of free text with composed accents (NFC). A missing value is the empty string."""
+        return [unicodedata.normalize("NFC", cell) for cell in self._strings(name)]
+
+    def paths(self, name: str) -> list[str]:
+        """Return a column of file names without surrounding spaces. An empty cell is an error."""
+        return self._filled(name, list(map(str.strip, self._strings(name))))
+
+    def labels(self, name: str, *, allow_empty: bool = False) -> list[str]:
+        """Return a column of identifiers, such as classes or clients, in the form that `label` gives them.
+
+        Equal labels of a batch are one object, so a long column takes little memory.
+        """
+        cells = self._strings(name)
+        cleaned = {cell: label(cell) for cell in set(cells)}
+        labels = list(map(cleaned.__getitem__, cells))
+        return labels if allow_empty else self._filled(name, labels)
+
+    def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
+        """Return a column of finite numbers. An empty cell becomes `missing`, or is an error if that is None."""
+        cells, origin = self.columns[name], self.origin
+        mark = origin.marks[name] = origin.marks.get(name) or numerals.decimal_mark(cells)
+        mark = mark or origin.mark
+        # Spreadsheets write semicolons in the locales where 1.234 means 1234.
+        if mark == "." or (not mark and origin.separator != ";"):
+            with suppress(ValueError, TypeError, OverflowError):
+                values = list(map(float, cells))
+                if math.isfinite(sum(values)):
+                    return values
+        return [self._number(row, name, mark, missing) for row in range(len(cells))]
+
+    def integers(self, name: str) -> list[int]:
+        """Return a column of whole numbers that fit int64. They may be written as 12, 12.0 or 1.2e1."""
+        with suppress(ValueError):
+            whole = list(map(int, self._strings(name)))
+            if max(map(abs, whole), default=0) < 2**63:
+                return whole
+        values = self.numbers(name)
+        for row, value in enumerate(values):
+            if not value.is_integer() or abs(value) >= 2**53:
+                raise self.error(row, name, "which is too large" if value.is_integer() else "but must be an integer")
+        return list(map(int, values))
+
+    def _number(self, row: int, name: str, mark: str, missing: float | None) -> float:
+        cell = self.columns[name][row]
+        if not isinstance(cell, str):
+            cell, mark = "" if cell is None else str(int(cell) if isinstance(cell, bool) else cell), "."
+        if missing is not None and not cell.strip():
+            return missing
+        value = numerals.parse(cell, mark or ".")
+        if value is None and numerals.is_number(cell):
+            raise self.error(row, name, f"but other numbers have the decimal mark {mark!r}", "use one decimal mark")
+        if value is None or not math.isfinite(value):
+            raise self.error(row, name, "but must be a finite number")
+        if not mark and ("," in cell or self.origin.separator == ";"):
+            other = numerals.parse(cell, ",")
+            if other is not None and other != value:
+                low, high = sorted((value, other), key=abs)
+                raise self.error(row, name, f"which can mean {low:g} or {high:g}", f"write {low:.4f} or {high:g}")
+        return value
+
+    def _strings(self, name: str) -> Sequence[str]:
+        cells = self.columns[name]
+        if self.origin.separator:
+            return cells
+        for row, cell in enumerate(cells):
+            if isinstance(cell, list | dict | bytes):
+                raise self.error(row, name, "but must be text or a number")
+        return ["" if cell is None or cell != cell else str(cell) for cell in cells]  # pandas writes NaN for missing
+
+    def _filled(self, name: str, values: list[str]) -> list[str]:
+        if not all(values):
+            raise self.error(values.index(""), name, "but every row needs one", "fill it in or remove the row")
+        return values
+
+
+def label(text: str) -> str:
+    """Return an identifier without surrounding spaces, with composed accents, and with 3.0 written as 3."""
+    text = unicodedata.normalize("NFC", text.strip().strip("\0\ufeff\u200b"))
+    return text[:-2] if _WHOLE_FLOAT.fullmatch(text) else text
+
+
+def warn_of_similar(labels: Sequence[str], location: object, name: str) -> None:
+    """Warn if two labels differ only in letter case, character width or a final period. They stay distinct."""
+    seen: dict[str, str] = {}
+    for one in dict.fromkeys(labels):
+        other = seen.setdefault(unicodedata.normalize("NFKC", one).casefold().rstrip("."), one)
+        if other != one and max(len(one), len(other)) > 1:  # "a" and "A" are ordinary classes of characters
+            warn(location, f"{name} has both {quote(other)} and {quote(one)}, which count as different values")
+            return

@@ -1,0 +1,165 @@
+"""Splitting of delimited text into rows with the `csv` module, and detection of its separator and header."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import TextIO
+
+from kuiper.files.columns import Columns
+from kuiper.files.messages import FileError
+from kuiper.files.numerals import is_number
+
+SEPARATORS = "\t;,| "
+"""In order of preference: a comma or a space is more often part of a value than a tab or a semicolon is."""
+SAMPLE_ROWS = 60
+MAX_CELL = 1 << 26
+"""Characters in one cell. The limit keeps an unclosed quote from loading a whole large file."""
+
+Row = tuple[int, list[str]]
+"""The line on which a row starts, and its cells."""
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """The separator of a file, whether spaces follow it, and whether double quotes enclose cells."""
+
+    separator: str
+    padded: bool = True
+    quoted: bool = True
+
+    def rows(self, lines: Iterable[str], path: object, strict: bool = False) -> Iterator[Row]:
+        """Yield the rows that are not blank. Unless `strict`, text may follow a closing quote in a one-line row."""
+        csv.field_size_limit(max(csv.field_size_limit(), MAX_CELL))
+        last, start = "", 1
+
+        def remembered() -> Iterator[str]:
+            nonlocal last
+            for last in lines:  # noqa: UP028 - the loop assigns `last`
+                yield last
+
+        reader = csv.reader(
+            remembered(),
+            delimiter=self.separator,
+            skipinitialspace=self.padded,
+            quoting=csv.QUOTE_MINIMAL if self.quoted else csv.QUOTE_NONE,
+            strict=True,
+        )
+        while True:
+            try:
+                for cells in reader:
+                    if cells and (cells[0].strip() or "".join(cells).strip()):
+                        yield start, cells
+                    start = reader.line_num + 1
+                return
+            except csv.Error as error:
+                cells = ["\n"]
+                if not strict and reader.line_num == start:
+                    with suppress(csv.Error):
+                        cells = next(csv.reader([last.rstrip("\n") + "\n"], reader.dialect, strict=False))
+                if "\n" in cells[-1]:
+                    cause = f"has a quote that is not closed at the end of its cell ({error})"
+                    raise FileError(f"{path}:{start}", cause, 'close it; write "" for a quote in a cell') from error
+                yield start, cells
+                start += 1
+
+
+def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, list[Row], bool]:
+    """Return the dialect of a file, the first rows of its table, and whether they start with a header.
+
+    The table starts at the first row that names every required column. If there is none, it starts at the first row
+    that has the usual number of cells.
+    """
+    lines = stream.readlines(1 << 18) + list(islice(stream, 5))
+    samples = {separator: _sample(Dialect(separator), lines) for separator in SEPARATORS}
+    if any(_usual_width(samples[separator]) > 1 for separator in SEPARATORS.strip(" ")):
+        samples[" "] = samples[" "][:1]  # words in the cells of another dialect are not column names
+    starts = {separator: _start(rows, columns, separator) for separator, rows in samples.items() if rows}
+    if not starts:
+        list(Dialect(",").rows(lines, path))  # reports an unclosed quote
+        raise FileError(path, "is empty", "give a table with a header and at least one row")
+    separator = max(starts, key=lambda one: starts[one][0])
+    (named, *_), start = starts[separator]
+    rows = samples[separator][start:]
+    dialect = Dialect(separator, padded=separator == " " or f"{separator} " in lines[rows[0][0] - 1])
+    if separator == "\t" and _has_literal_quotes(stream, dialect):
+        dialect = replace(dialect, quoted=False)
+    stream.seek(0)
+    return dialect, rows, bool(named) or not columns.layouts or _is_header([cells for _, cells in rows], columns)
+
+
+def width(cells: Sequence[str]) -> int:
+    """Return the number of cells up to the last one that is not blank."""
+    return next((at for at in range(len(cells), 0, -1) if cells[at - 1].strip()), 0)
+
+
+def _sample(dialect: Dialect, lines: Sequence[str]) -> list[Row]:
+    rows = []
+    with suppress(FileError):  # the separator may be wrong, and the sample may end inside a cell
+        for line, cells in islice(dialect.rows(lines, ""), SAMPLE_ROWS):
+            numpy_header = dialect.separator == " " and cells[0] == "#"
+            if not re.fullmatch(r'"?sep=.?"?|```\w*', lines[line - 1].strip()):
+                rows.append((line, cells[1:] if numpy_header else cells))
+    return rows
+
+
+def _usual_width(rows: Sequence[Row]) -> int:
+    counts = Counter(width(cells) for _, cells in rows)
+    return max(counts, key=lambda one: (counts[one], one), default=0)
+
+
+def _start(rows: Sequence[Row], columns: Columns, separator: str) -> tuple[tuple[float, ...], int]:
+    """Return a score of how well a separator fits, and the index of the row at which the table starts."""
+    usual = _usual_width(rows)
+    full = next(at for at, (_, cells) in enumerate(rows) if width(cells) >= usual)
+    headers = []
+    for at, (_, cells) in enumerate(rows):
+        found = columns.matches(cells)
+        # Below the start of the table, a single name such as "user" is more likely a value.
+        is_value = at > full and len(found) == 1 and (at > full + 5 or any(map(is_number, cells)))
+        if found and found.keys() >= set(columns.required) and not is_value:
+            headers.append((len(found), at >= full, -at))
+            if at >= full:
+                break
+    named, start = (max(headers)[0], -max(headers)[2]) if headers else (0, full)
+    size = len(rows[start][1])
+    regular = sum(len(cells) == size for _, cells in rows[start:]) / len(rows)
+    if size == 1:  # a single column, in which commas and spaces belong to the values
+        return (named, 0.0, 0.0, separator == "\t"), start
+    return (named, float(separator != " " and regular > 0.3), regular, 0.0), start
+
+
+def _is_header(rows: Sequence[Sequence[str]], columns: Columns) -> bool:
+    """Tell a header with unknown names from a first row of data, by comparing it with the rows below."""
+    first = list(rows[0][: width(rows[0])])
+    if len(first) > 1 and [cell for cell in first if cell] == [str(at) for at in range(sum(map(bool, first)))]:
+        return True  # the default column names of pandas
+    below = [[row[at] for row in rows[1:] if at < len(row)] for at in range(len(first))]
+    pairs = [(cell, column) for cell, column in zip(first, below, strict=True) if column]
+    if numeric := [cell for cell, column in pairs if all(map(is_number, column))]:
+        return not all(map(is_number, numeric))
+    if columns.matches(first):
+        return True
+    return not any(map(is_number, first)) and not any(
+        cell in column or ("." in cell and column[0].endswith(cell[cell.rindex(".") :])) for cell, column in pairs
+    )
+
+
+def _has_literal_quotes(stream: TextIO, dialect: Dialect) -> bool:
+    """Return True for tab-separated text that was written without quoting, so that a quote is part of a value."""
+    stream.seek(0)
+    if not any('"' in chunk for chunk in iter(lambda: stream.read(1 << 20), "")):
+        return False
+    stream.seek(0)
+    tabs = {line.count("\t") for line in stream if line.strip()}
+    one_row_per_line = len(tabs) == 1 and 0 not in tabs
+    stream.seek(0)
+    try:
+        return any(one_row_per_line and "\n" in "".join(cells) for _, cells in dialect.rows(stream, "", strict=True))
+    except FileError:
+        return True
