@@ -293,7 +293,7 @@ class Process:
             parameters=job.learner.parameters,
             processes=len(self.plan),
             num_workers=len(job.nodes),
-            samples=len(job.learner.data.train_y),
+            samples=len(job.learner.data.train),
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
         )

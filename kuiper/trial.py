@@ -17,7 +17,6 @@ import time
 import traceback
 from collections.abc import Callable, Mapping
 from contextlib import redirect_stdout
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -124,10 +123,10 @@ class _Trial:
         self.steps = builder.steps(learner)
         self.built |= {
             "parameters": learner.parameters,
-            "samples": len(learner.data.train_y),
+            "samples": len(learner.data.train),
             "shape": list(data.shape),
             "classes": data.classes,
-            "unit": UNITS[kind_of(data.train_y)],
+            "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
@@ -192,10 +191,7 @@ class _Trial:
             )
 
     def dataset(self) -> Dataset:
-        data = self.builder.samples()
-        if not isinstance(data, Dataset):
-            raise SpecError(f"dataset: the function returns {type(data).__name__}", "return a kuiper.data.Dataset")
-        return self.builder.split(data)
+        return self.builder.split(self.builder.samples())
 
     def partition(self, data: Dataset) -> None:
         shards, n = self.builder.shards(data), self.builder.n
@@ -204,9 +200,9 @@ class _Trial:
                 f"partition: gives {len(shards)} shards for {n} nodes", "return one array of indices per node"
             )
         index = np.concatenate([np.asarray(shard) for shard in shards])
-        if index.dtype.kind not in "iu" or not 0 <= index.min() <= index.max() < len(data.train_y):
+        if index.dtype.kind not in "iu" or not 0 <= index.min() <= index.max() < len(data.train):
             raise SpecError(
-                f"partition: its indices are {index.dtype}, and not all of 0 to {len(data.train_y) - 1}",
+                f"partition: its indices are {index.dtype}, and not all of 0 to {len(data.train) - 1}",
                 "return indices of training samples, int64",
             )
 
@@ -214,8 +210,8 @@ class _Trial:
         model = self.builder.model(data, "cpu")
         model.module.eval()
         with torch.no_grad():
-            outputs = model.forward(data.train_x[:2])
-        expected = (len(data.train_x[:2]), *model.task.output_shape(data.train_y, data.classes))
+            outputs = model.forward(data.example[0])
+        expected = (min(2, len(data.train)), *model.task.output_shape(data.targets, data.classes))
         if tuple(outputs.shape) != expected:
             raise SpecError(
                 f"model: puts out shape {list(outputs.shape)} for {expected[0]} samples of {data.classes} classes",
@@ -240,7 +236,8 @@ class _Trial:
         self.attempt("optimizer", step)
 
     def score(self, learner: Learner, data: Dataset) -> None:
-        learner.data = replace(learner.data, test_x=data.test_x[:SCORED], test_y=data.test_y[:SCORED])
+        first = data.test.subset(np.arange(min(len(data.test), SCORED if data.in_memory else learner.batch_size)))
+        learner.data = Dataset.from_sources(data.train, first, data.classes)
         learner.evaluate(learner.model.theta.clone())
 
     def rule(self, learner: Learner, adversary: Any) -> None:

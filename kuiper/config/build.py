@@ -22,6 +22,9 @@ from kuiper.config.instantiate import factory, offer
 from kuiper.data import Dataset, hold_out
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
+from kuiper.data.from_torch import as_dataset
+from kuiper.data.seeding import seed_globals
+from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
@@ -126,8 +129,15 @@ class Builder:
 
         The adversary gets to know the rule, which goes by what the model's rows hold.
         """
-        data = (data or self.dataset()).to(device)
-        if data.vocabulary and adversary.acts_on == "inputs":
+        data = data or self.dataset()
+        if data.in_memory and data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES:
+            data = data.to(device)
+        if adversary.acts_on == "labels" and not data.in_memory and kind_of(data.targets) not in ("classes", "tokens"):
+            raise SpecError(
+                f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
+                "choose an attack on gradients, such as sign_flip",
+            )
+        if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes numbers, and the samples are tokens",
                 "choose an attack on rows, such as sign_flip",
@@ -136,10 +146,10 @@ class Builder:
         empty = [node for node, shard in enumerate(shards) if not len(shard)]
         if empty:
             raise SpecError(
-                f"partition: nodes {empty[:10]} got no samples of {len(data.train_x)}",
+                f"partition: nodes {empty[:10]} got no samples of {len(data.train)}",
                 "use fewer workers, more data or a milder partition",
             )
-        batches = Batches(data, shards, self.conf["batch_size"], self.seed, adversary)
+        batches = Batches(data, shards, self.conf["batch_size"], self.seed, adversary, device)
         by_class = [name for name in self.conf.get("scores", ()) if name != "nodes"]
         learner = Learner(self.model(data, device), data, batches, self.conf["engine"], by_class)
         adversary.rule = self.rule(learner)
@@ -167,9 +177,10 @@ class Builder:
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
-        data, partition = self.make("dataset", self.seed), self.conf["partition"]
+        seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
+        data, partition = as_dataset(self.make("dataset", self.seed)), self.conf["partition"]
         file = partition.get("_client_map_")
-        return with_client_map(data, partition[file]) if file and isinstance(data, Dataset) else data
+        return with_client_map(data, partition[file]) if file else data
 
     def dataset(self) -> Dataset:
         data = self.samples()
@@ -196,7 +207,7 @@ class Builder:
                 f"precision: {torch.cuda.get_device_name()} only emulates bfloat16, which is slower",
                 "write `precision: float32`",
             )
-        self.task.output_shape(data.train_y, data.classes)  # which refuses the targets of another task
+        self.task.output_shape(data.targets, data.classes)  # which refuses the targets of another task
         module = self.module(data.shape, data.classes, offered(data))
         return FlatModel(module, self.task, device, buffers=conf["buffers"] != "reestimate", precision=precision)
 
@@ -260,7 +271,7 @@ class Builder:
         """Steps or rounds; an epoch is one pass of all nodes together over the training set."""
         conf = self.conf
         if conf["epochs"] is not None:
-            samples = len(learner.data.train_y)
+            samples = len(learner.data.train)
             return max(1, math.ceil(conf["epochs"] * samples / (conf["batch_size"] * self.n)))
         return conf["steps"] or conf["rounds"]
 
@@ -339,5 +350,5 @@ class Builder:
 
 def offered(data: Dataset) -> dict[str, Any]:
     """Return what a function that makes a model is given besides the shape and the classes, if it has parameters."""
-    per_token = kind_of(data.train_y) == "tokens"
+    per_token = kind_of(data.targets) == "tokens"
     return {"tokens": data.vocabulary, "per_token": per_token, "causal": data.next_token}

@@ -1,9 +1,10 @@
-"""The value of every dataset function: sets of samples in memory, checked once."""
+"""The value of every dataset function: training and test samples, checked once."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -11,6 +12,7 @@ import torch
 from torch import Tensor
 
 from kuiper.data.augment import check_names
+from kuiper.data.source import Batch, Source, TensorSource, tensors_in
 from kuiper.data.targets import KINDS, kind_of
 from kuiper.errors import SpecError
 
@@ -22,6 +24,9 @@ _LOOKED_AT = 100  # samples that tell what the targets are
 @dataclass(frozen=True)
 class Dataset:
     """Samples with their targets, normalised and ready to be indexed.
+
+    Read samples through `train`, `test` and `validation`. The constructor takes tensors in memory. In a dataset made
+    by `from_sources`, each `_x` attribute is a `Source` and each `_y` attribute is its `labels`, which may be None.
 
     Attributes:
         train_x: float32 (N, features) for tables, (N, channels, height, width) for images, or int64 (N, length)
@@ -48,14 +53,14 @@ class Dataset:
             a class or token out of range, or `augment` does not fit.
     """
 
-    train_x: Tensor
-    train_y: Tensor
-    test_x: Tensor
-    test_y: Tensor
+    train_x: Any
+    train_y: Any
+    test_x: Any
+    test_y: Any
     classes: int
     augment: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
-    validation_x: Tensor | None = None
+    validation_x: Any = None
     validation_y: Tensor | None = None
     tokens: int = 0
     masked: float = 0.0
@@ -63,7 +68,28 @@ class Dataset:
     test_clients: Tensor | None = None
     train_names: np.ndarray | None = None
 
+    @classmethod
+    def from_sources(
+        cls, train: Source, test: Source, classes: int, validation: Source | None = None, **attributes: Any
+    ) -> Dataset:
+        """Return a dataset that is read batch by batch. `attributes` are further arguments of the constructor."""
+        if validation is not None:
+            attributes |= {"validation_x": validation, "validation_y": validation.labels}
+        return cls(train, train.labels, test, test.labels, classes, **attributes)
+
     def __post_init__(self) -> None:
+        if self.in_memory:
+            self._check_tensors()
+        else:
+            for name, source in (("train", self.train), ("test", self.test)):
+                if not len(source):
+                    raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+                if source.labels is not None:  # negative labels are for the loss to judge: -100, or -1 and +1
+                    _check_range(f"labels of {name}_y", source.labels.clamp(min=0), self.classes, "classes")
+        if self.augment:
+            check_names(self.augment, self.shape)
+
+    def _check_tensors(self) -> None:
         for name, x, y in (("train", self.train_x, self.train_y), ("test", self.test_x, self.test_y)):
             _check_inputs(name, x, self.vocabulary)
             _check_targets(name, x, y, self.classes)
@@ -75,23 +101,62 @@ class Dataset:
                 f"test samples {tuple(self.test_x.shape[1:])}",
                 "prepare both sets in the same way",
             )
-        check_names(self.augment, self.shape)
+
+    @property
+    def in_memory(self) -> bool:
+        """True if the samples are tensors in memory."""
+        return not isinstance(self.train_x, Source)
+
+    @property
+    def train(self) -> Source:
+        """The training samples."""
+        return _source(self.train_x, self.train_y)
+
+    @property
+    def test(self) -> Source:
+        """The test samples."""
+        return _source(self.test_x, self.test_y)
+
+    @property
+    def validation(self) -> Source | None:
+        """The validation samples, if any."""
+        return None if self.validation_x is None else _source(self.validation_x, self.validation_y)
+
+    @cached_property
+    def example(self) -> Batch:
+        """Inputs and targets of the first two training samples."""
+        return self.train.take(np.arange(min(2, len(self.train))))
+
+    @property
+    def targets(self) -> Any:
+        """Training targets that show their kind and shape: all if they are in memory, else those of `example`."""
+        return self.example[1] if self.train_y is None else self.train_y
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """The shape of one sample: (features,), (channels, height, width) or (length,) tokens."""
-        return tuple(self.train_x.shape[1:])
+        """The shape of one sample, such as (channels, height, width); of nested inputs, that of the first tensor."""
+        return next((tuple(tensor.shape[1:]) for tensor in tensors_in(self.example[0])), ())
+
+    @property
+    def sample_values(self) -> int:
+        """Number of values in the inputs of one sample of `example`."""
+        return max(1, sum(tensor.numel() for tensor in tensors_in(self.example[0])) // min(2, len(self.train)))
 
     @property
     def vocabulary(self) -> int:
         """Number of tokens that inputs can have; 0 where inputs are no tokens."""
+        if not self.in_memory:
+            return self.tokens
         return 0 if self.train_x.is_floating_point() else self.tokens or self.classes
 
     @property
     def next_token(self) -> bool:
         """True if the target of each token is the one behind it: then a model must not look ahead."""
-        inputs, targets = self.train_x[:_LOOKED_AT], self.train_y[:_LOOKED_AT]
-        if kind_of(targets) != "tokens":
+        if kind_of(self.targets) != "tokens" or self.targets.shape[1:] != self.shape:
+            return False
+        nested, targets = self.train.take(np.arange(min(_LOOKED_AT, len(self.train))))
+        inputs = tensors_in(nested)[0]
+        if inputs.shape != targets.shape:
             return False
         counted = targets[:, :-1] != IGNORED
         return bool(counted.any() and (targets[:, :-1] == inputs[:, 1:])[counted].all())
@@ -99,14 +164,18 @@ class Dataset:
     @property
     def labels(self) -> Tensor:
         """The class (N,) int64 of each training sample; all 0 where targets are no classes."""
-        y = self.train_y
-        return y if kind_of(y) == "classes" else y.new_zeros(len(y), dtype=torch.int64)
+        labels = self.train.labels
+        return torch.zeros(len(self.train), dtype=torch.int64) if labels is None else labels
 
     def to(self, device: torch.device | str) -> Dataset:
         """The same samples on another device; samples already there are not copied."""
         values = ((one.name, getattr(self, one.name)) for one in fields(self))
         moved: dict[str, Any] = {name: value.to(device) for name, value in values if isinstance(value, Tensor)}
         return replace(self, **moved)
+
+
+def _source(x: Any, y: Any) -> Source:
+    return x if isinstance(x, Source) else TensorSource(x, y)
 
 
 def as_names(augment: Sequence[str]) -> tuple[str, ...]:
@@ -141,12 +210,12 @@ def _check_inputs(name: str, x: Tensor, vocabulary: int) -> None:
 def _check_targets(name: str, x: Tensor, y: Tensor, classes: int) -> None:
     kind = kind_of(y)
     dtype = torch.float32 if kind == "numbers" else torch.int64
-    shape = {"classes": x.shape[:1], "numbers": (len(x), classes), "tokens": x.shape}[kind]
-    if y.dtype != dtype or y.shape != shape:
+    shapes = {"classes": x.shape[:1], "numbers": (len(x), classes), "tokens": x.shape}
+    if y.dtype != dtype or y.shape != shapes[kind]:
         raise SpecError(
             f"dataset: {name}_y is {y.dtype} of shape {tuple(y.shape)} beside {len(x)} samples of shape "
             f"{tuple(x.shape[1:])}, classes is {classes}",
-            f"make it {'; or '.join(KINDS.values())}, k = classes",
+            f"make it {'; or '.join(KINDS[each] for each in shapes)}, k = classes",
         )
     if classes < (1 if kind == "numbers" else 2):
         raise SpecError(f"dataset: classes is {classes}, at least 2 are needed")

@@ -7,6 +7,7 @@ import hashlib
 from torch import Tensor
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.source import digest_of
 from kuiper.data.targets import UNITS, kind_of
 
 _BYTES = 16
@@ -16,7 +17,8 @@ def digests(data: Dataset) -> dict[str, str]:
     """Digests of the training and of the test set, 32 hexadecimal digits each.
 
     They are of the samples (and clients) as they are in memory, in their order: equal for files that hold the same
-    samples in another folder, compression or order of arrays. Takes about 1 s a GB.
+    samples in another folder, compression or order of arrays. Takes about 1 s a GB. Data that stay on disk
+    are covered only in part, see `Source.digest`.
 
     Args:
         data: on the CPU, before samples are held out for validation or shared out among nodes.
@@ -24,6 +26,11 @@ def digests(data: Dataset) -> dict[str, str]:
     Returns:
         {"train": ..., "test": ...}
     """
+    if not data.in_memory:
+        return {
+            "train": digest_of(data.classes, data.train.digest(), data.train_clients),
+            "test": digest_of(data.classes, data.test.digest()),
+        }
     return {"train": _digest(data.classes, data.train_x, data.train_y, data.train_clients),
             "test": _digest(data.classes, data.test_x, data.test_y)}  # fmt: skip
 
@@ -31,7 +38,7 @@ def digests(data: Dataset) -> dict[str, str]:
 def form(data: Dataset) -> str:
     """Shape and classes of the samples as a line: equal for data sets that one model can be trained on."""
     names = f" ({', '.join(data.names)})" if data.names else ""
-    return f"{data.classes} {UNITS[kind_of(data.train_y)]}{names}, samples of shape {list(data.shape)}"
+    return f"{data.classes} {UNITS[kind_of(data.targets)]}{names}, samples of shape {list(data.shape)}"
 
 
 def _digest(classes: int, x: Tensor, y: Tensor, clients: Tensor | None = None) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import fields, replace
+from typing import Any
 
 import numpy as np
 
 from kuiper.data.dataset import Dataset
 from kuiper.data.sampling import stratified_order
+from kuiper.data.source import Source
 from kuiper.errors import SpecError
 
 
@@ -22,7 +24,7 @@ def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
     Raises:
         SpecError: that is no sample at all, or leaves none to train on.
     """
-    total = len(data.train_y)
+    total = len(data.train)
     count = round(fraction * total)
     if not 0 < count < total:
         raise SpecError(
@@ -34,7 +36,13 @@ def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
     training = {one.name: getattr(data, one.name) for one in fields(data) if one.name.startswith("train_")}
     return replace(
         data,
-        **{name: each[stays] for name, each in training.items() if each is not None},
-        validation_x=data.train_x[held],
-        validation_y=data.train_y[held],
+        **{name: _select(each, stays) for name, each in training.items()},
+        validation_x=_select(data.train_x, held),
+        validation_y=_select(data.train_y, held),
     )
+
+
+def _select(values: Any, indices: np.ndarray) -> Any:
+    if values is None:
+        return None
+    return values.subset(indices) if isinstance(values, Source) else values[indices]

@@ -9,9 +9,11 @@ import numpy as np
 import torch
 from torch import nn
 
-from kuiper.data import Dataset
+from kuiper import random
+from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
+from kuiper.data.source import Batch, TensorSource, to_device
 from kuiper.data.targets import kind_of
 from kuiper.learner.flat import FlatModel
 
@@ -52,12 +54,12 @@ def evaluate(
     """
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
-    scores = _scores(model, data.test_x, data.test_y, counts)
+    scores = _scores(model, _batches(model, data, data.test), counts)
     if counts is not None:
         found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
         scores |= {name: found[name] for name in by_class}
-    if data.validation_x is not None and data.validation_y is not None:
-        held_out = _scores(model, data.validation_x, data.validation_y)
+    if data.validation is not None:
+        held_out = _scores(model, _batches(model, data, data.validation))
         scores |= {f"validation_{name}": value for name, value in held_out.items()}
     return scores
 
@@ -75,7 +77,7 @@ def put(model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torc
             if name.endswith("running_var"):
                 statistic.clamp_(min=0)  # a mix that extrapolates, or an attack, can make it negative
     else:
-        _estimate_batchnorm(model.module, data.train_x, trusted)
+        _estimate_batchnorm(model, data.train, trusted)
     model.module.eval()
 
 
@@ -97,29 +99,30 @@ def evaluate_nodes(
         seed: of the job, by which masked tokens are drawn; the same at every evaluation.
     """
     put(model, theta, data, trusted)
-    index = torch.from_numpy(np.concatenate(shards)).to(data.train_y.device)
-    x, y = (data.test_x, data.test_y) if part == "test" else (data.train_x, data.train_y)
-    inputs, targets = x.index_select(0, index), y.index_select(0, index)
+    source = data.test if part == "test" else data.train
+    if not source.independent:  # padding and random transforms: each node has batches of its own
+        scores = (_scores(model, _batches(model, data, source.subset(shard))) for shard in shards)
+        return [each[model.task.leading.name] for each in scores]
+    source = source.subset(np.concatenate(shards))
     if data.masked and part == "train":  # in the test set they are hidden already
-        inputs, targets = hide(inputs, targets, data.masked, data.vocabulary, seed, 0, 0)
+        source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
     owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
     totals: list[dict[str, Any]] = [{} for _ in shards]
-    for piece in _parts(targets):
-        outputs, held = model.module(inputs[piece]), targets[piece]
-        nodes, sizes = owners[piece].unique_consecutive(return_counts=True)
+    for inputs, held in _batches(model, data, source):
+        outputs = model.module(inputs)
+        nodes, sizes = owners[: len(held)].unique_consecutive(return_counts=True)
+        owners = owners[len(held) :]
         ends = zip(outputs.split(sizes.tolist()), held.split(sizes.tolist()), strict=True)
         for node, (own, wanted) in zip(nodes.tolist(), ends, strict=True):
             totals[node] = _added(totals[node], model.task.sums(own, wanted))
     return [model.task.scores(total)[model.task.leading.name] for total in totals]
 
 
-def _scores(
-    model: FlatModel, inputs: torch.Tensor, targets: torch.Tensor, confusion: torch.Tensor | None = None
-) -> dict[str, Any]:
+def _scores(model: FlatModel, batches: Iterator[Batch], confusion: torch.Tensor | None = None) -> dict[str, Any]:
     """Score the model with its present parameters, in evaluation mode; count samples in `confusion` (C, C)."""
     total: dict[str, Any] = {}
-    for part in _parts(targets):
-        outputs, held = model.module(inputs[part]), targets[part]
+    for inputs, held in batches:
+        outputs = model.module(inputs)
         total = _added(total, model.task.sums(outputs, held))
         if confusion is not None:
             pairs = held * len(confusion) + outputs.argmax(1)
@@ -127,17 +130,19 @@ def _scores(
     return model.task.scores(total)
 
 
-def _parts(targets: torch.Tensor) -> Iterator[slice]:
-    """Iterate over parts of a set that are computed at once."""
-    chunk = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
-    return (slice(start, start + chunk) for start in range(0, len(targets), chunk))
+def _batches(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batch]:
+    """Iterate over a set in order, on the model's device. Random transforms draw the same at every evaluation."""
+    targets = data.targets
+    size = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
+    return (to_device(batch, model.theta.device) for batch in source.batches(size))
 
 
 def _added(total: Mapping[str, Any], sums: Mapping[str, Any]) -> dict[str, Any]:
     return {name: total.get(name, 0.0) + value for name, value in sums.items()}
 
 
-def _estimate_batchnorm(module: nn.Module, inputs: torch.Tensor, batches: list[torch.Tensor]) -> None:
+def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Tensor]) -> None:
+    module = model.module
     layers = [m for m in module.modules() if isinstance(m, nn.modules.batchnorm._BatchNorm)]
     if not layers:
         return
@@ -148,7 +153,8 @@ def _estimate_batchnorm(module: nn.Module, inputs: torch.Tensor, batches: list[t
     module.eval()  # no dropout: a score is a function of theta
     for layer in layers:
         layer.train()
-    for batch in batches:
-        module(inputs.index_select(0, batch))
+    for number, batch in enumerate(batches):
+        inputs, _ = source.take(batch.cpu().numpy(), int(random.keys(0, "trusted transforms", number)))
+        module(to_device(inputs, model.theta.device))
     for layer, momentum in zip(layers, momenta, strict=True):
         layer.momentum = momentum

@@ -44,7 +44,7 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[s
     if len(nodes) > _NODES:
         drawn = random.chosen(batches.seed, "scored nodes", len(nodes), _NODES)
         nodes, starts, ends = nodes[drawn], starts[drawn], ends[drawn]
-    most = max(_SAMPLES, 2 * len(data.test_y) // len(nodes))
+    most = max(_SAMPLES, 2 * len(data.test) // len(nodes))
     chosen = []
     for node, start, end in zip(nodes.tolist(), starts.tolist(), ends.tolist(), strict=True):
         index = order[start:end]

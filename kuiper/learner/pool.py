@@ -226,9 +226,11 @@ def chunks(nodes: int, processes: int) -> Iterator[tuple[int, int]]:
         start = end
 
 
-def samples(parent: socket.socket, memories: Sequence[int]) -> Dataset:
-    """Map the parent's samples, in a process of its pool."""
+def samples(parent: socket.socket, memories: Sequence[int]) -> Dataset | None:
+    """Map the parent's samples, in a process of its pool; None if they are on disk, where each process opens them."""
     said = json.loads(parent.recv(_MESSAGE_BYTES))
+    if not said:
+        return None
     memory = Shared(memories[0])
     tensors: dict[str, Any] = {
         name: memory.tensor(shape, getattr(torch, dtype), offset)
@@ -294,6 +296,8 @@ def _report(parent: socket.socket, done: slice) -> None:
 
 def _share(data: Dataset, memory: Shared) -> tuple[Dataset, dict[str, object]]:
     """Copy a dataset into shared memory; return it and the layout of its tensors there."""
+    if not data.in_memory:
+        return data, {}
     tensors: dict[str, Any] = {}
     layout: dict[str, tuple[int, list[int], str]] = {}
     offset = 0

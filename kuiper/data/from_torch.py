@@ -1,0 +1,183 @@
+"""Build a `Dataset` from the torch Datasets or DataLoaders that a user's function returns."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.utils import data as torch_data
+
+from kuiper.data.collate import Collator, Keys
+from kuiper.data.dataset import Dataset
+from kuiper.data.progress import Progress
+from kuiper.data.source import are_classes, tensors_in
+from kuiper.data.torch_source import TorchSource, per_sample
+from kuiper.errors import SpecError
+
+_RETURN = "return (train, test), two map-style torch Datasets, or a kuiper.data.Dataset"
+_SCANNED_AT_ONCE = 64
+
+
+def as_dataset(result: Any) -> Dataset:
+    """Convert the result of a dataset function: a Dataset, (train, test), or a dict of `from_torch`'s arguments.
+
+    Raises:
+        SpecError: the result is none of these.
+    """
+    if isinstance(result, Dataset):
+        return result
+    if isinstance(result, tuple | list) and len(result) == 2:
+        return from_torch(*result)
+    if not isinstance(result, Mapping):
+        raise SpecError(f"dataset: the function returns {type(result).__name__}", _RETURN)
+    known = list(inspect.signature(from_torch).parameters)
+    if not {"train", "test"} <= set(result) <= set(known):
+        raise SpecError(
+            f"dataset: the function returns a dict with the keys {list(result)}",
+            f"give train and test, and optionally {', '.join(known[2:])}",
+        )
+    return from_torch(**result)
+
+
+def from_torch(
+    train: Any,
+    test: Any,
+    *,
+    validation: Any = None,
+    collate_fn: Callable[[list[Any]], Any] | None = None,
+    inputs: Keys = None,
+    target: Keys = None,
+    pad_value: float = 0,
+    classes: int | None = None,
+    tokens: int | None = None,
+    train_clients: Any = None,
+    test_clients: Any = None,
+) -> Dataset:
+    """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
+
+    Args:
+        train, test, validation: each a Dataset, a DataLoader, or a list with one Dataset per client.
+        collate_fn, inputs, target, pad_value: see `Collator`.
+        classes: number of classes or outputs; None infers it from the targets.
+        tokens: vocabulary size of inputs that are token ids; None infers it.
+        train_clients, test_clients: the client id of each sample; None uses a `client_ids` attribute, if any.
+
+    Raises:
+        SpecError: a set is empty or not map-style, or a sample cannot be read or collated.
+    """
+    sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
+    sources, clients = {}, {"train": train_clients, "test": test_clients}
+    for name, given in sets.items():
+        dataset, own_collate, ids = _unwrap(given, name)
+        sources[name] = TorchSource(dataset, Collator(collate_fn or own_collate, inputs, target, pad_value), name)
+        ids = ids if clients.get(name) is None else np.asarray(clients[name])
+        if ids is not None and ids.shape != (len(dataset),):
+            raise SpecError(
+                f"dataset: {name}_clients has shape {list(ids.shape)} for {len(dataset)} samples",
+                "give one client id per sample",
+            )
+        clients[name] = ids
+    counts = [_index(source, classes is None, tokens is None) for source in sources.values()]
+    found_classes, found_tokens = map(max, zip(*counts, strict=True))
+    names = _class_names(sources["train"], sources["test"])
+    classes = classes or max(found_classes, 1)
+    return Dataset.from_sources(
+        **sources,
+        classes=classes,
+        tokens=found_tokens if tokens is None else tokens,
+        names=names if len(names) == classes else (),
+        **_number_clients(clients["train"], clients["test"]),
+    )
+
+
+def _unwrap(given: Any, name: str) -> tuple[Any, Any, np.ndarray | None]:
+    """Return the Dataset, its collate function (None for the default), and its client ids (None without any)."""
+    if isinstance(given, list | tuple) and given and isinstance(given[0], torch_data.Dataset | torch_data.DataLoader):
+        parts, collates, _ = zip(*(_unwrap(part, f"{name}[{i}]") for i, part in enumerate(given)), strict=True)
+        return torch_data.ConcatDataset(parts), collates[0], np.repeat(np.arange(len(parts)), list(map(len, parts)))
+    collate = None
+    if isinstance(given, torch_data.DataLoader):
+        collate = None if given.collate_fn is torch_data.default_collate else given.collate_fn
+        given = _sampled(given, name)
+    map_style = hasattr(given, "__len__") and hasattr(given, "__getitem__")
+    if not map_style or isinstance(given, torch_data.IterableDataset | Tensor | np.ndarray | str | Mapping):
+        raise SpecError(f"dataset: the {name} set is a {type(given).__name__}, not a map-style Dataset", _RETURN)
+    if not len(given):
+        raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+    return given, collate, per_sample(given, lambda dataset: getattr(dataset, "client_ids", None))
+
+
+def _sampled(loader: torch_data.DataLoader[Any], name: str) -> Any:
+    """Return the samples that a DataLoader draws from. Ignoring its sampler could mix training and test samples."""
+    sampler = getattr(loader.batch_sampler, "sampler", loader.batch_sampler)
+    if isinstance(sampler, torch_data.SubsetRandomSampler):
+        return torch_data.Subset(loader.dataset, [int(index) for index in sampler.indices])
+    plain = isinstance(sampler, torch_data.RandomSampler | torch_data.SequentialSampler)
+    if plain or isinstance(loader.dataset, torch_data.IterableDataset):
+        return loader.dataset
+    raise SpecError(
+        f"dataset: the {name} DataLoader samples with {type(sampler).__name__}, but each node draws its own batches",
+        "remove the sampler and set a batch_size; select samples with torch.utils.data.Subset",
+    )
+
+
+def _index(source: TorchSource, count_classes: bool, count_tokens: bool) -> tuple[int, int]:
+    """Set the labels of a source and return its numbers of classes and tokens. Reads all samples only if needed."""
+    x, y = source.take(np.arange(min(2, len(source))))
+    first = tensors_in(y)[0]
+    integers = isinstance(y, Tensor) and y.dtype == torch.int64
+    classes, tokens = 0 if integers or first.ndim < 2 else first.shape[1], 0
+    count_tokens &= isinstance(x, Tensor) and x.dtype == torch.int64 and x.ndim == 2
+    read_labels = are_classes(y) and len(y) == min(2, len(source)) and not source.use_listed_labels()
+    if source.labels is not None:
+        classes, count_classes = int(source.labels.max()) + 1, False
+    if not (read_labels or count_tokens or (count_classes and integers)):
+        return classes, tokens
+    # A user's collate function may reorder its batch, so it gets one sample at a time.
+    step = 1 if read_labels and getattr(source.collate, "collate_fn", None) else _SCANNED_AT_ONCE
+    labels: list[int] = []
+    progress = Progress(f"reading the {source.name} labels", len(source))
+    for x, y in source.batches(step):
+        if integers:
+            classes = max(classes, int(y.max()) + 1)
+        if count_tokens:
+            tokens = max(tokens, int(x.max()) + 1)
+        if read_labels:
+            labels += y.flatten().tolist()
+        progress.advance(min(step, len(source) - progress.done))
+    if len(labels) == len(source):
+        source.labels = torch.tensor(labels)
+    return classes, tokens
+
+
+def _class_names(train: TorchSource, test: TorchSource) -> tuple[str, ...]:
+    """Return torchvision's `classes`. Refuse two sets that number a class differently, as two ImageFolders can."""
+    found = []
+    for dataset in (train.dataset, test.dataset):
+        while type(dataset) is torch_data.Subset:
+            dataset = dataset.dataset
+        numbers = getattr(dataset, "class_to_idx", None)
+        found.append(numbers if isinstance(numbers, dict) and not getattr(dataset, "target_transform", None) else {})
+    for name, number in found[1].items():
+        if found[0].get(name, number) != number:
+            raise SpecError(
+                f"dataset: class {name!r} is number {found[0][name]} in the train set and {number} in the test set",
+                "give both sets the same class folders, or map the test labels with a target_transform",
+            )
+    return tuple(str(name) for name in sorted(found[0], key=found[0].__getitem__))
+
+
+def _number_clients(train: np.ndarray | None, test: np.ndarray | None) -> dict[str, Any]:
+    """Number clients from 0 in the sorted order of their ids; a test client without training samples gets -1."""
+    if train is None:
+        return {}
+    ids, numbers = np.unique(train, return_inverse=True)
+    number_of = {client: number for number, client in enumerate(ids.tolist())}
+    return {
+        "train_clients": torch.from_numpy(numbers),
+        "test_clients": None if test is None else torch.tensor([number_of.get(one, -1) for one in test.tolist()]),
+    }

@@ -1,0 +1,31 @@
+"""Seeding of the global generators that users' loaders and transforms draw from: torch, NumPy and `random`."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import numpy as np
+import torch
+
+
+def seed_globals(key: int) -> None:
+    """Seed the three global CPU generators with a 64-bit key from `kuiper.random.keys`."""
+    torch.default_generator.manual_seed(key & 0x7FFFFFFFFFFFFFFF)
+    # NumPy and `random` seed the same Mersenne Twister in the same way. The last word separates their streams.
+    np.random.seed([key & 0xFFFFFFFF, key >> 32, 1])
+    random.seed(key)
+
+
+@contextmanager
+def seeded(key: int) -> Iterator[None]:
+    """Seed the global generators within a block and restore them afterwards, so that dropout is not affected."""
+    states = torch.get_rng_state(), np.random.get_state(), random.getstate()
+    seed_globals(key)
+    try:
+        yield
+    finally:
+        torch.set_rng_state(states[0])
+        np.random.set_state(states[1])
+        random.setstate(states[2])

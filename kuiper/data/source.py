@@ -1,0 +1,145 @@
+"""The interface through which training and evaluation read samples, and its implementation for tensors."""
+
+from __future__ import annotations
+
+import hashlib
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
+
+from kuiper import random
+
+Batch = tuple[Any, Any]
+"""Inputs and targets. Each is a tensor, or a tuple or dict of tensors, with the samples along the first axis."""
+
+SMALL_BYTES = 1 << 28
+"""Datasets up to this size as float32 are kept as tensors, on the training device. Larger ones are read by batch."""
+
+
+class Source(ABC):
+    """Samples that are read one batch at a time.
+
+    Attributes:
+        labels: (N,) int64, the class of each sample, for partitions; None if the targets are not classes.
+        independent: True if `take` ignores its key and no sample depends on the rest of its batch (no padding).
+            Several batches can then be read in one call.
+        threaded: True if `take` is slow, thread-safe and does not use the global random generators.
+            Batches are then prefetched in threads.
+    """
+
+    labels: Tensor | None = None
+    independent = False
+    threaded = False
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """Return the number of samples."""
+
+    @abstractmethod
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        """Return the collated samples at `indices` (b,) int64. The caller may change the tensors in place.
+
+        Args:
+            key: seeds random transforms. Equal indices and keys give equal batches in every process.
+        """
+
+    def batches(self, size: int) -> Iterator[Batch]:
+        """Iterate over all samples in order. Random transforms draw the same values on every pass."""
+        for start in range(0, len(self), size):
+            yield self.take(np.arange(start, min(start + size, len(self))), int(random.keys(0, "pass", start)))
+
+    def digest(self) -> str:
+        """Return a digest of the length, the labels and the contents of 32 samples."""
+        samples = (tree_leaves(self.take(index[None])) for index in probe_indices(len(self)))
+        return digest_of(len(self), self.labels, *(leaf for sample in samples for leaf in sample))
+
+    def subset(self, indices: np.ndarray) -> Source:
+        """Return a view of the samples at `indices`."""
+        return _Subset(self, indices)
+
+
+class TensorSource(Source):
+    """Inputs (N, ...) and targets (N, ...) in memory. Batches are on the device of these tensors."""
+
+    independent = True
+
+    def __init__(self, inputs: Tensor, targets: Tensor) -> None:
+        self.inputs, self.targets = inputs, targets
+        self.labels = targets if are_classes(targets) else None
+
+    def __len__(self) -> int:
+        return len(self.inputs)
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        index = torch.from_numpy(indices).to(self.inputs.device)
+        return self.inputs.index_select(0, index), self.targets.index_select(0, index)
+
+    def batches(self, size: int) -> Iterator[Batch]:
+        return zip(self.inputs.split(size), self.targets.split(size), strict=True)
+
+    def digest(self) -> str:
+        return digest_of(self.inputs, self.targets)
+
+
+class _Subset(Source):
+    def __init__(self, whole: Source, indices: np.ndarray) -> None:
+        self.whole, self.indices = whole, indices
+        self.labels = None if whole.labels is None else whole.labels[indices]
+        self.independent, self.threaded = whole.independent, whole.threaded
+
+    def __len__(self) -> int:
+        return len(self.indices)
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        return self.whole.take(self.indices[indices], key)
+
+    def digest(self) -> str:
+        return digest_of(self.whole.digest(), self.indices)
+
+
+def are_classes(targets: Any) -> bool:
+    """Return True if targets are one integer per sample."""
+    return isinstance(targets, Tensor) and targets.ndim == 1 and targets.dtype == torch.int64
+
+
+def tensors_in(nested: Any) -> list[Tensor]:
+    """Return the tensors of a batch, or of its inputs or targets."""
+    return [leaf for leaf in tree_leaves(nested) if isinstance(leaf, Tensor)]
+
+
+def to_device(nested: Any, device: torch.device | str) -> Any:
+    """Move the tensors of a batch, or of its inputs or targets, to a device."""
+    if isinstance(nested, Tensor):
+        return nested.to(device)
+    return tree_map_only(Tensor, lambda tensor: tensor.to(device), nested)
+
+
+def probe_indices(length: int, count: int = 32) -> np.ndarray:
+    """Return up to `count` ascending indices spread over a set; they depend only on its length."""
+    if length <= count:
+        return np.arange(length)
+    parts = np.arange(count)
+    return ((parts + random.uniforms(0, "probed samples", parts)) * (length / count)).astype(np.int64)
+
+
+def digest_of(*parts: Any) -> str:
+    """Return 32 hexadecimal digits for tensors, arrays, bytes, strings and numbers. Other objects count by type."""
+    digest = hashlib.blake2b(digest_size=16)
+    for part in parts:
+        if isinstance(part, Tensor):
+            digest.update(f"{part.dtype} {tuple(part.shape)}".encode())
+            digest.update(part.detach().cpu().to_dense().flatten().contiguous().view(torch.uint8).numpy().data)
+        elif isinstance(part, np.ndarray):
+            digest.update(f"{part.dtype} {part.shape}".encode())
+            digest.update(part.tobytes())
+        elif isinstance(part, bytes):
+            digest.update(part)
+        else:
+            digest.update(ascii(part if isinstance(part, str | int | float) else type(part).__name__).encode())
+        digest.update(b"\0")
+    return digest.hexdigest()
