@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from kuiper.api import check, load, simulate, submit, table
 
-__version__ = "0.1.0"
+__version__ = "0.3.0"
 __all__ = ["check", "load", "simulate", "submit", "table"]
 
 

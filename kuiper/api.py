@@ -81,11 +81,9 @@ class Submitted:
 
     def _follow(self) -> Runs:
         """Show the jobs until they have ended; an interrupt stops all."""
-        from rich.console import Console
+        from kuiper.cli import cells, follow, notebook, output
 
-        from kuiper.cli import cells, follow, notebook
-
-        display = Console(stderr=True)
+        display = output.console(stderr=True)
         try:
             if len(self._jobs) > 1:
                 (notebook.watch if display.is_jupyter else cells.watch)(self._jobs, display)

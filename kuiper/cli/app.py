@@ -12,6 +12,7 @@ from io import TextIOWrapper
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 import kuiper
 from kuiper.cli import (
@@ -47,8 +48,22 @@ CommandLineError: type[Exception] = typer.BadParameter.__mro__[2]
 EPIPE = 1
 """The exit code that Typer ends with when the reader of standard output has gone; no other end of ours has it."""
 
+
+class GroupedHelp(TyperGroup):
+    """Lists the commands under the headings of `SECTIONS`, each with the whole first line of its help."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        width = max(map(len, VERBS))
+        for heading, names in SECTIONS.items():
+            rows = [(name.ljust(width), (self.commands[name].help or "").partition("\n")[0]) for name in names]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+
+
 app = typer.Typer(
     name="kuiper",
+    cls=GroupedHelp,
+    epilog="Add --help after a command to see its options.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     add_completion=False,  # `completion` prints it
@@ -69,7 +84,7 @@ def options(
         bool, typer.Option("--version", is_eager=True, callback=_version, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Train from one job spec, as a simulation in one process or as real processes on hosts."""
+    """Run distributed learning experiments from one YAML job spec, as a simulation or on a cluster."""
 
 
 def check(
@@ -81,27 +96,33 @@ def check(
     build: Annotated[
         bool,
         typer.Option(
-            "--build", help="Also build it once on this machine, with torch: data, model, one gradient, the rule."
+            "--build", help="Also load the data, build the model, and compute and aggregate one gradient locally."
         ),
     ] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """List every problem in a job spec; start nothing."""
+    """Validate a job spec and list every problem in it."""
     from kuiper.cli.check import check as check_spec
 
     raise typer.Exit(check_spec(path, override, simulate, as_json, servers, workers, build))
 
 
-VERBS: dict[str, Callable[..., None]] = {
-    "init": init.init, "check": check, "plan": plan.plan, "doctor": doctor.doctor, "trust": trust.trust,
-    "submit": submit.submit, "list": list_verb.list_jobs, "status": status.status, "logs": logs.logs,
-    "wait": wait.wait, "stop": stop.stop, "collect": collect.collect, "resume": resume.resume,
-    "retry": retry.retry, "show": show.show, "plot": plot.plot, "report": report.report, "clean": clean.clean,
-    "completion": completion.completion, "choices": choices.choices, "testers": testers.testers,
-    "topology": topology.topology,
-}  # fmt: skip
+SECTIONS: dict[str, dict[str, Callable[..., None]]] = {
+    "Prepare a job": {"init": init.init, "choices": choices.choices, "check": check, "plan": plan.plan},
+    "Prepare hosts": {"trust": trust.trust, "doctor": doctor.doctor},
+    "Run": {"submit": submit.submit, "stop": stop.stop, "resume": resume.resume, "retry": retry.retry},
+    "Monitor": {"list": list_verb.list_jobs, "status": status.status, "logs": logs.logs, "wait": wait.wait},
+    "Results": {"collect": collect.collect, "show": show.show, "plot": plot.plot, "report": report.report},
+    "Tools": {
+        "topology": topology.topology,
+        "testers": testers.testers,
+        "clean": clean.clean,
+        "completion": completion.completion,
+    },
+}
+VERBS = {name: verb for section in SECTIONS.values() for name, verb in section.items()}
 for name, verb in VERBS.items():
     app.command(name)(verb)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from kuiper.cli.called import as_called
-from kuiper.cli.output import COLOURS, divergence_text, number, score_text, span
+from kuiper.cli.output import COLOURS, LINE_INTERVAL, divergence_text, number, score_text, span
 from kuiper.cluster.runs.ledger import Job, study_of
 
 if TYPE_CHECKING:
@@ -104,21 +104,25 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     return as_called(f"`kuiper resume {study_of(jobs)}` runs the {gaps} that have not succeeded")
 
 
-def watch(jobs: Sequence[Job], console: Console) -> list[JobStatus]:
-    """Show the cells until all have ended: in place on a terminal, else the headline where it has changed."""
+def watch(jobs: Sequence[Job], console: Console, transient: bool = False) -> list[JobStatus]:
+    """Show the cells until all have ended: in place on a terminal, else the headline every `LINE_INTERVAL`.
+
+    `transient` clears the display at the end, for a caller that prints a summary.
+    """
     from rich.live import Live
 
     if console.is_terminal:
         room = max(3, console.height - 4)
-        with Live(console=console, auto_refresh=False) as live:
+        with Live(console=console, auto_refresh=False, transient=transient) as live:
             for statuses in looks(jobs):
                 live.update(view(jobs, statuses, room), refresh=True)
         return statuses
-    told = ""
+    told, due = "", 0.0
     for statuses in looks(jobs):
         line = headline(jobs, statuses)
-        if line.partition(";")[0] != told:
-            told = line.partition(";")[0]
+        ended = all(status.state.final for status in statuses)
+        if line.partition(";")[0] != told and (not transient if ended else time.monotonic() >= due):
+            told, due = line.partition(";")[0], time.monotonic() + LINE_INTERVAL
             console.print(line, markup=False, highlight=False)
     return statuses
 

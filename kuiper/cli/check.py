@@ -78,7 +78,7 @@ def check(
         if build:
             more.append(
                 f"  built      {built['parameters']:,} parameters, {built['samples']:,} training samples of shape "
-                f"{built['shape']} in {built['classes']} {built['unit']}, at least {built['smallest_shard']:,} a node"
+                f"{built['shape']} in {built['classes']} {built['unit']}, at least {built['smallest_shard']:,} per node"
             )
         print("\n".join(summary(configs[0]) + more))
     return 0
@@ -101,8 +101,8 @@ def summary(config: dict[str, Any]) -> list[str]:
     if rule:
         arriving, pres = arrival(conf), conf["pre_aggregator"]
         f = expected(conf, f, arriving.rows)
-        rows_needed = f"needs {registry.min_rows_of_chain(pres, rule, f)} rows: {arriving.rows} arrive ({arriving.why})"
-        rows.append(("rule", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {rows_needed}"))
+        needs = f"needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
+        rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
         ("data", f"{_call(conf['dataset'])}, {_call(conf['partition'])}, batch {conf['batch_size']}"),
@@ -114,7 +114,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         rows.append(("momentum", f"{_call(momentum)} at the workers"))
     if "selector" in conf:
         rows.append(("clients", f"selected by {_call(conf['selector'])}"))
-        rows.append(("server", f"steps by {_call(conf['server_optimizer'])}"))
+        rows.append(("server", f"optimizer {_call(conf['server_optimizer'])}"))
     length = next(key for key in LENGTHS if conf[key] is not None)
     every = f"evaluated every {conf['eval_interval']} {registry.unit(conf)}s"
     rows.append(("length", f"{conf[length]:g} {length}, {every}, seed {conf['seed']}"))

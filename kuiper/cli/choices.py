@@ -30,7 +30,10 @@ def choices(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """List what a spec can choose: all groups, or the choices of one group with their parameters and sources."""
+    """List the algorithms, aggregators, attacks and other choices.
+
+    With GROUP, list the choices of that group with their parameters and sources.
+    """
     from kuiper.cli.output import print_json
     from kuiper.errors import UsageError
 
@@ -152,7 +155,7 @@ def _groups_text() -> str:
     for group in groups():
         table = registry.table(group)
         names = ", ".join(f"{name} (default)" if name == registry.default(table) else name for name in table)
-        blocks.append(_hanging(f"{group:<16}", names))
+        blocks.append(_hanging(group.ljust(max(map(len, groups())) + 2), names))
     return "\n".join([*blocks, "", as_called("`kuiper choices GROUP` shows the parameters of each.")])
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def clean(
     older_than: Annotated[
-        str, typer.Option(metavar="TIME", help="Least time since a run ended, with its unit: 90s, 30m, 12h, 5d.")
+        str, typer.Option(metavar="TIME", help="Minimum time since a run ended: 90s, 30m, 12h, 5d.")
     ] = "7d",
     log_path: Annotated[
         Path | None,
@@ -32,11 +32,12 @@ def clean(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Remove old runs, here and on their hosts, and code on hosts that no run needs.
+    """Remove old runs, locally and on their hosts.
 
     By default only runs in the folder `logs` are removed; see --log-path and --everywhere.
 
-    Processes that a dead job has left are ended. A job that runs is not touched.
+    The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
+    are not touched.
     """
     from kuiper.cli.output import fail, note, print_json
     from kuiper.cluster.clean import find_removable, remove

@@ -6,7 +6,10 @@ from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose
 
 
 def collect(job: JobKey, as_json: AsJson = False, quiet: Quiet = False, verbose: Verbose = False) -> None:
-    """Copy training_perf, logs and metrics of a job from its hosts and check them. Safe to repeat."""
+    """Copy a job's results and logs from its hosts.
+
+    training_perf, logs and metrics are verified after the copy. The command is safe to repeat.
+    """
     from kuiper.cli.cells import is_study
     from kuiper.cli.output import fail, print_json, short
     from kuiper.cluster.collect import collect as collect_job

@@ -27,10 +27,12 @@ def completion(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Print a script with which a shell completes kuiper's verbs, options and job names.
+    """Print a shell completion script for bash, zsh or fish.
 
-    bash: source <(kuiper completion bash); zsh: source <(kuiper completion zsh), after compinit;
-    fish: kuiper completion fish | source.
+    The script completes commands, options and job names.
+
+    bash: source <(kuiper completion bash); zsh: source <(kuiper completion zsh), after compinit; fish: kuiper
+    completion fish | source.
     """
     from typer.completion import get_completion_script
 

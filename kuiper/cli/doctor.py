@@ -18,12 +18,17 @@ def doctor(
     override: Override = [],  # noqa: B006 - Typer copies it
     servers: Servers = None,
     workers: Workers = None,
-    probe: Annotated[bool, typer.Option("--probe", help="Also check a node of Slurm, in two short jobs.")] = False,
+    probe: Annotated[
+        bool, typer.Option("--probe", help="Also check a Slurm compute node, with two short jobs.")
+    ] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Check every host of a spec: key, login, python, torch, GPUs, disk, clock, data set, ports, leftovers."""
+    """Check that every host is ready to run a spec.
+
+    The checks cover host key, login, Python, torch, GPUs, disk space, clock, dataset, ports and leftover processes.
+    """
     from kuiper.cli.output import console, note, print_json
     from kuiper.cluster.doctor import examine
     from kuiper.config.load import load

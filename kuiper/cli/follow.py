@@ -9,7 +9,16 @@ from typing import TYPE_CHECKING, Any, Protocol
 from kuiper.cli.called import as_called
 from kuiper.cli.log_warnings import LogWarnings
 from kuiper.cli.notices import HostNotices, unreached
-from kuiper.cli.output import divergence_text, evaluation_text, loss_text, note, number, score_text
+from kuiper.cli.output import (
+    LINE_INTERVAL,
+    console,
+    divergence_text,
+    evaluation_text,
+    loss_text,
+    note,
+    number,
+    score_text,
+)
 from kuiper.cluster.runs.ledger import Job, observe
 from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.errors import HostError
@@ -46,11 +55,13 @@ class Silent:
 
 
 class Lines:
-    """A line at the start and at each evaluation; for files and pipes."""
+    """Progress for files and pipes: the first and last evaluation, and one per `LINE_INTERVAL` in between."""
 
     def __init__(self) -> None:
         self.steps: int | None = None
         self.unit = "step"
+        self._due = 0.0
+        self._diverged = False
 
     def show(self, event: dict[str, Any]) -> None:
         if event.get("event") == "start":
@@ -58,6 +69,10 @@ class Lines:
             what = [str(event[key]) for key in ("algorithm", "model", "dataset") if event.get(key)]
             note(f"running: {', '.join(what)}, {self.steps} {self.unit}s")
         elif event.get("event") == "evaluation":
+            now, diverged = event.get("time", 0.0), event.get("diverged") is not None
+            if now < self._due and event.get("step") != self.steps and diverged == self._diverged:
+                return
+            self._due, self._diverged = now + LINE_INTERVAL, diverged
             note(f"{self.unit} {event.get('step')}/{self.steps}  {evaluation_text(event, self.unit)}")
         elif event.get("event") == "diverged":
             note(f"{divergence_text(event.get('step'), self.unit)}: {event.get('reason')}")
@@ -116,10 +131,8 @@ def view(quiet: bool) -> View:
     """Return the view that fits standard error: nothing, lines, or a bar."""
     if quiet:
         return Silent()
-    from rich.console import Console
-
-    console = Console(stderr=True)
-    if not console.is_terminal:
+    display = console(stderr=True)
+    if not display.is_terminal:
         return Lines()
     from rich.progress import (
         BarColumn,
@@ -129,10 +142,10 @@ def view(quiet: bool) -> View:
         TimeRemainingColumn,
     )
 
-    columns = [TextColumn(f"{{task.fields[{name}]}}") for name in ("score", "loss", "rate")]
+    columns = [TextColumn(f"{{task.fields[{name}]}}", markup=False) for name in ("score", "loss", "rate")]
     return Bar(Progress(
-        TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), *columns, TimeRemainingColumn(),
-        console=console,
+        TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), *columns,
+        TimeRemainingColumn(), console=display,
     ))  # fmt: skip
 
 

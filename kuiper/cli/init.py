@@ -14,7 +14,7 @@ LOCAL = """\
 # Trains on this machine; `check` shows a summary, `submit` runs it.
 job_name: {name}
 ps_ip: localhost                     # the server's host
-worker_ips: [localhost:{processes}]            # processes that share the workers; localhost:[1,1]: one a GPU
+worker_ips: [localhost:{processes}]            # processes that share the workers; localhost:[1,1]: one per GPU
 log_path: logs                       # run directories: <log_path>/<job_name>/<run_id>
 """
 CLUSTER = """\
@@ -31,23 +31,23 @@ log_path: logs                       # here: the record of each job, and what `c
 """
 COMMON = """\
 limits: {{duration: 1h, grace: 30s}}   # end after an hour; 30 s from asking a process to end to killing it
-on_failure: {{retry: 1}}               # start a worker process that died again, once
+on_failure: {{retry: 1}}               # restart a dead worker process once
 job_conf:
   algorithm: parameter_server        # all_reduce, elastic_gossip, gossiping_sgd, fedavg
   num_workers: {workers}
-  aggregator: average                # robust rules: median, trimmed_mean, multi_krum; only with a server
+  aggregator: average                # robust: median, trimmed_mean, multi_krum; only with a server
   num_byzantine: 0                   # how many of the workers attack
   # attack: sign_flip
-  # f: 2                             # how many the rule tolerates; empty: num_byzantine
-  dataset: digits                    # needs no download; mnist, cifar10, ... do
-  partition: iid                     # {{dirichlet: {{alpha: 0.5}}}}: each worker with classes of its own
+  # f: 2                             # attackers the aggregator tolerates; default: num_byzantine
+  dataset: digits                    # built in; for mnist or cifar10, run `download` first
+  partition: iid                     # {{dirichlet: {{alpha: 0.5}}}}: non-IID labels
   model: {{mlp: {{hidden: [64]}}}}
   optimizer: {{sgd: {{lr: 0.05, momentum: 0.9}}}}
   batch_size: 32
   steps: 200                         # or epochs: 5
   eval_interval: 20
   # checkpoint_interval: 50          # `resume` continues from it
-  seed: 1                            # [1, 2, 3]: a job with each
+  seed: 1                            # [1, 2, 3]: one job per seed
 """
 
 
@@ -60,9 +60,9 @@ def init(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Write a commented job spec: for a cluster, or with --local N for this machine.
+    """Write a commented job spec to start from.
 
-    The job gets the name of the file.
+    The spec is for a cluster, or with --local N for this machine. The job is named after the file.
     """
     from kuiper.cli.output import note, print_json
     from kuiper.cluster.files import make_folder, write_new

@@ -10,13 +10,16 @@ from kuiper.cli.options import AsJson, Quiet, Verbose
 
 
 def list_jobs(
-    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show the newest N.")] = 20,
-    every: Annotated[bool, typer.Option("--all", "-a", help="Show all.")] = False,
+    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show the N newest runs.")] = 20,
+    every: Annotated[bool, typer.Option("--all", "-a", help="Show all runs.")] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """List jobs, newest first. -q prints run ids only."""
+    """List jobs, newest first.
+
+    -q prints only run ids.
+    """
     from kuiper.cli.output import (
         COLOURS,
         age,

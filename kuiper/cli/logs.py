@@ -28,23 +28,23 @@ def logs(
         bool, typer.Option("--errors", help="Show only errors, with the lines around them, earliest first.")
     ] = False,
     phases: Annotated[
-        bool, typer.Option("--phases", help="Show where a step's time goes: the mean of each phase, by process.")
+        bool, typer.Option("--phases", help="Show each process's mean time per phase of a step.")
     ] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Show the logs of a job, merged by time. Each line begins with its process; -q leaves that out.
+    """Show the logs of all processes, merged by time.
 
-    --json prints an object a line: time (unix seconds, null before the first known one), job_name, process, error
-    (true for a line of an error), and the record's own keys, or msg. --grep with --errors shows the errors with a
-    matching line around them.
+    Each line starts with the name of its process; -q omits it. With -f, an unreachable host is reported and its lines
+    follow when it is back. --grep with --errors shows the errors that have a matching line nearby.
 
-    With -f an unreachable host is reported. Its lines follow when it is back, each once.
+    --json prints one object per line: time (Unix seconds, null before the first known time), job_name, process, error
+    (true for lines of an error), and either the record's own keys or msg.
 
-    --phases shows no lines but a table: of each process the mean wall time of a step and of its phases, without the
-    first two steps after a start. "other" is the rest, which of a worker includes the wait for the next model. With
-    --json it prints an object a process: steps, and the seconds of a step and of its phases.
+    --phases prints a table instead: each process's mean wall time per step and per phase, excluding the first two steps
+    after a start. "other" is the remainder, which for a worker includes waiting for the next model. With --json it
+    prints one object per process.
     """
     from kuiper.cli.notices import HostNotices, leave
     from kuiper.cli.output import fail, note

@@ -23,7 +23,7 @@ def leave(running: int) -> NoReturn:
         running: number of jobs that have not ended, as far as is known.
     """
     if running:
-        note("\nthe job goes on" if running == 1 else "\nthe jobs go on")
+        note("\nthe job keeps running" if running == 1 else "\nthe jobs keep running")
     raise typer.Exit(INTERRUPTED)
 
 

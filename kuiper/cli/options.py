@@ -22,7 +22,7 @@ def time_given(text: str) -> float:
 
     found = seconds(text)
     if found is None:
-        raise typer.BadParameter(f"{text!r} is no time: write 30s, 2m or 1h (a number alone: seconds)")
+        raise typer.BadParameter(f"{text!r} is not a duration: write 30s, 2m or 1h (a number alone: seconds)")
     return found
 
 
@@ -37,17 +37,13 @@ JobKeys = Annotated[list[str], typer.Argument(metavar="JOB", help="Job names or 
 Override = Annotated[
     list[str], typer.Option("--override", "-o", metavar="KEY=VALUE", help="Override a value of the spec; repeatable.")
 ]
-Axes = Annotated[
-    list[str], typer.Option("--set", metavar="KEY=A,B,C", help="Compare these values: a job for each; repeatable.")
-]
-AcceptCode = Annotated[
-    bool, typer.Option("--accept-code", help="Count runs as identical although their code has changed since.")
-]
-Servers = Annotated[Path | None, typer.Option(metavar="FILE", help="A file of hosts, one a line, instead of ps_ip.")]
+Axes = Annotated[list[str], typer.Option("--set", metavar="KEY=A,B,C", help="Run one job per value; repeatable.")]
+AcceptCode = Annotated[bool, typer.Option("--accept-code", help="Reuse earlier runs even if the code has changed.")]
+Servers = Annotated[Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces ps_ip.")]
 Workers = Annotated[
-    Path | None, typer.Option(metavar="FILE", help="A file of hosts, one a line, instead of worker_ips.")
+    Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces worker_ips.")
 ]
-Simulate = Annotated[bool, typer.Option("--simulate", help="Run it in one process, on a virtual clock.")]
+Simulate = Annotated[bool, typer.Option("--simulate", help="Simulate the job in one process, on a virtual clock.")]
 Follow = Annotated[bool, typer.Option("--follow", "-f", help="Show the progress until the job ends.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON and nothing else on standard output.")]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result.")]

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from kuiper.errors import KuiperError
 
 COLOURS = {"SUCCEEDED": "green", "RUNNING": "cyan", "FAILED": "red", "LOST": "red", "STOPPED": "yellow"}
+LINE_INTERVAL = 30.0
+"""Minimum seconds between two progress lines in a file or pipe."""
 
 
 def print_json(value: Any, indent: int | None = 2) -> None:
@@ -48,12 +50,17 @@ def fail(error: KuiperError, as_json: bool) -> NoReturn:
     sys.exit(error.exit_code)
 
 
-def console() -> Console:
-    """Standard output for tables: as wide as they need where it is not a terminal."""
+def console(stderr: bool = False, quiet: bool = False) -> Console:
+    """Return a console that prints strings literally: `[red]` and `:smile:` may be part of a user's name for something.
+
+    Outside a terminal it is wide enough for any table.
+    """
     from rich.console import Console
 
-    plain = Console()
-    return plain if plain.is_terminal else Console(width=250)
+    made = Console(stderr=stderr, quiet=quiet, markup=False, emoji=False, highlight=False)
+    if not (made.is_terminal or made.is_jupyter):
+        made.width = 250
+    return made
 
 
 def note(line: str) -> None:
@@ -143,7 +150,7 @@ def evaluation_text(evaluation: Mapping[str, Any], unit: str = "step") -> str:
         f"{label} {score.text(evaluation[key])}" for key, label in names.items() if evaluation.get(key) is not None
     ]
     if evaluation.get("consensus_distance") is not None:
-        parts.append(f"nodes {evaluation['consensus_distance'] ** 0.5:.3g} from their mean")
+        parts.append(f"RMS distance to consensus {evaluation['consensus_distance'] ** 0.5:.3g}")
     pattern = "{:.4f}" if abs(evaluation.get("loss") or 0) < 1e6 else "{:.4g}"
     parts += [loss_text(evaluation, pattern, "test loss"), divergence_text(evaluation.get("diverged"), unit)]
     return ", ".join(filter(None, parts))

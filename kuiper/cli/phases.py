@@ -66,7 +66,7 @@ def phases_table(times: Sequence[ProcessTimes], several: bool) -> Table:
 
     table = Table(box=None, pad_edge=False)
     table.add_column("process", overflow="fold")
-    for column in ("steps", "a step", *ORDER):
+    for column in ("steps", "per step", *ORDER):
         table.add_column(column, justify="right", no_wrap=True)
     for one in times:
         if mean := one.step_time:
@@ -77,10 +77,10 @@ def phases_table(times: Sequence[ProcessTimes], several: bool) -> Table:
 
 
 def times_text(mean: StepTime, unit: str = "step") -> str:
-    """Return one line about a step or round: "12.3 ms a step: wait 81%, aggregate 17%, other 2%"."""
+    """Return one line about a step or round: "12.3 ms per step: wait 81%, aggregate 17%, other 2%"."""
     largest = sorted(mean.shares.items(), key=lambda item: -item[1])
     shares = ", ".join(f"{name} {share:.0%}" for name, share in largest if share >= MIN_SHARE)
-    return f"{time_text(mean.seconds)} a {unit}" + (f": {shares}" if shares else "")
+    return f"{time_text(mean.seconds)} per {unit}" + (f": {shares}" if shares else "")
 
 
 def time_text(seconds: float) -> str:

@@ -22,18 +22,23 @@ def plan(
     servers: Servers = None,
     workers: Workers = None,
     simulate: Simulate = False,
-    ask: Annotated[bool, typer.Option("--ask", help="Ask the hosts for what only they know.")] = False,
-    measure: Annotated[bool, typer.Option("--measure", help="Take some steps here, for time and bytes.")] = False,
+    ask: Annotated[bool, typer.Option("--ask", help="Contact the hosts to resolve paths and interpreters.")] = False,
+    measure: Annotated[
+        bool, typer.Option("--measure", help="Run a few steps locally to estimate time and traffic.")
+    ] = False,
     accept_code: AcceptCode = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Show the exact actions of a submit on every host. Change nothing; contact no host without --ask.
+    """Show what submit would do on each host (a dry run).
 
-    Of a study it first shows which jobs have succeeded, why others would run again, and their time and bytes.
+    Nothing is changed. Hosts are contacted only with --ask, or to check whether a study's input files have changed.
 
-    Secrets are shown by name, never by value. -q leaves out files and environment.
+    For a study, the plan first lists which jobs have succeeded and why others would run again. It also estimates their
+    time and network traffic.
+
+    Secrets are shown by name, never by value. -q omits files and environment variables.
     """
     from kuiper.cli.output import note, print_json
     from kuiper.cluster import plan as planned
@@ -103,10 +108,10 @@ def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
     if not left:
         return "nothing"
     if None in left:
-        return "no earlier run tells time and bytes; --measure estimates them from some steps"
+        return "no earlier run to estimate from; --measure estimates time and traffic from a few steps"
     seconds, moved = (sum(one[name] for one in left) for name in ("seconds", "bytes"))
     sources = ", ".join(f"{count} by {source}" for source, count in Counter(one["source"] for one in left).items())
-    in_turn = " of one job after the other" if left[1:] else ""
+    in_turn = " if run one at a time" if left[1:] else ""
     return f"about {duration(seconds)}{in_turn}, and {size(moved)} between nodes ({sources})"
 
 
@@ -124,7 +129,7 @@ def _text(job: Mapping[str, Any], quiet: bool) -> Iterator[str]:
         yield ""
         yield from _host(host, quiet)
     names = [process["name"] for host in job["hosts"] for process in host["processes"]]
-    others = f" and says where it listens, then {len(names) - 1} others" if len(names) > 1 else ""
+    others = f" and reports its port, then {len(names) - 1} others" if len(names) > 1 else ""
     yield f"\nthen       {names[0]} starts{others}; each reports that it is alive"
     for unknown in job["open"]:
         yield f"not known  {unknown}"
@@ -140,11 +145,11 @@ def _host(host: Mapping[str, Any], quiet: bool) -> Iterator[str]:
     port = f" port {host['port']}" if host["port"] else ""
     yield f"{user}{host['host']}{port}"
     if host["code"]:
-        sent = {None: "sent if it is not there", True: "sent", False: "is there"}[host["code"]["sent"]]
+        sent = {None: "sent if missing", True: "sent", False: "already present"}[host["code"]["sent"]]
         yield f"  python     {host['python']}"
         yield f"  code       {host['code']['folder']}: {sent}"
     if host["agent"]:
-        yield f"  agent      {host['agent']}: sent if it is not there"
+        yield f"  agent      {host['agent']}: sent if missing"
     for folder in host["folders"]:
         yield f"  folder     {folder}/"
         for file in () if quiet else host["files"]:

@@ -27,19 +27,19 @@ def plot(
             "--output",
             "-o",
             metavar="FILE",
-            help="The picture to write: .png, .pdf, .svg or .eps. Default: the score, such as accuracy.png.",
+            help="The image to write: .png, .pdf, .svg or .eps. Default: named after the metric, as in accuracy.png.",
         ),
     ] = None,
     target: Annotated[
         str | None,
-        typer.Option(metavar="SCORE", help="Show when each reached this accuracy, in percent, or other score."),
+        typer.Option(metavar="SCORE", help="Show the time to reach this accuracy (in percent) or metric value."),
     ] = None,
     x: Annotated[
         Literal["clock", "time", "step", "round", "wall", "bytes", "epoch"] | None,
         typer.Option(
             "--x",
-            help="Draw against this, instead of both time and steps: the job's clock (virtual or wall), steps or "
-            "rounds, wall time, bytes moved, or epochs.",
+            help="The x axis: the job's clock (virtual or wall), steps or rounds, wall time, bytes sent, or epochs. "
+            "Default: both clock and steps.",
         ),
     ] = None,
     y: Annotated[
@@ -47,23 +47,25 @@ def plot(
         typer.Option(
             "--y",
             metavar="NUMBER",
-            help="Draw this number of evaluations or steps instead of the leading score, such as loss, training_loss, "
-            "validation_top_1 or deviation; repeatable, a panel each.",
+            help="Plot this metric instead of the primary one, such as loss, training_loss, validation_top_1 or "
+            "deviation; repeatable, one panel each.",
         ),
     ] = None,
     width: Annotated[
         Literal["column", "page"] | None,
-        typer.Option(help="Draw for a paper, as wide as a column (85 mm) or a page (171 mm), without a title."),
+        typer.Option(help="Size the figure for a paper's column (85 mm) or page (171 mm), without a title."),
     ] = None,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Draw and tabulate the test accuracy of jobs, or the leading score of their task, such as perplexity.
+    """Plot learning curves and print a table of results.
 
-    Jobs that differ only in their seed share one line: their mean, with its 95 % confidence interval. Jobs that have
-    not ended, were stopped, failed or diverged are marked. A job without an evaluation is left out, and the exit code
-    is then 104. The path of a training_perf stands for its run, also of one that Oort or FedScale wrote.
+    The plot shows the task's primary metric, such as test accuracy or perplexity. Jobs that differ only in their seed
+    share one curve: their mean, with its 95% confidence interval.
+
+    Unfinished, stopped, failed and diverged jobs are marked. A job without an evaluation is omitted, and the exit code
+    is then 104. JOB can also be the path of a training_perf file, including one written by Oort or FedScale.
     """
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.grid import Panel

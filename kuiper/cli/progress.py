@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from kuiper.cli.output import note
+from kuiper.cli.output import console, note
 from kuiper.cluster.progress import Progress, silent
 
 if TYPE_CHECKING:
@@ -19,21 +19,23 @@ KEPT_FREE = 3
 
 
 @contextlib.contextmanager
-def progress(hidden: bool) -> Iterator[Progress]:
-    """Give a function that shows progress: on a terminal in place, elsewhere line by line, hidden not at all."""
+def progress(hidden: bool, brief: bool = False) -> Iterator[Progress]:
+    """Give a function that shows progress: on a terminal in place, elsewhere line by line, hidden not at all.
+
+    `brief` is for a run that is followed: the start-up steps of hosts do not stay in the output.
+    """
     if hidden:
         yield silent
         return
-    from rich.console import Console
-
-    console = Console(stderr=True)
-    if not console.is_terminal:
-        yield Lines()
+    display = console(stderr=True)
+    if not display.is_terminal:
+        lines = Lines()
+        yield lambda line, host="": None if brief and host else lines(line, host)
         return
     from rich.live import Live
 
     hosts = Hosts()
-    with Live(hosts, console=console, refresh_per_second=8) as live:
+    with Live(hosts, console=display, refresh_per_second=8, transient=brief) as live:
         hosts.live = live
         yield hosts
 

@@ -25,36 +25,35 @@ def report(
         Literal["html", "md", "latex", "csv", "parquet"] | None,
         typer.Option(
             "--format",
-            help="A page (default), Markdown, LaTeX tables and figures, or only the scores as data. "
-            "Default: as the file's name ends.",
+            help="HTML, Markdown, LaTeX, or only the metrics as data. Default: from the file's suffix, else HTML.",
         ),
     ] = None,
     figures: Annotated[
         Literal["pdf", "svg", "png"] | None,
-        typer.Option(help="Also write each figure to a folder beside the file, as wide as a column and as a page."),
+        typer.Option(help="Also save each figure in a folder next to the report, at column and page width."),
     ] = None,
     rows: Annotated[
-        str | None, typer.Option(metavar="AXIS", help="The axis in the rows of tables, such as aggregator.")
+        str | None, typer.Option(metavar="AXIS", help="The setting for table rows, such as aggregator.")
     ] = None,
     columns: Annotated[
-        str | None, typer.Option(metavar="AXIS", help="The axis in the columns, and of the panels of figures.")
+        str | None, typer.Option(metavar="AXIS", help="The setting for table columns and figure panels.")
     ] = None,
     value: Annotated[
         str | None,
-        typer.Option(metavar="SCORE", help="Tabulate this score of the last evaluation, such as loss or worst."),
+        typer.Option(metavar="SCORE", help="Tabulate this metric of the last evaluation, such as loss or worst."),
     ] = None,
     target: Annotated[
         str | None,
-        typer.Option(metavar="SCORE", help="Show what it took to reach this accuracy, in percent, or other score."),
+        typer.Option(metavar="SCORE", help="Show the cost of reaching this accuracy (in percent) or metric value."),
     ] = None,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Write a report on a study or on several jobs: tables, figures, failures and provenance.
+    """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
-    The page is one file that needs no network. Axes are what the jobs differ in. Means are over seeds, with 95 %
-    confidence intervals.
+    The report holds tables, figures, failures and provenance. The HTML page is one file that works offline. The axes
+    are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals.
     """
     from kuiper.analysis.report.content import compose
     from kuiper.analysis.report.write import FORMATS, write, write_data

@@ -12,7 +12,10 @@ def resume(
     quiet: QuietRun = False,
     verbose: Verbose = False,
 ) -> None:
-    """Continue a job in its run directory, from the newest checkpoint that all its processes have."""
+    """Continue a job from its latest checkpoint.
+
+    The job keeps its run directory. It restarts from the newest checkpoint that all its processes have.
+    """
     from kuiper.cli.log_warnings import LogWarnings
     from kuiper.cli.progress import progress
     from kuiper.cli.submit import show
@@ -22,7 +25,7 @@ def resume(
 
     found = find(job)
     warnings = {one.run_id: LogWarnings(one).skip() for one in found} if follow else {}
-    with progress(hidden=quiet or as_json) as display:
+    with progress(hidden=quiet or as_json, brief=follow) as display:
         resumed = resume_job(found, display)
     Balancer().observe(found)
     show(resumed, follow, as_json, quiet, warnings)

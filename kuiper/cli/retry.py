@@ -12,15 +12,15 @@ def retry(
     quiet: QuietRun = False,
     verbose: Verbose = False,
 ) -> None:
-    """Run a job again from the beginning, as a new run with the same configuration, hosts and code.
+    """Run a job again from the beginning.
 
-    To continue a run from its last checkpoint, use `resume`.
+    The new run has the same configuration, hosts and code. To continue from a checkpoint, use `resume`.
     """
     from kuiper.cli.progress import progress
     from kuiper.cli.submit import show
     from kuiper.cluster.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
 
-    with progress(hidden=quiet or as_json) as display:
+    with progress(hidden=quiet or as_json, brief=follow) as display:
         retried = retry_jobs(find(job), display)
     show(retried, follow, as_json, quiet)

@@ -27,12 +27,13 @@ def show(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Show the configuration, code, environment and result of a run, or the differences between two runs.
+    """Show a run's configuration and result, or compare two runs.
 
-    --json prints {"runs": [one or two], "differences": null or the differences}.
+    The output also covers code and environment. -q omits configuration and environment. --json prints {"runs": [one or
+    two], "differences": null or the differences}.
 
-    For runs on other hosts, `collect` the results first. -q leaves out configuration and environment. Of a
-    study the first job is shown: give the name of one job or a run id for another.
+    For runs on other hosts, `collect` the results first. For a study, the first job is shown; pass a job name or run id
+    to see another.
     """
     from kuiper.analysis.overview import differences, overview
     from kuiper.cli.output import note, print_json

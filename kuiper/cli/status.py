@@ -27,12 +27,13 @@ def status(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Show each process of a job: state and reason, step or round, rate, training loss, age of its heartbeat.
+    """Show the state and progress of a job or study.
 
-    Of a study it shows how many jobs are in which state, and those that run or have failed.
+    For each process of a job, the table shows its state, step or round, rate, training loss and last heartbeat. Above
+    the table is the server's recent time per step, split by phase. `logs JOB --phases` shows that split for every
+    process over the whole run.
 
-    Above the table is the mean time of the last steps of ps on record, and where it goes. For every process and the
-    whole run that is in `logs JOB --phases`.
+    For a study, the output counts the jobs in each state and lists those that are running or have failed.
     """
     from kuiper.cli.notices import leave, unreached
     from kuiper.cli.output import console, fail, print_json, status_json

@@ -21,7 +21,10 @@ def stop(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Stop a job, and return once no process of it is left. Safe to repeat."""
+    """Stop a job and verify that all its processes have exited.
+
+    The command is safe to repeat.
+    """
     from kuiper.cli.cells import headline, is_study
     from kuiper.cli.output import job_json, print_json
     from kuiper.cluster.runs.ledger import find
@@ -39,7 +42,7 @@ def stop(
     if as_json:
         print_json([job_json(one, status) for one, status in zip(found, statuses, strict=True)])
     elif not quiet and is_study(found):
-        print(f"{headline(found, statuses)}; no process of them is left")
+        print(f"{headline(found, statuses)}; all their processes have exited")
     elif not quiet:
         for one, status in zip(found, statuses, strict=True):
-            print(f"{one.job_name} {one.run_id} is {status.state}; no process of it is left")
+            print(f"{one.job_name} {one.run_id} is {status.state}; all its processes have exited")

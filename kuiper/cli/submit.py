@@ -28,7 +28,6 @@ SHOWN = 5
 if TYPE_CHECKING:
     from kuiper.cli.log_warnings import LogWarnings
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.runs.states import JobStatus
     from kuiper.spec.job import Spec
 
 
@@ -40,7 +39,7 @@ def submit(
     workers: Workers = None,
     simulate: Simulate = False,
     follow: Follow = False,
-    detach: Annotated[bool, typer.Option("--detach", help="Return once the job runs (the default).")] = False,
+    detach: Annotated[bool, typer.Option("--detach", help="Return once the job has started (the default).")] = False,
     smoke: Annotated[bool, typer.Option("--smoke", help="Run only two steps or rounds.")] = False,
     needed: Annotated[
         bool, typer.Option("--needed", help="Skip if an identical run has already succeeded; a study always does.")
@@ -50,10 +49,12 @@ def submit(
     quiet: QuietRun = False,
     verbose: Verbose = False,
 ) -> None:
-    """Start a job, or those of a study that have not succeeded yet, and return.
+    """Start a job, or the unfinished jobs of a study.
 
-    Jobs go on without this terminal. Ctrl-C cancels them as long as not all of their processes run, and only detaches
-    later.
+    Jobs keep running after this terminal closes. Ctrl-C cancels them during start-up; after that it only detaches.
+
+    --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
+    one every 30 seconds in between.
     """
     from kuiper.cli.output import note
     from kuiper.cli.progress import progress
@@ -71,7 +72,7 @@ def submit(
     reused: dict[str, str] = {}
     if needed or accept_code or spec.study:
         spec, reused = _left(spec, accept_code, as_json, quiet)
-    with progress(hidden=quiet or as_json) as display:
+    with progress(hidden=quiet or as_json, brief=follow) as display:
         try:
             jobs = submit_jobs(spec, spec.mode == "simulate", display, reused)
         except KeyboardInterrupt:
@@ -155,6 +156,7 @@ def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[s
     """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
     from kuiper.cli.follow import follow, view
     from kuiper.cli.output import note
+    from kuiper.cli.summary import job_summary
 
     try:
         for job in jobs:
@@ -162,7 +164,7 @@ def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[s
                 note(f"{job.job_name}:")
             status = follow(job, view(quiet), warnings.get(job.run_id))
             if not as_json:
-                _say_ended(job, status, quiet)
+                print("\n".join(job_summary(job, status, quiet)))
     except KeyboardInterrupt:
         return False
     return True
@@ -170,17 +172,16 @@ def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[s
 
 def _follow_study(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[str, LogWarnings]) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
-    from rich.console import Console
-
-    from kuiper.cli.cells import view, watch
+    from kuiper.cli.cells import watch
     from kuiper.cli.output import console
+    from kuiper.cli.summary import study_summary
 
     try:
-        statuses = watch(jobs, Console(stderr=True, quiet=quiet))
+        statuses = watch(jobs, console(stderr=True, quiet=quiet), transient=True)
     except KeyboardInterrupt:
         return False
     if not as_json:
-        console().print("\n".join(job.run_id for job in jobs) if quiet else view(jobs, statuses))
+        print("\n".join([job.run_id for job in jobs] if quiet else study_summary(jobs, statuses)))
     return True
 
 
@@ -202,29 +203,3 @@ def _say_submitted(jobs: Sequence[Job], quiet: bool) -> None:
     verbs = {f"status {name} -w": "watch it", f"logs {name} -f": "read its log", f"stop {name}": "stop it"}
     for verb, does in verbs.items():
         print(f"  {program()} {verb:<{len(name) + 12}}{does}")
-
-
-def _say_ended(job: Job, status: JobStatus, quiet: bool) -> None:
-    from kuiper.cli.called import as_called, program
-    from kuiper.cli.output import divergence_text, evaluation_text, short
-    from kuiper.cluster.remote.files import read
-    from kuiper.cluster.resume import unit_of
-
-    took, unit = "", unit_of(job)
-    if status.processes and status.processes[0].ended and status.processes[0].started:
-        took = f" in {status.processes[0].ended - status.processes[0].started:.1f} s"
-    print(f"{job.job_name}  {job.run_id}  {status.state}{took}  {divergence_text(status.diverged, unit)}".rstrip())
-    if status.reason:
-        print(f"  {as_called(status.reason)}")
-    remedy = (read(str(job.paths.process(job.processes[0].name).folder / "error.json")) or {}).get("remedy")
-    if remedy and status.state.exit_code == 100:
-        print(f"  -> {as_called(remedy)}")
-    if status.evaluation:
-        print(f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}")
-    if status.diverged is not None and status.state.exit_code != 100 and not quiet:
-        print(f"  why it diverged, and what to do: {program()} logs {job.run_id} --grep diverged")
-    rank_0 = job.paths.process(job.processes[0].name)
-    if rank_0.training_perf.exists():
-        print(f"  training_perf: {short(rank_0.training_perf)}")
-    if status.state.exit_code == 100 and not quiet:
-        print(f"  {program()} logs {job.run_id} --errors")

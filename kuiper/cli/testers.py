@@ -30,27 +30,30 @@ def testers(
         float | None,
         typer.Option(
             min=0,
-            help="Say how many clients to draw at random, so that their mean number of samples deviates by less than "
-            "this part of the clients' range.",
+            help="Compute how many random clients keep the error of their mean sample count below this fraction of "
+            "the range of counts.",
         ),
     ] = None,
-    confidence: Annotated[float, typer.Option(help="Probability of that.")] = 0.8,
+    confidence: Annotated[float, typer.Option(help="Confidence level for --deviation.")] = 0.8,
     want: Annotated[
         list[str],
-        typer.Option("--want", metavar="CLASS=SAMPLES", help="Name clients that have so many samples; repeatable."),
+        typer.Option(
+            "--want", metavar="CLASS=SAMPLES", help="Select clients that hold this many samples of a class; repeatable."
+        ),
     ] = [],  # noqa: B006 - Typer copies it
-    max_clients: Annotated[int | None, typer.Option(min=1, help="Name at most this many.")] = None,
+    max_clients: Annotated[int | None, typer.Option(min=1, help="Select at most this many clients.")] = None,
     devices: Annotated[
         Path | None, typer.Option(metavar="FILE", help="CSV: client_id, ms_per_sample, kbit_per_s.")
     ] = None,
-    model_kbit: Annotated[float, typer.Option(min=0, help="Size of the model that each gets.")] = 0.0,
+    model_kbit: Annotated[float, typer.Option(min=0, help="Size of the model that each client downloads.")] = 0.0,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Choose the clients on whose data a model is tested: how many, or which and with what samples.
+    """Select clients for federated testing.
 
-    Clients are named so that the slowest of them ends early.
+    --deviation computes how many clients to sample. --want selects clients and samples so that the slowest client
+    finishes early.
     """
     from kuiper.cli.output import print_json
 

@@ -27,26 +27,27 @@ def graph_names(incomplete: str) -> list[str]:
 
 def topology(
     graph: Annotated[
-        str, typer.Argument(metavar="GRAPH", help="As behind `topology:` in a spec: ring.", autocompletion=graph_names)
+        str, typer.Argument(metavar="GRAPH", help="A topology name, as in a spec: ring.", autocompletion=graph_names)
     ],
     parameters: Annotated[
         list[str] | None, typer.Argument(metavar="[PARAMETER=VALUE]...", help="Its parameters: weights=lazy.")
     ] = None,
     nodes: Annotated[int, typer.Option("--nodes", "-n", min=1, help="Number of nodes.")] = 16,
-    seed: Annotated[int, typer.Option(min=0, help="Of graphs that are drawn.")] = 1,
+    seed: Annotated[int, typer.Option(min=0, help="Seed for random graphs.")] = 1,
     output: Annotated[
         Path | None,
         typer.Option(
-            "--output", "-o", metavar="FILE", help="The picture: .png, .pdf, .svg or .eps. Default: ring.png."
+            "--output", "-o", metavar="FILE", help="The image to write: .png, .pdf, .svg or .eps. Default: GRAPH.png."
         ),
     ] = None,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Draw a graph, and print its spectral gap and the gossip algorithms that run on it.
+    """Draw a gossip graph and print its spectral gap.
 
-    The gap is 1 less the factor by which one exchange at least shrinks the distance of the nodes from their mean.
+    The output also lists the gossip algorithms that can use the graph. The spectral gap is 1 minus the worst-case
+    factor by which one exchange shrinks the nodes' distance from their mean.
     """
     from kuiper.analysis.graph import draw
     from kuiper.analysis.plot import check_output
@@ -114,8 +115,8 @@ def _lines(graph: str, weights: str, made: Topology, found: dict[str, Any]) -> I
     """Yield what is known of a graph."""
     least, most = found["degree"]
     yield f"{graph}, {made.nodes} nodes, weights {weights}" + (", another graph at each step" if made.changes else "")
-    yield f"neighbours      {least} of each node" if least == most else f"neighbours      {least} to {most} of a node"
-    yield f"rows moved      {found['edges']} in an exchange"
+    yield f"neighbours      {least} per node" if least == most else f"neighbours      {least} to {most} per node"
+    yield f"messages        {found['edges']} per exchange"
     shrinks = found["contraction"]
     if shrinks is None:
         yield "spectral gap    too small to compute for so many nodes"

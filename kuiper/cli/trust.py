@@ -20,10 +20,10 @@ def trust(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Show the key fingerprints of a spec's hosts and their jump hosts, and accept new keys.
+    """Review and accept the SSH host keys of a spec's hosts.
 
-    Accepted keys are added to kuiper's known_hosts. A key that has changed or is revoked is refused: once you know
-    why it changed, remove the old one by hand. Hosts behind a jump host are asked once that host is trusted.
+    Accepted keys are added to kuiper's known_hosts file. A changed or revoked key is refused: find out why it changed,
+    then remove the old key by hand. Hosts behind a jump host are contacted once the jump host is trusted.
     """
     from kuiper.cli.output import fail, print_json
     from kuiper.cluster.trust import PresentedKey, accept, presented_by_all

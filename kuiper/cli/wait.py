@@ -21,9 +21,10 @@ def wait(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Wait until jobs have ended. The exit code is 0, or that of one that failed, has not ended, or was stopped.
+    """Wait until jobs have ended.
 
-    A host that cannot be reached is reported and asked again.
+    The exit code is 0 if all jobs succeeded. Otherwise it is the code of a job that failed, is still running or was
+    stopped. An unreachable host is reported and retried.
     """
     from kuiper.cli.cells import told
     from kuiper.cli.notices import HostNotices, leave, unreached

@@ -138,7 +138,7 @@ def test_the_job_needs_its_submitter_no_more(lab: Lab, tmp_path: Path) -> None:
     assert events(job["run_dir"], "step")
     down.start()
     stopped = manager("stop", "alone")
-    assert stopped.returncode == 0 and "no process of it is left" in stopped.stdout
+    assert stopped.returncode == 0 and "all its processes have exited" in stopped.stdout
     nothing_left(seen)
     assert manager("collect", "alone").returncode == 0
 

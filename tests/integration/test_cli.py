@@ -89,7 +89,7 @@ def test_a_simulation_followed_to_its_end(conf: Path) -> None:
         "job_name": "hello", "state": "SUCCEEDED", "exit_code": 0
     }  # fmt: skip
     assert result["evaluation"]["step"] == 4
-    assert "step 4/4" in done.stderr  # no terminal: a line per evaluation
+    assert "step 4/4" in done.stderr  # no terminal: lines, no bar
     run_dir = Path(result["run_dir"])
     assert run_dir.name == result["run_id"] and (run_dir / "ps" / "training_perf").exists()
     [listed] = json.loads(manager("list", "--json").stdout)
@@ -110,14 +110,14 @@ def test_leaving_a_job_does_not_stop_it(conf: Path) -> None:
             break
     following.send_signal(signal.SIGINT)
     out, said = following.communicate(timeout=150)
-    assert following.returncode == 130 and "the job goes on" in said and "status hello -w" in out
+    assert following.returncode == 130 and "the job keeps running" in said and "status hello -w" in out
     manager("submit", conf, "--simulate", code=5)
     assert manager("status", "hello", "-q").stdout == "RUNNING\n"
     manager("wait", "hello", "--timeout", "0", code=101)
     [stopped] = json.loads(manager("stop", "hello", "--json").stdout)
     assert stopped["state"] == "STOPPED" and identity.marked(stopped["run_id"]) == []
     manager("wait", "hello", code=103)
-    assert "no process of it is left" in manager("stop", "hello").stdout
+    assert "all its processes have exited" in manager("stop", "hello").stdout
 
 
 def test_a_follower_that_is_killed_does_not_take_the_job_along(conf: Path) -> None:

@@ -355,7 +355,7 @@ def test_check_says_ok_or_everything(tmp_path, capsys):
     assert check(path) == 0
     shown = capsys.readouterr().out
     assert shown.startswith("ok: j\n")
-    assert "median(convention=midpoint), f = 2, needs 5 rows: 10 arrive" in shown
+    assert "median(convention=midpoint), f = 2, needs 5 inputs, gets 10" in shown
     assert check(path, as_json=True) == 0
     assert json.loads(capsys.readouterr().out)["config"]["conf"]["f"] == 2
     assert check(path, ["f=7", "sed=1"], as_json=True) == 3

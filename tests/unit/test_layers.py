@@ -71,7 +71,7 @@ LAYERS: dict[str, str] = {
     "cluster.remote": "",  # it runs on hosts that have no kuiper
     "cluster": "errors files phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
     "analysis": "errors files yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
-    "api": "errors config cluster analysis cli.cells cli.follow cli.notebook",
+    "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
     "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology",
 }
 NEVER = {"cluster": {"config.build", "config.instantiate"}, "cli": {"config.build", "config.instantiate"}}

@@ -1,4 +1,4 @@
-"""A Ctrl-C ends a verb that watches, with one exit code, and says that the job goes on."""
+"""A Ctrl-C ends a verb that watches, with one exit code, and says that the job keeps running."""
 
 from __future__ import annotations
 
@@ -39,4 +39,4 @@ def test_a_job_that_is_left_goes_on(
 
     monkeypatch.setattr(time, "sleep", interrupt)
     assert called(monkeypatch, *line.split()) == 130
-    assert capsys.readouterr().err.endswith("the job goes on\n" if jobs == 1 else "the jobs go on\n")
+    assert capsys.readouterr().err.endswith("the job keeps running\n" if jobs == 1 else "the jobs keep running\n")

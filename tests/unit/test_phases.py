@@ -62,7 +62,7 @@ def test_too_few_steps_have_no_mean(events: list[dict[str, Any]]) -> None:
 
 def test_texts() -> None:
     mean = StepTime(5, 0.5, {**dict.fromkeys(PHASES, 0.0), "wait": 0.4, "compute": 0.099, OTHER: 0.001})
-    assert times_text(mean, "round") == "500 ms a round: wait 80%, compute 20%"
+    assert times_text(mean, "round") == "500 ms per round: wait 80%, compute 20%"
     assert [time_text(each) for each in (0.0, 2e-7, 3e-6, 0.01234, 0.99999, 12.34, 100.4, 5000.0)] == [
         "0", "0", "3.00 us", "12.3 ms", "1.00 s", "12.3 s", "100 s", "5000 s"]  # fmt: skip
     assert set(ORDER) == {*PHASES, OTHER}
@@ -93,7 +93,7 @@ def run(*arguments: str, code: int = 0) -> tuple[str, str]:
 def test_a_table_with_a_row_for_each_process(job: Job) -> None:
     table, notes = run("logs", "timed", "--phases")
     heading, ps, worker = (line.split() for line in table.splitlines())
-    assert heading == ["process", "steps", "a", "step", *ORDER]
+    assert heading == ["process", "steps", "per", "step", *ORDER]
     none = ["0", "0%"]
     assert ps == ["ps", "3", "4.00", "s", *none, *none, "3.00", "s", "75%", "500", "ms", "12%", *none, "500", "ms", "12%"]
     assert worker == ["worker_1", "2", "3.00", "s", "2.00", "s", "67%", *none * 4, "1.00", "s", "33%"]
@@ -117,7 +117,7 @@ def test_it_shows_no_lines(job: Job, option: list[str]) -> None:
 
 
 def test_status_says_where_the_servers_time_goes(job: Job) -> None:
-    assert "\nps: 4.00 s a step: wait 75%, aggregate 12%, other 12%\n" in run("status", "timed")[0]
+    assert "\nps: 4.00 s per step: wait 75%, aggregate 12%, other 12%\n" in run("status", "timed")[0]
     [seen] = json.loads(run("status", "timed", "--json")[0])
     ps, worker, silent = (process["step_time"] for process in seen["processes"])
     assert (ps["seconds"], worker["phases"]["compute"], silent) == (4.0, 2.0, None)

@@ -84,7 +84,7 @@ def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], pro
         progress(", ".join(f"{state} ({count})" for state, count in states.items()), name)
     queued = [job.job_name for job, status in zip(jobs, statuses, strict=True) if status.state is State.QUEUED]
     if len(queued) < len(jobs):
-        progress("every process runs" if not queued else "every process runs or is queued")
+        progress("all processes are running" + (" or queued" if queued else ""))
     if queued:
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
 

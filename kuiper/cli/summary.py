@@ -1,0 +1,91 @@
+"""The summary that ends a followed run, in at most ten lines: state, result, files and the next command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kuiper.cli.called import as_called, program
+from kuiper.cli.cells import FAILED, headline
+from kuiper.cli.output import divergence_text, evaluation_text, score_text, short
+from kuiper.cluster.files import read_json
+from kuiper.cluster.resume import unit_of
+from kuiper.cluster.runs.ledger import Job, study_of
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.score import Score
+
+REASON_LINES = 4
+JOBS_LISTED = 5
+
+
+def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[str]:
+    """Yield the summary of one job; `quiet` omits the next command."""
+    unit, first = unit_of(job), job.paths.process(job.processes[0].name)
+    took = ""
+    if status.processes and status.processes[0].ended and status.processes[0].started:
+        took = f" in {status.processes[0].ended - status.processes[0].started:.1f} s"
+    yield f"{job.job_name}  {job.run_id}  {status.state}{took}  {divergence_text(status.diverged, unit)}".rstrip()
+    reason = as_called(status.reason).splitlines()
+    if len(reason) > REASON_LINES:
+        reason = [*reason[: REASON_LINES - 2], "...", reason[-1]]
+    yield from (f"  {line}" for line in reason)
+    remedy = (read_json(first.folder / "error.json") or {}).get("remedy")
+    if remedy and status.state.exit_code == FAILED:
+        yield f"  -> {as_called(' '.join(remedy.splitlines()))}"
+    if status.evaluation:
+        yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
+    if first.training_perf.exists():
+        yield f"  training_perf: {short(first.training_perf)}"
+    else:
+        yield f"  files: {short(job.run_dir)}"
+    if not quiet:
+        yield f"  next: {program()} {_next_command(job, status)}"
+
+
+def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
+    """Yield the summary of a study. A large one lists only the jobs that need attention."""
+    name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
+    yield headline(jobs, statuses)
+    if len(jobs) > JOBS_LISTED:
+        yield from _metric_range(statuses)
+        listed = [(job, status) for job, status in listed if status.state.exit_code or status.diverged is not None]
+    for job, status in listed[:JOBS_LISTED]:
+        result = [score_text(status.evaluation or {}), divergence_text(status.diverged, unit_of(job))]
+        reason = as_called(status.reason.partition("\n")[0])
+        yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
+    if len(listed) > JOBS_LISTED:
+        yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {name}"
+    yield f"  files: {short(jobs[0].paths.log_path / name)}"
+    if any(status.state is not State.SUCCEEDED for status in statuses):
+        command = "resume"
+    else:
+        command = "report" if all(map(_has_results, jobs)) else "collect"
+    yield f"  next: {program()} {command} {name}"
+
+
+def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:
+    """Yield one line with the lowest and highest final value of the primary metric, over the jobs that succeeded."""
+    values: dict[Score, list[float]] = {}
+    for status in statuses:
+        if status.state is State.SUCCEEDED and status.evaluation:
+            score = Score.of(status.evaluation)
+            if (value := status.evaluation.get(score.name)) is not None:
+                values.setdefault(score, []).append(value)
+    if values:
+        yield "  " + "; ".join(
+            f"{score.label} from {score.text(min(each))} to {score.text(max(each))}" for score, each in values.items()
+        )
+
+
+def _next_command(job: Job, status: JobStatus) -> str:
+    if status.state.exit_code == FAILED:
+        return f"logs {job.run_id} --errors"
+    if status.diverged is not None:
+        return f"logs {job.run_id} --grep diverged"
+    if status.state is State.STOPPED:
+        return f"resume {job.run_id}"
+    return f"{'plot' if _has_results(job) else 'collect'} {job.run_id}"
+
+
+def _has_results(job: Job) -> bool:
+    """Tell if the job's results are on this machine."""
+    return job.paths.process(job.processes[0].name).training_perf.exists()
