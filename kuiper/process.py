@@ -24,6 +24,7 @@ from kuiper.environment import environment
 from kuiper.errors import FINAL, JobFailed, QuorumLost
 from kuiper.learner.device import device_of, name_of
 from kuiper.learner.pool import PooledLearner
+from kuiper.learner.tensors import frozen_digest
 from kuiper.link.clock import VirtualClock
 from kuiper.link.collective import CollectiveLink, announcements
 from kuiper.link.local import Switchboard
@@ -155,7 +156,7 @@ class Process:
         builder = self.builder
         adversary = builder.adversary()
         learner = builder.learner(adversary, self.device)
-        self.data.hold(builder.digests, builder.form)
+        self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
         if self.pool:
             pool = self.pool
             optimizer = builder.optimizer(learner)

@@ -8,7 +8,7 @@ from typing import Any
 
 from kuiper.errors import DifferentData
 from kuiper.link.mesh.holding import Holding, difference, pack, unpack
-from kuiper.record.data import Digests, read_data, write_data
+from kuiper.record.data import Digests, read_data, read_frozen, write_data
 from kuiper.user_paths import data_folder
 
 RECORD = "data.json"
@@ -35,16 +35,23 @@ class RunData:
         """Digests of the data set of this process, by its parts."""
         return unpack(self.holding.data)
 
-    def hold(self, digests: Digests, form: str) -> None:
+    def hold(self, digests: Digests, form: str, frozen: str = "") -> None:
         """Remember the data set that was loaded; rank 0 compares it with that of the beginning of the run.
 
         Args:
             form: shape and classes of its samples.
+            frozen: digest of the model's frozen tensors, which are never sent and so must be equal everywhere.
 
         Raises:
             DifferentData: it has changed since the run began.
         """
         holding = self.holding
+        holding.frozen, form = frozen, f"frozen weights {frozen}, {form}" if frozen else form
+        if not self._rank and read_frozen(self._record) not in (None, frozen):
+            raise DifferentData(
+                "the frozen weights of the model have changed since this run began",
+                "bring back the weights that it began with, or submit the job again for a new run",
+            )
         files = (f"{parameter} {path}" for parameter, path in self._source().items())
         holding.data, holding.form = pack(digests, form), form
         holding.source = ", ".join([self._dataset["_name_"], *files])
@@ -76,7 +83,7 @@ class RunData:
         """Write the digests of all processes that have joined."""
         held = {0: self.holding.data, **self.holding.known}
         named = {self._processes[rank]["name"]: unpack(data) for rank, data in sorted(held.items())}
-        write_data(self._record, self._dataset["_name_"], self._source(), named)
+        write_data(self._record, self._dataset["_name_"], self._source(), named, self.holding.frozen)
 
     def _source(self) -> dict[str, str]:
         """Return the paths of the data set's files on this host, by the parameter that sets them."""

@@ -28,10 +28,11 @@ from kuiper import registry
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.build import Builder
 from kuiper.config.sizes import shape
+from kuiper.config.torch_objects import is_torch_optimizer
 from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
-from kuiper.learner import Learner
+from kuiper.learner import FlatModel, Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.trial_run import extrapolate
@@ -95,12 +96,12 @@ class _Trial:
         conf, builder = self.conf, self.builder
         torch.set_num_threads(conf["threads"])
         adversary = self.attempt("attack", builder.adversary)
-        for key, part in (
-            ("schedule", self.schedule),
-            ("devices", builder.clock),
-            ("optimizer", lambda: builder.make("optimizer")),
-        ):
-            self.attempt(key, part)
+        self.attempt("devices", builder.clock)
+        self.attempt("loss", lambda: builder.task)
+        if not conf["schedule"].get("_inline_"):
+            self.attempt("schedule", lambda: self.schedule(builder.factory("schedule")))
+        if not is_torch_optimizer(conf["optimizer"]):
+            self.attempt("optimizer", lambda: builder.make("optimizer"))
         parts = {"selector": self.selector, "topology": builder.topology}
         for group in registry.groups_passed(conf["algorithm"]):
             self.attempt(group, parts.get(group, partial(builder.make, group)))
@@ -108,11 +109,15 @@ class _Trial:
         if data is None:
             return
         self.attempt("partition", lambda: self.partition(data))
-        self.attempt("model", lambda: self.model(data))
+        self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
         learner = self.attempt("engine", lambda: builder.learner(adversary, "cpu", data))
         if learner is None:
+            return
+        if (optimizer := self.attempt("optimizer", lambda: builder.optimizer(learner))) is not None:
+            self.attempt("schedule", lambda: self.schedule(builder.schedule(learner, optimizer)))
+        if self.problems:
             return
         self.attempt("model", lambda: self.learn(learner))
         self.attempt("loss", lambda: self.score(learner, data))
@@ -123,6 +128,7 @@ class _Trial:
         self.steps = builder.steps(learner)
         self.built |= {
             "parameters": learner.parameters,
+            "tensors": tensor_kinds(learner.model),
             "samples": len(learner.data.train),
             "shape": list(data.shape),
             "classes": data.classes,
@@ -139,7 +145,7 @@ class _Trial:
             known = sides, dataset.get(classes, classes), {"tokens": 0, "per_token": False, "causal": False}
             self.attempt("model", lambda: self.builder.module(*known))
         elif (data := self.attempt("dataset", self.dataset)) is not None:
-            self.attempt("model", lambda: self.model(data))
+            self.attempt("model", lambda: self.builder.model(data, "cpu"))
 
     def attempt(self, key: str, make: Callable[[], Any]) -> Any:
         """Make a part and return it; on failure note the problem and return None."""
@@ -174,8 +180,8 @@ class _Trial:
         own = [frame for frame in frames if Path(frame.filename).parent == folder]
         return f" ({Path(own[-1].filename).name}:{own[-1].lineno})" if own else ""
 
-    def schedule(self) -> None:
-        schedule, steps = self.builder.factory("schedule"), self.conf["steps"] or self.conf["rounds"] or 100
+    def schedule(self, schedule: Callable[[int, int], float]) -> None:
+        steps = self.conf["steps"] or self.conf["rounds"] or 100
         for step in (0, steps - 1):
             scale = schedule(step, steps)
             if not isinstance(scale, int | float) or not math.isfinite(scale):
@@ -204,18 +210,6 @@ class _Trial:
             raise SpecError(
                 f"partition: its indices are {index.dtype}, and not all of 0 to {len(data.train) - 1}",
                 "return indices of training samples, int64",
-            )
-
-    def model(self, data: Dataset) -> None:
-        model = self.builder.model(data, "cpu")
-        model.module.eval()
-        with torch.no_grad():
-            outputs = model.forward(data.example[0])
-        expected = (min(2, len(data.train)), *model.task.output_shape(data.targets, data.classes))
-        if tuple(outputs.shape) != expected:
-            raise SpecError(
-                f"model: puts out shape {list(outputs.shape)} for {expected[0]} samples of {data.classes} classes",
-                f"let its output have shape {list(expected)}",
             )
 
     def learn(self, learner: Learner) -> None:
@@ -272,6 +266,16 @@ class _Trial:
             adversary.replaced(nodes, noise, {}, 1)
         else:
             adversary.leaving(nodes, noise, 1)
+
+
+def tensor_kinds(model: FlatModel) -> dict[str, dict[str, int]]:
+    """Return the number of values of each tensor by name, for shared, frozen and running tensors."""
+    kinds: dict[str, Mapping[str, torch.Tensor]] = {
+        "shared": model.trainable,
+        "frozen": model.frozen,
+        "running": model.statistics,
+    }
+    return {kind: {name: each.numel() for name, each in tensors.items()} for kind, tensors in kinds.items()}
 
 
 def forward_ms(learner: Learner, nodes: np.ndarray) -> float:

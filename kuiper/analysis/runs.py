@@ -231,7 +231,7 @@ def _passes(conf: Mapping[str, Any], begun: Mapping[str, Any]) -> float:
     """Return the passes over the training set of one step of all nodes; 0 where that is not known."""
     if registry.unit(conf) != "step" or not begun.get("samples"):
         return 0.0
-    return float(conf["batch_size"] * conf["num_workers"] / begun["samples"])
+    return float(conf["batch_size"] * conf.get("grad_accumulation", 1) * conf["num_workers"] / begun["samples"])
 
 
 def _number(value: float) -> float:

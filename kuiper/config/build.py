@@ -18,7 +18,8 @@ from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression import Compressor, SplitCompressor
-from kuiper.config.instantiate import factory, offer
+from kuiper.config import torch_objects
+from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset, hold_out
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -32,10 +33,12 @@ from kuiper.learner.saved import ModelWriter
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.weights import load_weights
 from kuiper.optim import Optimizer, SplitOptimizer
+from kuiper.optim.model_optimizer import ModelOptimizer
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
 from kuiper.tasks import Classification, Task
+from kuiper.tasks.custom import Custom
 from kuiper.topology import Topology
 from kuiper.topology.graphs import complete
 from kuiper.topology.needs import require
@@ -149,7 +152,8 @@ class Builder:
                 f"partition: nodes {empty[:10]} got no samples of {len(data.train)}",
                 "use fewer workers, more data or a milder partition",
             )
-        batches = Batches(data, shards, self.conf["batch_size"], self.seed, adversary, device)
+        batch_size = self.conf["batch_size"] * self.conf.get("grad_accumulation", 1)
+        batches = Batches(data, shards, batch_size, self.seed, adversary, device)
         by_class = [name for name in self.conf.get("scores", ()) if name != "nodes"]
         learner = Learner(self.model(data, device), data, batches, self.conf["engine"], by_class)
         adversary.rule = self.rule(learner)
@@ -178,7 +182,8 @@ class Builder:
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
         seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
-        data, partition = as_dataset(self.make("dataset", self.seed)), self.conf["partition"]
+        data = as_dataset(call(self.conf["dataset"], self.factory("dataset"), {"seed": self.seed}))
+        partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data
 
@@ -197,7 +202,13 @@ class Builder:
         """The task of the job."""
         if "task" not in self.conf:  # of runs that older versions made
             return Classification(self.conf["loss"])
-        return offer(self.factory("task"), loss=self.conf["loss"])
+        loss, built_in = self.conf["loss"], self.conf["task"]["_losses_"]
+        if isinstance(loss, str):
+            return offer(self.factory("task"), loss=loss)
+        function = torch_objects.loss_function(loss, self.config["job"]["allow"])
+        if not built_in:
+            return offer(self.factory("task"), loss=function)
+        return Custom(function, scored_as=offer(self.factory("task"), loss=built_in[0]))
 
     def model(self, data: Dataset, device: str) -> FlatModel:
         conf, precision = self.conf, getattr(torch, self.conf["precision"])
@@ -209,12 +220,28 @@ class Builder:
             )
         self.task.output_shape(data.targets, data.classes)  # which refuses the targets of another task
         module = self.module(data.shape, data.classes, offered(data))
-        return FlatModel(module, self.task, device, buffers=conf["buffers"] != "reestimate", precision=precision)
+        target = conf["model"]["_target_"]
+        built_in = target.startswith("kuiper.models.") and not target.startswith("kuiper.models.pretrained")
+        probed = np.arange(2 if built_in else conf["batch_size"]) % len(data.train)
+        return FlatModel(
+            module,
+            self.task,
+            device,
+            buffers=conf["buffers"] != "reestimate",
+            precision=precision,
+            example=(*data.train.take(probed), data.classes),
+            channels_last=built_in,
+            running_buffers=conf.get("running_buffers", ()),
+            unused_parameters=conf.get("unused_parameters", "zero"),  # older checkpoints have no room for flags
+            accumulation=conf.get("grad_accumulation", 1),
+            eval_batch_size=conf.get("eval_batch_size"),
+        )
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
         """Return the model with its initial weights: drawn by seed, or those of a file."""
+        seed_globals(int(random.keys(self.seed, "initial weights")))
         random.seed_torch(self.seed, "initial weights")
-        module = offer(self.factory("model"), shape, classes, **offered)
+        module = call(self.conf["model"], self.factory("model"), {"shape": shape, "classes": classes}, **offered)
         if not isinstance(module, torch.nn.Module):
             raise SpecError(f"model: the function returns {type(module).__name__}", "return a torch.nn.Module")
         if weights := self.config["job"].get("weights"):
@@ -226,7 +253,9 @@ class Builder:
         job, conf = self.config["job"], self.conf
         keep = conf.get("save_model") or ("none" if job.get("cell") else "last")
         about = {
-            "model": {key: conf["model"][key] for key in ("_name_", "_target_")}
+            "model": {
+                key: conf["model"][key] for key in ("_name_", "_target_", "_inline_", "_args_") if key in conf["model"]
+            }
             | registry.target_parameters(conf["model"]),
             "shape": data.shape,
             "classes": data.classes,
@@ -239,8 +268,27 @@ class Builder:
         return ModelWriter(folder, keep, about, self.task.leading)
 
     def optimizer(self, learner: Learner) -> Optimizer:
-        made = self.make("optimizer")
-        return SplitOptimizer(made, learner.parameters) if learner.model.keeps_statistics else made
+        group, model, max_norm = self.conf["optimizer"], learner.model, self.conf.get("clip_grad_norm")
+        if torch_objects.is_torch_optimizer(group):
+            made: Optimizer = torch_objects.optimizer(group, self.config["job"]["allow"], model)
+        else:
+            made = self.make("optimizer")
+        if model.flags or max_norm:
+            flagged = tuple(part.numel() for part in model.parts) if model.flags else ()
+            return ModelOptimizer(made, learner.parameters, flagged, max_norm)
+        return SplitOptimizer(made, learner.parameters) if model.keeps_statistics else made
+
+    def schedule(self, learner: Learner, optimizer: Optimizer) -> Callable[[int, int], float]:
+        """Return the factor of the learning rate as a function of the step and the length of the job."""
+        group = self.conf["schedule"]
+        if not group.get("_inline_"):
+            return self.factory("schedule")
+        if group.get("step_every") == "epoch" and registry.unit(self.conf) == "round":
+            raise SpecError("schedule.step_every: is epoch, and this job counts in rounds", "give a number of rounds")
+        inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
+        rates, per_epoch = getattr(inner, "learning_rates", [inner.lr]), len(learner.data.train) / learner.batch_size
+        allow = self.config["job"]["allow"]
+        return torch_objects.schedule(group, allow, rates, self.steps(learner), per_epoch / self.n)
 
     def rule(self, learner: Learner) -> Rule | SplitRule | None:
         """The job's rule behind its pre-aggregators; None for an algorithm that uses none."""
@@ -272,7 +320,7 @@ class Builder:
         conf = self.conf
         if conf["epochs"] is not None:
             samples = len(learner.data.train)
-            return max(1, math.ceil(conf["epochs"] * samples / (conf["batch_size"] * self.n)))
+            return max(1, math.ceil(conf["epochs"] * samples / (learner.batch_size * self.n)))
         return conf["steps"] or conf["rounds"]
 
     def job(
@@ -286,7 +334,7 @@ class Builder:
         conf, nodes, servers = self.conf, np.arange(self.n), adversary.of(SERVER)
         servers.rule = self.model_rule(learner, adversary.rule)
         quorum = self.n - self.f if conf["quorum"] == "n-f" else conf["quorum"]
-        rule = conf.get("aggregator")
+        rule, optimizer = conf.get("aggregator"), self.optimizer(learner)
         return JobParts(
             seed=self.seed,
             steps=self.steps(learner),
@@ -310,8 +358,8 @@ class Builder:
             model_rule=servers.rule,
             averages=rule is not None and rule["_name_"] == "average" and not conf["pre_aggregator"],
             trusted=registry.trusted(rule) if rule else None,
-            optimizer=self.optimizer(learner),
-            schedule=self.factory("schedule"),
+            optimizer=optimizer,
+            schedule=self.schedule(learner, optimizer),
             recorder=recorder,
             checkpoints=checkpoints,
             saved=saved or ModelWriter(),

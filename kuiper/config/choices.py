@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper.config import inline
 from kuiper.config.metadata import MISSING
 from kuiper.spec import launcher_block, schema, source
 from kuiper.spec.schema import FOLDERS, GROUPS, InvalidSpec, Problem
@@ -48,6 +49,11 @@ class Choice:
     location: str
     parameters: dict[str, Any] = field(default_factory=dict)
     locations: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def is_inline(self) -> bool:
+        """True if the spec names the target itself, in place of a group file."""
+        return inline.is_inline(self.parameters)
 
 
 @cache
@@ -128,8 +134,8 @@ def choose(
 ) -> Choice:
     """Read one setting of a group.
 
-    It is `name`, `{name: {parameters}}`, `{parameters}`, a number in some groups, or, with a dotted key, one parameter
-    (`optimizer.lr`), perhaps behind the choice that it belongs to (`optimizer.sgd.lr`).
+    It is `name`, `{name: {parameters}}`, `{parameters}`, `{_target_: ...}` or a number in some groups, or, with a
+    dotted key, one parameter (`optimizer.lr`), perhaps behind the name of its choice (`optimizer.sgd.lr`).
 
     Args:
         key: as in job_conf, the group or "group.parameter".
@@ -139,7 +145,7 @@ def choose(
     Raises:
         InvalidSpec: it is none of these, or sets a parameter again.
     """
-    names, at = known.files[group], location_of()
+    names, at = known.files.get(group, {}), location_of()
     is_set = choice is not None
     choice = choice or Choice(known.defaults.get(group, MISSING), at)
     path: tuple[str, ...] = ()
@@ -157,15 +163,9 @@ def choose(
         choice.location, parameters = at, {parameter: value}
     elif isinstance(value, dict) and value:
         first, inner = next(iter(value.items()))
-        if "_target_" in value:
-            raise _invalid(
-                at,
-                group,
-                "names a _target_; job_conf chooses by name and builds nothing else",
-                f"choose by name ({schema.nearest('', names)}); for an object of your own write "
-                f"groups/{group}/<name>.yaml beside the spec, and its module into `allow:`",
-            )
-        if len(value) == 1 and (first in names or isinstance(inner, dict)):
+        if inline.is_inline(value):
+            choice.location, parameters = at, value
+        elif len(value) == 1 and (first in names or isinstance(inner, dict)):
             choice.name, choice.location, path = first, location_of(first), (first,)
             parameters = {} if inner is None else inner
         elif any(name in names for name in value):
@@ -198,6 +198,16 @@ def choose(
                 location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
             )
         choice.parameters[name], choice.locations[name] = given, location
+    if choice.is_inline:
+        if group not in inline.GROUPS:
+            raise _invalid(
+                at,
+                group,
+                f"names a _target_, which only {', '.join(inline.GROUPS)} can do in job_conf",
+                f"choose by name ({schema.nearest('', names)}); for an object of your own write "
+                f"groups/{group}/<name>.yaml beside the spec, and its module into `allow:`",
+            )
+        choice.name = str(choice.parameters["_target_"])
     return choice
 
 

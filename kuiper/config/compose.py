@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from kuiper import registry
-from kuiper.config import advice, choices, metadata, nested, plain_tree, targets, uses
+from kuiper.config import advice, choices, inline, metadata, nested, plain_tree, targets, uses
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -137,6 +137,11 @@ class _Composer:
         assert choice is not None, group
         return choice
 
+    def file(self, group: str, known: Catalogue) -> str:
+        """Return where the choice of a group is defined: its group file, or its line in the spec."""
+        choice = self.choice(group)
+        return choice.location if choice.is_inline else str(known.files[group][choice.name])
+
     def is_option(self, key: str) -> bool:
         """Tell if a key comes from the command line."""
         return self.location(key).startswith("-o ")
@@ -156,9 +161,10 @@ class _Composer:
         values = {}
         for key, value in self.spec.job_conf.items():
             group = key.partition(".")[0]
-            if key in VALUES:
+            named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
+            if key in VALUES and not named_inline:
                 values[key] = value
-            elif group in known.groups:
+            elif group in known.groups or named_inline:
                 if value is None and key not in EVERY_JOB:
                     continue  # as if it were not there: `-o aggregator=null`
                 try:
@@ -184,6 +190,8 @@ class _Composer:
             names, choice = known.files[group], self.chosen.get(group)
             if group not in self.chosen and group not in EVERY_JOB:
                 continue  # whether it is needed, the algorithm says
+            if choice and choice.is_inline:
+                continue
             if group not in self.chosen or (choice and choice.name == MISSING):
                 self.missing(group, names)
             elif choice and choice.name not in names:
@@ -239,10 +247,14 @@ class _Composer:
     def compose(self, known: Catalogue, values: dict[str, Any]) -> dict[str, Any] | None:
         """Compose the groups, override them with the spec, resolve, check each value; None if they do not compose."""
         made = {group: choice for group, choice in self.chosen.items() if choice}
-        named = {group: made[group].name for group in known.groups if group in made}
+        named = {group: made[group].name for group in known.groups if group in made and not made[group].is_inline}
         trees, tree = self.defaults(known, named)
         if tree is None:
             return None
+        for group in (group for group, choice in made.items() if choice.is_inline):
+            if reason := trees.assign(tree, (group,), inline.as_group(group, made[group].parameters)):
+                self.report(group, reason, "write the value itself, or ${name} of a key that is there")
+                return None
         defaults = trees.unresolved(tree)
         for key in defaults:
             if key not in VALUES and key not in known.groups:
@@ -250,8 +262,8 @@ class _Composer:
                 remedy = schema.nearest(key, (*VALUES, *known.groups))
                 self.problems.append(Problem(str(known.folder), key, message, remedy))
         keys = {}
-        for group, choice in made.items():
-            file = str(known.files[group][choice.name])
+        for group in made:
+            file = self.file(group, known)
             faults = [Problem(file, *fault) for fault in metadata.faults(group, defaults.get(group))]
             self.problems += faults
             if not faults:
@@ -260,7 +272,7 @@ class _Composer:
         used = set(known.groups)
         if "algorithm" in keys:
             used = self.used(known, defaults["algorithm"], values)
-            for group in keys.keys() - used - set(EVERY_JOB):
+            for group in keys.keys() - used - {*EVERY_JOB, *VALUES}:
                 del keys[group]
                 self.good.discard(group)
         bad = {}
@@ -324,7 +336,7 @@ class _Composer:
             yield (name,), registry.as_list(value) if name == "pre_aggregator" else value
         for group, known in keys.items():
             choice = self.choice(group)
-            for name, value in choice.parameters.items():
+            for name, value in () if choice.is_inline else choice.parameters.items():
                 if name in known:
                     yield (group, name), value
                 else:
@@ -335,7 +347,7 @@ class _Composer:
 
     def check_values(self, conf: dict[str, Any]) -> None:
         for name, key in VALUES.items():
-            if name not in self.good:
+            if name not in self.good or name in self.chosen:
                 continue
             if key.required and conf[name] in (None, MISSING):
                 self.report(name, "is missing", f"add `{name}: ...` to job_conf: {key.doc}")
@@ -349,11 +361,11 @@ class _Composer:
 
     def check_group(self, group: str, conf: dict[str, Any], keys: dict[str, Key], known: Catalogue) -> None:
         """Check a group's parameters and targets; leave what a process needs of it."""
-        name = self.choice(group).name
-        file = str(known.files[group][name])
+        name, is_inline = self.choice(group).name, self.choice(group).is_inline
+        file = self.file(group, known)
         before = len(self.problems)
         for key, allowed in keys.items():
-            conf[key], wrong = schema.check(allowed, conf[key])
+            conf[key], wrong = (conf[key], "") if is_inline else schema.check(allowed, conf[key])
             called, remedy = f"job_conf.{group}.{key}", f"correct it, or leave it out for the default of {group} {name}"
             location = self.choice(group).locations.get(key, file)
             if conf[key] == MISSING:
@@ -368,13 +380,16 @@ class _Composer:
                 conf[key] = None
         if len(self.problems) == before:
             self.check_combinations(group, conf)
+        for fault in inline.faults(group, conf) if is_inline else ():
+            self.report(*fault)
         for target in targets.mentioned(conf):
-            call = call_of(group, conf) if target == conf.get("_target_") else None
+            call = (inline.call_of if is_inline else call_of)(group, conf) if target == conf.get("_target_") else None
             message, remedy = targets.refusal(
                 target, self.spec.allow, self.spec.path.parent, call, runs_here(self.spec, self.simulate)
             )
             if message:
-                self.problems.append(Problem(file, f"{group}.{name}._target_", message, remedy))
+                key = f"job_conf.{group}._target_" if is_inline else f"{group}.{name}._target_"
+                self.problems.append(Problem(file, key, message, remedy))
         context = (known, self.spec.allow, self.spec.path.parent, self.report)
         if len(self.problems) > before or not nested.rules(conf, group, *context):
             self.good.discard(group)
@@ -408,7 +423,7 @@ class _Composer:
             conf["quorum"] = conf["num_workers"] - conf["f"]
         conf["loss"] = conf["loss"] or conf["task"]["_losses_"][0]
         if conf["engine"] == "auto":
-            conf["engine"] = conf["model"]["_engine_"]
+            conf["engine"] = conf["model"]["_engine_"] if conf["grad_accumulation"] == 1 else "sequential"
         if conf["clock"] == "auto":
             conf["clock"] = "virtual" if self.simulate else conf["algorithm"].get("_clock_", "wall")
         return conf

@@ -5,7 +5,10 @@ from __future__ import annotations
 import functools
 import importlib
 import inspect
+import os
+import sys
 from collections.abc import Callable, Mapping, Sequence
+from types import ModuleType
 from typing import Any
 
 from kuiper import registry
@@ -13,7 +16,12 @@ from kuiper.config.targets import ALLOWED
 from kuiper.errors import SpecError
 
 
-def factory(group: Mapping[str, Any], allow: Sequence[str] = (), known: Sequence[str] = ALLOWED) -> Callable[..., Any]:
+def factory(
+    group: Mapping[str, Any],
+    allow: Sequence[str] = (),
+    known: Sequence[str] = ALLOWED,
+    offered: Mapping[str, Any] | None = None,
+) -> functools.partial[Any]:
     """The target of a group with its parameters filled in.
 
     Args:
@@ -21,18 +29,43 @@ def factory(group: Mapping[str, Any], allow: Sequence[str] = (), known: Sequence
             by `_beside_` are not the target's.
         allow: prefixes that the spec adds to the allowed ones.
         known: the allowed ones.
+        offered: values for those objects nested in an inline group that have parameters for them.
     Raises:
         SpecError: the target is not on the allow-list, or does not exist.
     """
     target = group["_target_"]
     found = _resolve(target, (*known, *allow))
-    return functools.partial(found, **registry.target_parameters(group))
+    if not group.get("_inline_"):
+        return functools.partial(found, **registry.target_parameters(group))
+
+    def built(value: Any) -> Any:
+        if isinstance(value, Mapping) and "_target_" in value:
+            make = factory({**value, "_inline_": True}, allow, known, offered)
+            return make if value.get("_partial_") else offer(make, **(offered or {}))
+        if isinstance(value, Mapping):
+            return {key: built(each) for key, each in value.items()}
+        if isinstance(value, list):
+            return [built(each) for each in value]
+        return os.path.expanduser(value) if isinstance(value, str) and value.startswith("~/") else value
+
+    return functools.partial(found, *built(group.get("_args_", [])), **built(registry.target_parameters(group)))
 
 
 def offer(function: Callable[..., Any], *args: Any, **offered: Any) -> Any:
     """Call a function, with those of the offered values that it has parameters for."""
-    taken = inspect.signature(function).parameters
+    taken = inspect.signature(function).parameters.keys() if offered else set()
     return function(*args, **{name: value for name, value in offered.items() if name in taken})
+
+
+def call(group: Mapping[str, Any], make: Callable[..., Any], positional: Mapping[str, Any], **offered: Any) -> Any:
+    """Call the target of a group.
+
+    The target of a group file takes the `positional` values by position. An inline target gets a value only if it has
+    a parameter of that name which the spec does not set.
+    """
+    if not group.get("_inline_"):
+        return offer(make, *positional.values(), **offered)
+    return offer(make, **{name: value for name, value in {**positional, **offered}.items() if name not in group})
 
 
 def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
@@ -45,7 +78,7 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
         raise SpecError(f"_target_: {target!r} is not on the allow-list", remedy)
     module_name, _, name = target.rpartition(".")
     try:
-        found = getattr(importlib.import_module(module_name), name)
+        found = getattr(_import(module_name), name)
     except (ImportError, AttributeError) as error:
         raise SpecError(
             f"_target_: {target!r} cannot be imported: {error}",
@@ -59,3 +92,16 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
             f"_target_: {target!r} is {home.strip('.') or type(found).__name__}, which is not on the allow-list", remedy
         )
     return found
+
+
+def _import(name: str) -> ModuleType:
+    """Import a module, also one that imports a torchvision whose compiled operators do not fit the installed torch."""
+    try:
+        return importlib.import_module(name)
+    except (RuntimeError, ImportError):
+        if "torchvision" in sys.modules or "torchvision.extension" not in sys.modules:
+            raise
+    from kuiper.models._torchvision import import_torchvision
+
+    import_torchvision()
+    return importlib.import_module(name)

@@ -21,6 +21,8 @@ WITH_FUNCTION = ("rows", "labels", "inputs", "gather", "neighbours")
 ACTS_ON = (*WITH_FUNCTION, "nothing_sent", "none")
 METADATA: dict[str, Key] = {
     "_target_": Key("text", "the class or function to build: module.name"),
+    "_args_": Key("list", "positional arguments of a target that the spec names inline"),
+    "_inline_": Key("bool", "true if the target is plain PyTorch code, called as if the spec named it inline"),
     "_default_": Key("bool", "true for the choice of a job whose spec does not set the group"),
     "_uses_": Key("list", "optional groups that an algorithm uses; also quorum, deadline and servers", items="text"),
     "_moved_": Key(
@@ -98,7 +100,7 @@ METADATA: dict[str, Key] = {
     "_targets_": Key(
         "text",
         "targets that a task learns, and those that a partition needs",
-        choices=("classes", "tokens", "tags", "numbers"),
+        choices=("classes", "tokens", "tags", "numbers", "masks", "any"),
     ),
     "_kuiper_": Key(
         "text",

@@ -43,11 +43,13 @@ class Call:
         positional: what is passed by position, in words.
         keywords: passed by name.
         offered: passed by name to a function that has a parameter of that name.
+        only_keywords: True if the positional arguments are not known, so that only keywords are checked.
     """
 
     positional: Sequence[str] = ()
     keywords: Sequence[str] = ()
     offered: Sequence[str] = ()
+    only_keywords: bool = False
 
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
@@ -79,7 +81,7 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
                 f"begin its parameters with {', '.join(call.positional)}, or rename {name!r} in the yaml",
             )
     message, remedy = unknown_keyword(arguments, call)
-    if message:
+    if message or call.only_keywords:
         return message, remedy
     if len(filled) < passed and not arguments.vararg:
         return (

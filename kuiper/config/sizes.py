@@ -92,6 +92,8 @@ def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 
 def inputs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The model takes numbers, or tokens, as the dataset has them, and predicts as often as the task asks."""
+    if conf["model"].get("_inline_"):  # only building it tells
+        return
     takes, has = conf["model"].get("_inputs_", "numbers"), conf["dataset"].get("_inputs_")
     per_token = conf["task"]["_targets_"] == "tokens"
     fits = [
@@ -163,6 +165,8 @@ def batch_norm(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 
 def engine(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """One call for many nodes cannot key what each of them draws."""
+    if conf["engine"] == "batched" and conf["grad_accumulation"] > 1:
+        report("engine", "is batched, which cannot split a batch for grad_accumulation", "write `engine: sequential`")
     drawing = [name for name in conf["model"].get("_draws_") or () if conf["model"][name]]
     if conf["engine"] == "batched" and drawing:
         report(
@@ -176,8 +180,10 @@ def engine(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def task(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The dataset, the partition and the attack have the targets that the task learns."""
     name, targets, dataset = conf["task"]["_name_"], conf["task"]["_targets_"], conf["dataset"]
-    own = dataset.get("_task_", "classification")
+    own = dataset.get("_task_", name if dataset.get("_inline_") else "classification")
     found = registry.table("task").get(own, {}).get("_targets_", targets)
+    if targets == "any":
+        targets = found
     if found != targets:
         report(
             "task",
@@ -204,7 +210,12 @@ def task(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def task_loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The task has the loss."""
     has = conf["task"]["_losses_"]
-    if conf["loss"] not in (None, *has):
+    if isinstance(conf["loss"], Mapping):  # an inline target
+        return
+    if not has:
+        message = f"names no _target_, and task {conf['task']['_name_']} has no loss of its own"
+        report("loss", message, "name one, for example `loss: {_target_: torch.nn.L1Loss}`")
+    elif conf["loss"] not in (None, *has):
         message = f"is {conf['loss']}, and task {conf['task']['_name_']} has {', '.join(has)}"
         report("loss", message, f"write `loss: {has[0]}`, or leave it out")
 
@@ -212,6 +223,9 @@ def task_loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The loss suits what the model puts out."""
     suits = conf["model"].get("_losses_")
+    if suits and isinstance(conf["loss"], Mapping) and conf["loss"]["_target_"].endswith((".NLLLoss", ".nll_loss")):
+        message = f"takes log-probabilities, and {conf['model']['_name_']} puts out logits"
+        report("loss", message, "name torch.nn.CrossEntropyLoss, which is the same for logits")
     if suits and conf["loss"] not in (None, *suits) and conf["loss"] in conf["task"]["_losses_"]:
         report(
             "loss",
@@ -226,7 +240,7 @@ CHECKS = (
     ({"dataset", "model", "task"}, inputs),
     ({"dataset", "model"}, images),
     ({"dataset", "validation", "partition", "num_workers", "model", "batch_size"}, batch_norm),
-    ({"model", "engine"}, engine),
+    ({"model", "engine", "grad_accumulation"}, engine),
     ({"task", "dataset", "partition", "attack"}, task),
     ({"task", "loss"}, task_loss),
     ({"task", "model", "loss"}, loss),

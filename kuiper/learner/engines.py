@@ -12,16 +12,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from itertools import starmap
+from typing import Any
 
 import numpy as np
 import torch
 from torch.func import vmap
+from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
-from kuiper.learner.flat import FlatModel, to_flat
+from kuiper.learner.flat import FlatModel
 from kuiper.learner.training import Columns, LocalTraining, utilities
+from kuiper.optim import SplitOptimizer
+from kuiper.optim.layout import to_flat
+from kuiper.tasks.chain import has_gradient_hook
 from kuiper.tasks.task import Gradients
 
 _ON_CPU, _ON_GPU = 1 << 20, 1 << 24  # parameters and inputs of the nodes of one batched call
@@ -63,7 +68,7 @@ class Sequential:
             model.theta.copy_(theta)
             state = optimizer.init(model.theta)
             # A stateful optimiser has many operations: it is cheaper on all parameters at once.
-            whole = model.keeps_statistics or bool(state) or not training.plain
+            whole = model.keeps_statistics or bool(state) or not training.plain or isinstance(optimizer, SplitOptimizer)
             for loss, gradients in steps:
                 losses.append(loss)
                 if whole:
@@ -93,7 +98,7 @@ class Sequential:
         gradients = partial(self.model.gradients, each=each)
         keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
         for key, walk in zip(keys, self.batches.walks(nodes, numbers), strict=True):
-            random.key_torch(key)
+            self.model.seed(key)
             yield starmap(gradients, walk)
 
 
@@ -127,37 +132,45 @@ class Batched:
         self.model = model
         self.batches = batches
         at_once = _ON_CPU if model.theta.is_cpu else _ON_GPU
-        self.chunk_size = max(1, at_once // (model.size + batches.batch_size * batches.data.train_x[0].numel()))
-
-        def loss(tensors: dict[str, torch.Tensor], x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
-            return model.task.vmapped_loss(model.forward(x, tensors), y)
-
-        def losses(
-            tensors: dict[str, torch.Tensor], x: torch.Tensor, y: torch.Tensor
-        ) -> tuple[torch.Tensor, torch.Tensor]:
-            said = model.forward(x, tensors)
-            return model.task.vmapped_loss(said, y), model.task.losses(said.detach(), y)
-
-        self._losses, self._all_losses = vmap(loss), vmap(losses)
+        self.chunk_size = max(1, at_once // (model.size + batches.batch_size * batches.data.sample_values))
+        self._losses = vmap(self._node_losses)
         self._try()
 
+    def _node_losses(
+        self, tensors: dict[str, torch.Tensor], x: Any, y: Any, *, per_sample: bool
+    ) -> tuple[torch.Tensor, list[torch.Tensor], dict[str, torch.Tensor]]:
+        """Return one node's loss, the losses of its samples if asked for, and its running buffers afterwards."""
+        model = self.model
+        outputs = model.forward(x, tensors)
+        each = [model.task.losses(tree_map_only(torch.Tensor, torch.Tensor.detach, outputs), y)] if per_sample else []
+        return model.task.vmapped_loss(outputs, y), each, {name: tensors[name] for name in model.statistics}
+
     def _try(self) -> None:
-        """Compute two samples, so that a model that cannot be batched fails before anything runs."""
-        x, y = (part[:, :2] for part in self.batches.stacked(np.arange(1), 1))
-        named = self.model.unflatten(self.model.theta[None])
-        try:
-            self._losses(named | self._statistics(named, 1), x, y)
-        except RuntimeError as error:
+        """Compute a batch, so that a model that cannot be batched fails before anything runs."""
+        model = self.model
+        reason = ""
+        if model.behaviour.draws_outside_torch:
+            reason = "it draws random numbers from NumPy or `random`"
+        elif model.accumulation > 1:
+            reason = "grad_accumulation splits its batches"
+        elif hooked := [name for name, parameter in model.trainable.items() if has_gradient_hook(parameter)]:
+            reason = f"{hooked[0]} has a gradient hook"
+        else:
+            try:
+                self.gradients(model.theta, np.arange(1), 1, model.theta.new_empty(1, model.size))
+            except (RuntimeError, ValueError) as error:
+                reason = str(error)
+        if reason:
             raise SpecError(
-                f"engine: batched cannot compute this model: {error}",
+                f"engine: batched cannot compute this model: {reason}",
                 "use engine: sequential; one call for many nodes cannot key what each of them "
                 "draws (dropout, stochastic depth)",
-            ) from error
+            )
 
     def _statistics(self, named: dict[str, torch.Tensor], nodes: int) -> dict[str, torch.Tensor]:
-        """Copy the statistics that BatchNorm writes, for each node; of the module where rows hold none."""
+        """Copy the running buffers for each node; those of the module where rows hold none."""
         return {
-            name: named[name].clone() if name in named else own.repeat(nodes, 1)
+            name: self.model.as_module_tensor(name, named[name]).clone() if name in named else own.repeat(nodes, 1)
             for name, own in self.model.statistics.items()
         }
 
@@ -175,21 +188,22 @@ class Batched:
         for start in range(0, len(nodes), self.chunk_size):
             block = slice(start, start + self.chunk_size)
             x, y = self.batches.stacked(nodes[block], number)
-            before = self.model.unflatten(thetas[block])
-            statistics = self._statistics(before, len(x))
+            model, count = self.model, len(nodes[block])
+            before = model.unflatten(thetas[block])
             parameters = {
-                name: part.detach().requires_grad_() for name, part in before.items() if name not in statistics
+                name: model.as_module_tensor(name, before[name]).detach().requires_grad_() for name in model.trainable
             }
             # A node's loss depends on its own parameters only: the gradient of the sum is all gradients.
             # torch.func.grad would do the same, and import torch._dynamo (2 s) first.
-            if each is None:
-                values = self._losses(parameters | statistics, x, y)
-            else:
-                values, of_samples = self._all_losses(parameters | statistics, x, y)
-                each.append(of_samples)
-            gradients = torch.autograd.grad(values.sum(), list(parameters.values()))
-            changes = (before[name] - now for name, now in statistics.items() if name in before)
-            torch.cat([to_flat(part, 1) for part in (*gradients, *changes)], dim=1, out=rows[block])
+            tensors = parameters | self._statistics(before, count)
+            values, of_samples, statistics = self._losses(tensors, x, y, per_sample=each is not None)
+            if each is not None:
+                each += of_samples
+            model.guard.check()
+            found = torch.autograd.grad(values.sum(), list(parameters.values()), allow_unused=True)
+            gradients, flags = model.completed(found, (count,))
+            changes = (before[name] - now.detach().float() for name, now in statistics.items() if name in before)
+            torch.cat([to_flat(part, 1) for part in (*gradients, *changes, *flags)], dim=1, out=rows[block])
             losses[block] = values.detach().cpu()
         return losses
 

@@ -7,19 +7,23 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import nn
+from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
-from kuiper.data.source import Batch, TensorSource, to_device
+from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
 from kuiper.data.targets import kind_of
+from kuiper.errors import SpecError
 from kuiper.learner.flat import FlatModel
+from kuiper.tasks.calling import predictions, select
 
 _CHUNK = 1000  # outputs of a forward pass
+_CHUNK_VALUES = 1 << 22  # input values of a forward pass, for data that is read from disk
 _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estimated
 _BATCH = 250  # of them a forward pass
+_EVALUATION_KEY = int(random.keys(0, "evaluation"))
 
 
 def trusted_batches(labels: torch.Tensor, seed: int) -> list[torch.Tensor]:
@@ -72,12 +76,12 @@ def put(model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torc
     because a model that was aggregated from many nodes has no statistics of its own.
     """
     model.theta.copy_(theta)
-    if model.keeps_statistics:
-        for name, statistic in model.statistics.items():
-            if name.endswith("running_var"):
-                statistic.clamp_(min=0)  # a mix that extrapolates, or an attack, can make it negative
-    else:
-        _estimate_batchnorm(model, data.train, trusted)
+    model.refresh()
+    model.seed(_EVALUATION_KEY)  # for models that also draw in eval mode
+    for name, statistic in model.statistics.items():
+        if name.endswith("running_var"):
+            statistic.clamp_(min=0)  # a mix that extrapolates, or an attack, can make it negative
+    _estimate_batchnorm(model, data.train, trusted)
     model.module.eval()
 
 
@@ -109,12 +113,12 @@ def evaluate_nodes(
     owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
     totals: list[dict[str, Any]] = [{} for _ in shards]
     for inputs, held in _batches(model, data, source):
-        outputs = model.module(inputs)
-        nodes, sizes = owners[: len(held)].unique_consecutive(return_counts=True)
-        owners = owners[len(held) :]
-        ends = zip(outputs.split(sizes.tolist()), held.split(sizes.tolist()), strict=True)
-        for node, (own, wanted) in zip(nodes.tolist(), ends, strict=True):
-            totals[node] = _added(totals[node], model.task.sums(own, wanted))
+        outputs, count = model.task.forward(model.module, inputs), len(tensors_in(held)[0])
+        nodes, sizes = owners[:count].unique_consecutive(return_counts=True)
+        owners = owners[count:]
+        for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True):
+            own = select((outputs, held), slice(end - size, end), count)
+            totals[node] = _added(totals[node], model.task.sums(*own))
     return [model.task.scores(total)[model.task.leading.name] for total in totals]
 
 
@@ -122,10 +126,16 @@ def _scores(model: FlatModel, batches: Iterator[Batch], confusion: torch.Tensor 
     """Score the model with its present parameters, in evaluation mode; count samples in `confusion` (C, C)."""
     total: dict[str, Any] = {}
     for inputs, held in batches:
-        outputs = model.module(inputs)
+        outputs = model.task.forward(model.module, inputs)
         total = _added(total, model.task.sums(outputs, held))
         if confusion is not None:
-            pairs = held * len(confusion) + outputs.argmax(1)
+            logits = predictions(outputs)
+            if logits.shape[1] != len(confusion):
+                raise SpecError(
+                    f"scores: the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
+                    "give the model one output per class, or leave out per_class and confusion",
+                )
+            pairs = held * len(confusion) + logits.argmax(1)
             confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
     return model.task.scores(total)
 
@@ -134,7 +144,12 @@ def _batches(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batch]
     """Iterate over a set in order, on the model's device. Random transforms draw the same at every evaluation."""
     targets = data.targets
     size = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
-    return (to_device(batch, model.theta.device) for batch in source.batches(size))
+    if not data.in_memory:
+        size = min(size, max(1, _CHUNK_VALUES // data.sample_values))
+    for batch in source.batches(model.eval_batch_size or size):
+        if model.behaviour.writes_inputs:
+            batch = tree_map_only(torch.Tensor, torch.Tensor.clone, batch)
+        yield to_device(batch, model.theta.device)
 
 
 def _added(total: Mapping[str, Any], sums: Mapping[str, Any]) -> dict[str, Any]:
@@ -142,8 +157,7 @@ def _added(total: Mapping[str, Any], sums: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Tensor]) -> None:
-    module = model.module
-    layers = [m for m in module.modules() if isinstance(m, nn.modules.batchnorm._BatchNorm)]
+    module, layers = model.module, model.reestimated
     if not layers:
         return
     momenta = [layer.momentum for layer in layers]
@@ -153,8 +167,10 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
     module.eval()  # no dropout: a score is a function of theta
     for layer in layers:
         layer.train()
+    if most := model.eval_batch_size:  # BatchNorm needs two samples
+        batches = [part for one in batches for part in one.tensor_split(min(-(-len(one) // most), len(one) // 2))]
     for number, batch in enumerate(batches):
         inputs, _ = source.take(batch.cpu().numpy(), int(random.keys(0, "trusted transforms", number)))
-        module(to_device(inputs, model.theta.device))
+        model.task.forward(module, to_device(inputs, model.theta.device))
     for layer, momentum in zip(layers, momenta, strict=True):
         layer.momentum = momentum

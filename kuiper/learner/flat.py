@@ -2,36 +2,72 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 from torch.func import functional_call
+from torch.nn.parameter import is_lazy
+from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 
-from kuiper.errors import SpecError
+from kuiper import random
+from kuiper.data.seeding import seed_globals
+from kuiper.data.source import to_device
+from kuiper.errors import JobFailed, SpecError
+from kuiper.learner.probe import Behaviour, probe
+from kuiper.learner.tensors import (
+    FrozenGuard,
+    TrainingModes,
+    batch_norm_buffers,
+    batch_norm_layers,
+    batch_norm_statistics,
+    named_tensors,
+    owner,
+    running_tensors,
+)
+from kuiper.optim.layout import shaped_views
+from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
+from kuiper.tasks.calling import Substituted
 from kuiper.tasks.task import Gradients
+
+HAS_GRADIENT = 2.0**-14
+"""The flag of a parameter that got a gradient. It fits float16, and is too small to distort the norm of a gradient."""
 
 
 class FlatModel:
-    """A module whose parameters live in one buffer of float32.
+    """A module whose trainable parameters live in one buffer of float32.
 
     Args:
         module: its parameters are replaced, and trained in place.
         task: that its outputs are for.
         buffers: True to append the running means and variances of BatchNorm to the parameters, so that
-            every row holds them. Otherwise no row holds them, and they are re-estimated at evaluation.
+            every row holds them. Otherwise no row holds them, and they are re-estimated at evaluation. Other buffers
+            that `forward` updates are always appended, because training may read them.
         precision: of the forward and the backward pass, float32 or bfloat16 (torch.autocast); parameters,
             gradients, statistics and the loss are float32 in both.
+        example: inputs and targets of a batch, and the number of classes, for `kuiper.learner.probe`. Without it, only
+            BatchNorm is assumed to update buffers, and a missing gradient counts as zero.
+        channels_last: True to compute convolutions in that memory format, which is a third faster on CPUs. It breaks
+            modules that call `view` on their activations, and changes dropout masks.
+        running_buffers: name patterns of more buffers that `forward` updates.
+        unused_parameters: 'skip' to flag in each gradient the parameters that got one, 'zero' to count a missing
+            gradient as zero, 'auto' to flag them if the probe finds it necessary.
+        accumulation: number of equal parts in which a batch is computed.
+        eval_batch_size: samples per forward pass in evaluation; None chooses by the size of a sample.
 
     Attributes:
-        theta: (size,) d parameters, then b statistics (b = 0 without BatchNorm or `buffers`).
+        theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
         parts: the parameters as views into it that autograd does not see.
         parameters: d.
-        statistics: BatchNorm's running means and variances by name, also where theta does not hold them.
+        flags: number of flags at the end of a gradient: one per trainable tensor, or none.
+        trainable, frozen: parameters that train; other parameters and constant buffers. Both by name.
+        statistics: running buffers by name, also where theta does not hold them.
+        reestimated: BatchNorm layers whose statistics theta does not hold.
 
     Raises:
-        SpecError: with `buffers`, a BatchNorm layer averages over all its batches (momentum None).
+        SpecError: the module cannot be trained as a plain loop would train it; the message names the tensor.
     """
 
     def __init__(
@@ -42,124 +78,210 @@ class FlatModel:
         *,
         buffers: bool = False,
         precision: torch.dtype = torch.float32,
+        example: tuple[Any, Any, int] | None = None,
+        channels_last: bool = True,
+        running_buffers: Sequence[str] = (),
+        unused_parameters: str = "auto",
+        accumulation: int = 1,
+        eval_batch_size: int | None = None,
     ) -> None:
-        self.module = module.to(device).train()
+        self.module = module.to(device)
         self.task = task
         self.precision = precision
-        parameters = dict(self.module.named_parameters())
-        self.statistics = _statistics(self.module, buffers)
-        self.parameters = sum(p.numel() for p in parameters.values())
+        self.accumulation = accumulation
+        self.eval_batch_size = eval_batch_size
+        self._device_type = torch.device(device).type
+        self._modes = TrainingModes(module)
+        self.behaviour = Behaviour() if example is None else self._probe(example, device)
+
+        tensors, batch_norm = named_tensors(module), batch_norm_buffers(module)
+        self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
+        others = {name: each for name, each in tensors.items() if name not in self.trainable and name not in batch_norm}
+        running = running_tensors(others, self.behaviour.running, running_buffers)
+        self.frozen = {name: each for name, each in others.items() if name not in running}
+        self.statistics = batch_norm_statistics(module, buffers) | running
+        self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
+        skips = unused_parameters == "skip" or (unused_parameters == "auto" and self.behaviour.skips_parameters)
+        self.flags = len(self.trainable) if skips else 0
+        self._expects_all_gradients = example is not None and unused_parameters == "auto" and not skips
+        self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
+        self.guard = FrozenGuard(module, {} if example is None else self.frozen, self.behaviour.skips_parameters)
+        plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
+        self._written_out = task.backpropagation(module) if plain and not self.frozen else None
+
+    def _probe(self, example: tuple[Any, Any, int], device: torch.device | str) -> Behaviour:
+        inputs, targets, classes = to_device(example, device)
+        if not any(each.requires_grad for each in self.module.parameters()):
+            raise SpecError("model: it has no trainable parameter", "leave `requires_grad` on for at least one")
+
+        if any(map(is_lazy, named_tensors(self.module).values())):
+            with torch.no_grad():  # Lazy layers draw their weights now: on the CPU, like all others.
+                self.task.forward(self.module.cpu().eval(), to_device(inputs, "cpu"))
+            self.module.to(device)
+            self._modes.apply()
+
+        def loss(batch: Any) -> Tensor:
+            outputs = self.forward(batch)
+            self.task.check(outputs, targets, classes)
+            return self.task.loss(outputs, targets)
+
+        return probe(self.module, loss, inputs)
+
+    def _lay_out(
+        self, held: Mapping[str, Tensor], running: Mapping[str, Tensor], channels_last: bool, device: torch.device | str
+    ) -> None:
+        """Allocate theta. Each tensor becomes a view into it where it can, and is copied from it where it cannot."""
         self.slices: dict[str, tuple[int, torch.Size]] = {}
         offset = 0
-        for name, tensor in (parameters | self.statistics if buffers else parameters).items():
+        for name, tensor in held.items():
+            if tensor.is_complex() or tensor.layout is not torch.strided:
+                raise SpecError(
+                    f"model: {name} is {'complex' if tensor.is_complex() else 'sparse'}, and nodes exchange real arrays",
+                    "store it as a dense real tensor and convert it in forward, for example with torch.view_as_complex",
+                )
             self.slices[name] = (offset, tensor.shape)
             offset += tensor.numel()
-        self.theta = torch.empty(offset, device=device)
+        self.parameters = sum(each.numel() for each in self.trainable.values())
+        self.theta = torch.zeros(offset + self.flags, dtype=torch.float32, device=device)
+        self._buffers = self.theta[self.parameters : offset]
         views = self.unflatten(self.theta)
+        self._copies: dict[str, tuple[Tensor, Tensor]] = {}
         for name, view in views.items():
-            tensor = parameters[name] if name in parameters else self.statistics[name]
+            tensor = held[name]
             view.copy_(tensor.detach())
-            tensor.data = view  # not the view itself: autograd counts the writes to each of them apart
-        self.parts = [views[name] for name in parameters]
-        self._parameters = list(parameters.values())
-        self._written_out = task.backpropagation(self.module) if precision is torch.float32 else None
+            if name in running or tensor.dtype != view.dtype or not (channels_last or tensor.stride() == view.stride()):
+                self._copies[name] = (tensor, view)
+            else:
+                tensor.data = view  # not the view itself: autograd counts the writes to each of them apart
+        self._owners = {name: owner(self.module, name) for name in self._copies if name not in self.trainable}
+        self.parts = [views[name] for name in self.trainable]
 
     @property
     def size(self) -> int:
-        """d + b, the width of a row."""
+        """The width of a row: d + b and the flags."""
         return self.theta.numel()
 
     @property
     def keeps_statistics(self) -> bool:
-        """True if rows hold statistics: b > 0."""
+        """True if rows hold more than the parameters."""
         return self.size > self.parameters
 
     def train_mode(self) -> None:
         """Put the module in training mode; evaluation leaves it in the other one."""
         if not self.module.training:
-            self.module.train()
+            self._modes.apply()
 
-    def forward(self, inputs: torch.Tensor, tensors: Mapping[str, torch.Tensor] | None = None) -> torch.Tensor:
+    def seed(self, key: int) -> None:
+        """Seed the global generators that the module draws from, with a key of `kuiper.random.keys`."""
+        if self.behaviour.draws_outside_torch:
+            seed_globals(key)
+        random.key_torch(key)
+
+    def refresh(self) -> None:
+        """Copy theta to those tensors of the module that are not views into it."""
+        for name, (layer, attribute) in self._owners.items():  # forward may have assigned another tensor
+            setattr(layer, attribute, self._copies[name][0])
+        for tensor, view in self._copies.values():
+            if tensor.grad_fn is not None:
+                tensor.detach_()
+            tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
+
+    def as_module_tensor(self, name: str, view: Tensor) -> Tensor:
+        """Convert a tensor of `unflatten` to the dtype and memory format that the module computes with."""
+        if name not in self._copies:
+            return view
+        dtype = self._copies[name][0].dtype
+        return (view if dtype.is_floating_point else view.round()).to(dtype).contiguous()
+
+    def forward(self, inputs: Any, tensors: Mapping[str, Tensor] | None = None) -> Any:
         """Return outputs (B, ...) of inputs (B, ...) in float32, computed in `precision`.
 
         Args:
-            tensors: parameters and statistics by name, in place of the model's own.
+            tensors: parameters and statistics by name, in place of the model's own. A dict receives the buffers that
+                the module assigns.
         """
+        module: Any = self.module
+        if tensors is not None:
+            given = tensors if isinstance(tensors, dict) else dict(tensors)
+            module = Substituted(module, lambda *args, **kwargs: functional_call(self.module, given, args, kwargs))
         if self.precision is torch.float32:
-            return self._call(inputs, tensors)
-        with torch.autocast(inputs.device.type, self.precision):
-            return self._call(inputs, tensors).float()
+            return self.task.forward(module, inputs)
+        with torch.autocast(self._device_type, self.precision):
+            outputs = self.task.forward(module, inputs)
+        return tree_map_only(Tensor, lambda each: each.float() if each.is_floating_point() else each, outputs)
 
-    def _call(self, inputs: torch.Tensor, tensors: Mapping[str, torch.Tensor] | None) -> torch.Tensor:
-        if tensors is None:
-            return self.module(inputs)
-        return functional_call(self.module, dict(tensors), (inputs,))
+    def gradients(self, inputs: Any, targets: Any, each: list[Tensor] | None = None) -> tuple[Tensor, Gradients]:
+        """Return the loss () of a batch at theta, and its gradients by trainable parameter.
 
-    def gradients(
-        self, inputs: torch.Tensor, targets: torch.Tensor, each: list[torch.Tensor] | None = None
-    ) -> tuple[torch.Tensor, Gradients]:
-        """Return the loss () of a batch at theta, and its gradients by parameter.
-
-        Where rows hold statistics (b,), old - new of them comes last, and the statistics themselves are
-        restored: a step of size 1 along the difference, as `kuiper.optim.SplitOptimizer` takes, applies it. The
-        gradients are new tensors, as autograd makes them: to add them up in a buffer takes a sixth of a small step.
+        Where rows hold statistics (b,), old - new of them comes next, and the statistics themselves are
+        restored: a step of size 1 along the difference, as `kuiper.optim.SplitOptimizer` takes, applies it. The flags
+        come last. The gradients are new tensors, as autograd makes them: to add them up in a buffer takes a sixth of a
+        small step.
 
         Args:
             each: gets the losses (B,) of the samples; None: they are not computed.
         """
-        if self._written_out is not None:
+        if self._written_out is not None and isinstance(inputs, Tensor):
             return self._written_out.gradients(inputs, targets, each)
-        statistics = self.theta[self.parameters :]
-        before = statistics.clone() if self.keeps_statistics else None
+        self.refresh()
+        before = self._buffers.clone() if self._buffers.numel() else None
+        if self.accumulation == 1:
+            loss = self._backward(inputs, targets, each)
+        else:
+            parts = _micro_batches((inputs, targets), self.accumulation)
+            loss = torch.stack([self._backward(x, y, each) for x, y in parts]).mean()
+        self.guard.check()
+        gradients, flags = self.completed([parameter.grad for parameter in self.trainable.values()])
+        for parameter in self.trainable.values():
+            parameter.grad = None
+        if before is not None:
+            for name, (layer, attribute) in self._owners.items():
+                self._copies[name][1].copy_(getattr(layer, attribute).detach())
+            gradients.append(before - self._buffers)
+            self._buffers.copy_(before)
+        return loss, gradients + flags
+
+    def _backward(self, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
         outputs = self.forward(inputs)
         loss = self.task.loss(outputs, targets)
         if each is not None:
-            each.append(self.task.losses(outputs.detach(), targets))
-        loss.backward()
-        gradients = [p.grad if p.grad is not None else torch.zeros_like(p) for p in self._parameters]
-        for parameter in self._parameters:
-            parameter.grad = None
-        if before is not None:
-            gradients.append(before - statistics)
-            statistics.copy_(before)
-        return loss.detach(), gradients
+            each.append(self.task.losses(tree_map_only(Tensor, Tensor.detach, outputs), targets))
+        (loss if self.accumulation == 1 else loss / self.accumulation).backward()
+        return loss.detach()
 
-    def unflatten(self, theta: torch.Tensor) -> dict[str, torch.Tensor]:
+    def completed(self, found: Sequence[Tensor | None], lead: tuple[int, ...] = ()) -> tuple[Gradients, Gradients]:
+        """Return autograd's gradients as dense float32 with zeros for None, and a list with the flags, if any.
+
+        Args:
+            lead: (k,) for the gradients of k nodes.
+        """
+        gradients = []
+        for (name, parameter), gradient in zip(self.trainable.items(), found, strict=True):
+            if gradient is None:
+                if self._expects_all_gradients:
+                    raise JobFailed(
+                        f"model: {name} got no gradient in this step, although it got one when the job was built",
+                        "write `unused_parameters: skip`, so that the optimizer skips it in such steps",
+                    )
+                gradient = self.theta.new_zeros((*lead, *parameter.shape))
+            elif gradient.is_sparse or gradient.dtype is not torch.float32:
+                gradient = gradient.to_dense().float()
+            gradients.append(gradient)
+        if not self.flags:
+            return gradients, []
+        flags = self.theta.new_tensor([0.0 if gradient is None else HAS_GRADIENT for gradient in found])
+        return gradients, [flags.expand(*lead, -1)]
+
+    def unflatten(self, theta: Tensor) -> dict[str, Tensor]:
         """Return parameters, and statistics where rows hold them, by name: views into theta (size,) or (k, size)."""
-        return {
-            name: _from_flat(theta[..., offset : offset + shape.numel()], shape)
-            for name, (offset, shape) in self.slices.items()
-        }
+        return shaped_views(theta, self.slices)
 
 
-def _statistics(module: nn.Module, kept: bool) -> dict[str, torch.Tensor]:
-    """Return running means and variances by name; where the momentum is fixed, the count of batches is not used."""
-    found = {}
-    for name, buffer in module.named_buffers():
-        layer = module.get_submodule(name.rpartition(".")[0])
-        if isinstance(layer, nn.modules.batchnorm._BatchNorm) and buffer.is_floating_point():
-            if kept and layer.momentum is None:
-                raise SpecError(
-                    f"buffers: the layer of {name} has momentum None, an average over all batches "
-                    "that it ever saw, which no step can apply",
-                    "write `buffers: reestimate`, or give the layer a momentum",
-                )
-            found[name] = buffer
-    return found
-
-
-def _from_flat(part: torch.Tensor, shape: torch.Size) -> torch.Tensor:
-    """Return a parameter's view of its part of the buffer, (..., numel).
-
-    Convolutions are stored as (out, height, width, in): torch's channels_last, a third faster on CPUs.
-    """
-    lead = part.shape[:-1]
-    if len(shape) != 4:
-        return part.view(*lead, *shape)
-    out, channels, height, width = shape
-    return part.view(*lead, out, height, width, channels).movedim(-1, -3)
-
-
-def to_flat(parameter: torch.Tensor, lead: int) -> torch.Tensor:
-    """Invert `_from_flat`: a parameter whose first `lead` dimensions count nodes -> (*lead, numel)."""
-    return (parameter.movedim(lead + 1, -1) if parameter.dim() == lead + 4 else parameter).flatten(lead)
+def _micro_batches(batch: Any, count: int) -> list[Any]:
+    leaves, structure = tree_flatten(batch)
+    if not all(isinstance(leaf, Tensor) and leaf.dim() and len(leaf) == len(leaves[-1]) for leaf in leaves):
+        raise SpecError(
+            "grad_accumulation: a batch cannot be split, because not all of its parts have one entry per sample",
+            "collate into tensors with the samples in the first dimension, or write `grad_accumulation: 1`",
+        )
+    return [tree_unflatten(parts, structure) for parts in zip(*(leaf.chunk(count) for leaf in leaves), strict=True)]

@@ -179,8 +179,9 @@ class Learner:
             for name, each in self.model.module.state_dict().items()
         }
         for name in state:
-            if name.endswith("num_batches_tracked"):  # unused, and a count of what this process happened to compute
-                state[name].zero_()
+            kept = name in self.model.frozen or name in self.model.statistics
+            if name.endswith("num_batches_tracked") and not kept:
+                state[name].zero_()  # unused, and a count of what this process happened to compute
         return state
 
     @cached_property

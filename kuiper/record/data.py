@@ -12,18 +12,21 @@ from kuiper.record.atomic import write_json
 Digests = Mapping[str, str]
 
 
-def write_data(path: Path, dataset: str, source: Mapping[str, str], held: Mapping[str, Digests]) -> None:
+def write_data(
+    path: Path, dataset: str, source: Mapping[str, str], held: Mapping[str, Digests], frozen: str = ""
+) -> None:
     """Write the record.
 
     Args:
         dataset: its name.
         source: where rank 0 read it, by parameter.
         held: digests of the parts of the data set, by the name of the process.
+        frozen: digest of the model's frozen tensors, if it has any.
 
     Raises:
         RecordError: it cannot be written.
     """
-    write_json(path, {"dataset": dataset, "source": source, "held": held})
+    write_json(path, {"dataset": dataset, "source": source, "held": held} | ({"frozen": frozen} if frozen else {}))
 
 
 def read_data(path: Path) -> dict[str, Digests]:
@@ -39,3 +42,8 @@ def read_data(path: Path) -> dict[str, Digests]:
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise RecordError(f"cannot read {path}: {error}", "submit the job again") from error
     return held
+
+
+def read_frozen(path: Path) -> str | None:
+    """Return the digest of the frozen tensors that the run began with, or None if none is recorded."""
+    return json.loads(path.read_bytes()).get("frozen") if read_data(path) else None

@@ -176,8 +176,8 @@ TUNE: dict[str, Key] = {
         "text",
         "metric of the last evaluation that decides the best value",
         default="validation_top_1",
-        pattern="(validation_)?(top_1|top_5|loss|perplexity|rmse|r2)",
-        shape="validation_top_1, or top_1 for the test set; or top_5, loss, perplexity, rmse or r2 in place of top_1",
+        pattern="(validation_)?(top_1|top_5|loss|perplexity|rmse|r2|mean_iou)",
+        shape="validation_top_1, or top_1 for the test set; or top_5, loss, perplexity, rmse, r2, mean_iou in place of top_1",
     ),
     "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
 }
@@ -325,6 +325,13 @@ VALUES: dict[str, Key] = {
         "int", "steps or rounds between checkpoints, from which `resume` continues", low=1, null=True
     ),
     "batch_size": Key("int", "samples per node and step", low=1, high=10_000_000),
+    "grad_accumulation": Key("int", "batches whose gradients a node averages in each step", low=1, high=100_000),
+    "clip_grad_norm": Key(
+        "float", "largest norm of the gradient that the optimizer steps on; empty: no clipping", above=0, null=True
+    ),
+    "eval_batch_size": Key(
+        "int", "samples per forward pass in evaluation; empty: 1000, or fewer for large samples", low=1, null=True
+    ),
     "validation": Key("float", "fraction of the training set to hold out for validation", low=0, high=0.99),
     "partition_among": Key(
         "text",
@@ -343,6 +350,13 @@ VALUES: dict[str, Key] = {
         "text",
         "running statistics such as BatchNorm's: re-estimate at evaluation, aggregate with updates, or keep local",
         choices=("reestimate", "aggregate", "local"),
+    ),
+    "running_buffers": Key("list", "name patterns of buffers that the model updates only in some steps", items="text"),
+    "unused_parameters": Key(
+        "text",
+        "parameters without a gradient in a step: skip them as torch.optim does, or step on a zero gradient; "
+        "auto: skip if a trial step shows that the model may have any",
+        choices=("auto", "skip", "zero"),
     ),
     "init_from": Key(
         "text",

@@ -28,6 +28,8 @@ class Chain:
         first, *rest = module if type(module) is nn.Sequential and len(module) else [None]
         if type(first) is not nn.Flatten or (first.start_dim, first.end_dim) != (1, -1):
             return None
+        if any(map(_is_customised, module.modules())) or any(map(has_gradient_hook, module.parameters())):
+            return None
         layers: list[tuple[torch.Tensor, torch.Tensor, bool]] = []
         for each in rest:
             if type(each) is nn.Linear and each.bias is not None:
@@ -68,3 +70,13 @@ class Chain:
             if index:
                 slope_bo = slope_bo @ weight
         return loss, gradients[::-1]
+
+
+def has_gradient_hook(parameter: torch.Tensor) -> bool:
+    """Return True if a parameter has a hook that only its own backward pass would run."""
+    return bool(parameter._backward_hooks or parameter._post_accumulate_grad_hooks)
+
+
+def _is_customised(layer: nn.Module) -> bool:
+    hooks = (layer._forward_hooks, layer._forward_pre_hooks, layer._backward_hooks, layer._backward_pre_hooks)
+    return "forward" in vars(layer) or any(hooks)

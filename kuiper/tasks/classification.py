@@ -15,12 +15,12 @@ from torch.nn import functional
 from kuiper.errors import SpecError
 from kuiper.score import ACCURACY
 from kuiper.tasks.chain import Chain
-from kuiper.tasks.task import Backpropagation, Task, require_targets
+from kuiper.tasks.task import Backpropagation, PredictionTask, require_targets
 
 TOP = 5
 
 
-class Classification(Task):
+class Classification(PredictionTask):
     """Classify samples: outputs (B, classes) are logits, targets (B,) int64 class numbers.
 
     Scores: top_1 and top_5, the percentage of samples whose class is the most likely, or among the five most likely

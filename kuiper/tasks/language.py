@@ -13,10 +13,10 @@ from torch.nn import functional
 
 from kuiper.data import IGNORED
 from kuiper.score import PERPLEXITY, perplexity
-from kuiper.tasks.task import Task, require_targets
+from kuiper.tasks.task import PredictionTask, require_targets
 
 
-class Language(Task):
+class Language(PredictionTask):
     """Predict tokens: outputs (B, L, V) are logits, targets (B, L) int64 tokens, or `IGNORED`.
 
     A batch's loss is the mean cross entropy over its positions that count, a text's the mean over its own (0 where it
@@ -29,6 +29,9 @@ class Language(Task):
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
         require_targets("language", targets, "tokens")
         return (targets.shape[1], classes)
+
+    def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        return outputs.flatten(0, 1), targets.flatten()
 
     def losses(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         losses, counted = _by_position(outputs, targets)

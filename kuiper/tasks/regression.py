@@ -12,10 +12,10 @@ from typing import Any
 import torch
 
 from kuiper.score import Score
-from kuiper.tasks.task import Task, require_targets
+from kuiper.tasks.task import PredictionTask, require_targets
 
 
-class Regression(Task):
+class Regression(PredictionTask):
     """Predict numbers: outputs (B, k), targets (B, k) float32; the loss is the mean squared error.
 
     Scores: rmse, the root of the mean squared error, in the unit of the targets; r2, the part of the targets' variance
@@ -26,13 +26,19 @@ class Regression(Task):
 
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
         require_targets("regression", targets, "numbers")
-        return (classes,)
+        return (classes,) if targets.dim() <= 2 else tuple(targets.shape[1:])
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:
+        super().check(outputs[:, None] if outputs.dim() == 1 else outputs, targets, classes)
+
+    def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        return outputs.reshape_as(targets), targets
 
     def losses(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-        return (outputs - targets).square().mean(1)
+        return (_matrix(outputs) - _matrix(targets)).square().mean(1)
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
-        errors, exact = (outputs - targets).double(), targets.double()
+        errors, exact = (_matrix(outputs) - _matrix(targets)).double(), _matrix(targets).double()
         return {
             "samples": len(targets),
             "errors": errors.square().sum(0),
@@ -45,3 +51,8 @@ class Regression(Task):
         spread = (sums["squares"] - sums["values"].square() / samples).sum().item()
         loss = errors / (samples * len(sums["errors"]))
         return {"rmse": math.sqrt(loss), "r2": 1 - errors / spread if spread > 0 else math.nan, "loss": loss}
+
+
+def _matrix(values: torch.Tensor) -> torch.Tensor:
+    """Return shape (B, k), so that (B,) and (B, 1) never broadcast against each other."""
+    return values.reshape(len(values), -1)

@@ -14,10 +14,10 @@ from torch.nn import functional
 from kuiper.errors import SpecError
 from kuiper.score import ACCURACY
 from kuiper.tasks.classification import TOP
-from kuiper.tasks.task import Task, require_targets
+from kuiper.tasks.task import PredictionTask, require_targets
 
 
-class Tagging(Task):
+class Tagging(PredictionTask):
     """Tag samples: outputs (B, tags) are logits, targets (B, tags) float32 ones and zeros.
 
     The loss is the mean binary cross entropy over all tags. Scores: top_1 and top_5, the percentage of samples that
@@ -28,6 +28,8 @@ class Tagging(Task):
 
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
         require_targets("tagging", targets, "numbers")
+        if targets.dim() != 2:
+            raise SpecError("task: tagging needs a vector of tags per sample", "write `task: custom` with your `loss`")
         if not ((targets == 0) | (targets == 1)).all():
             raise SpecError(
                 "task: tagging learns ones and zeros; the dataset has other numbers", "write `task: regression`"

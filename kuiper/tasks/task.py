@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import Any, ClassVar, Protocol
+from typing import Any, Protocol
 
 import torch
 from torch import nn
@@ -15,6 +15,7 @@ from torch import nn
 from kuiper.data.targets import KINDS, kind_of
 from kuiper.errors import SpecError
 from kuiper.score import Score
+from kuiper.tasks.calling import call_module, predictions
 
 Gradients = list[torch.Tensor]
 """By parameter, in the order of the module's own."""
@@ -36,7 +37,18 @@ class Task(ABC):
         leading: the score that plots, targets and `status` show.
     """
 
-    leading: ClassVar[Score]
+    leading: Score
+
+    def forward(self, module: nn.Module, inputs: Any) -> Any:
+        """Call the module on a batch, and return the outputs that the other methods take."""
+        return call_module(module, inputs)
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:  # noqa: B027
+        """Raise SpecError if the outputs of a batch do not fit its targets. Called once, when a job is built."""
+
+    def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return outputs and targets in the shapes that the losses of `torch.nn` take."""
+        return outputs, targets
 
     @abstractmethod
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
@@ -75,11 +87,53 @@ class Task(ABC):
         return None
 
 
+class PredictionTask(Task):
+    """The base of the built-in tasks, which score one tensor of predictions.
+
+    These tasks compute one loss in several equivalent ways. A subclass that redefines the loss does not inherit the
+    other ways, so it is trained on its own definition.
+    """
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        own = {name for name in _REDEFINABLE if not getattr(cls, name).__module__.startswith("kuiper.tasks.")}
+        outdated = {"loss", "vmapped_loss", "backpropagation"} if own & {"losses", "loss"} else set()
+        if "forward" in own:
+            outdated.add("backpropagation")
+        if own >= {"loss", "sums"}:  # No inherited method reads the outputs, so they may have any structure.
+            outdated |= {"forward", "check"}
+        for name in outdated - own:
+            setattr(cls, name, getattr(Task, name))
+
+    def forward(self, module: nn.Module, inputs: Any) -> Any:
+        return predictions(call_module(module, inputs))
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:
+        expected = (len(targets), *self.output_shape(targets, classes))
+        found = tuple(outputs.shape)
+        # A classifier may have more outputs than the data has classes.
+        wider = not targets.is_floating_point() and found[:-1] == expected[:-1] and found[-1] > expected[-1] == classes
+        if found != expected and not wider:
+            raise SpecError(
+                f"model: puts out shape {list(found)} for {expected[0]} samples of {classes} classes",
+                f"let its output have shape {list(expected)}",
+            )
+
+
+_REDEFINABLE = ("forward", "check", "losses", "loss", "vmapped_loss", "backpropagation", "sums")
+_TASKS_FOR = {
+    "classes": "classification",
+    "tokens": "language or segmentation",
+    "numbers": "regression, tagging, or custom with your own `loss`",
+    "nested": "custom, with your own `loss`",
+}
+
+
 def require_targets(task: str, targets: torch.Tensor, kind: str) -> None:
     """Raise SpecError unless a dataset's targets (N, ...) are of the kind that a task learns."""
     found = kind_of(targets)
     if found != kind:
         raise SpecError(
             f"task: {task} learns {KINDS[kind]}; the dataset has {KINDS[found]}",
-            "leave `task` out for that of the dataset, or choose another dataset",
+            f"choose a task for these targets ({_TASKS_FOR[found]}), or another dataset",
         )

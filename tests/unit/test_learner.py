@@ -118,8 +118,8 @@ def test_a_chain_of_dense_layers_has_torchs_gradients(make: Callable[[], nn.Modu
     trained = [parameter for parameter in module.parameters() if parameter.requires_grad]
     theirs = dict(zip(map(id, trained), torch.autograd.grad(expected, trained), strict=True))
     torch.testing.assert_close(loss, expected.detach())
-    for ours, parameter in zip(gradients, module.parameters(), strict=True):
-        torch.testing.assert_close(ours, theirs.get(id(parameter), torch.zeros_like(parameter)))
+    for ours, parameter in zip(gradients, trained, strict=True):
+        torch.testing.assert_close(ours, theirs[id(parameter)])
 
 
 TORCHS = {  # loss -> torch's own, of what a model says, its labels, and those as ones and zeros

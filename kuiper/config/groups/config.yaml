@@ -28,11 +28,16 @@ eval_at_time: null
 eval_at_bytes: null
 checkpoint_interval: null
 batch_size: 32
+grad_accumulation: 1
+clip_grad_norm: null
+eval_batch_size: null
 validation: 0.0
 partition_among: all
 allow_different_data: false
 loss: null
 buffers: reestimate
+running_buffers: []
+unused_parameters: auto
 init_from: null
 save_model: null
 precision: float32

@@ -23,6 +23,7 @@ REMEDY = (
     "is meant to have data of its own"
 )
 FORM_REMEDY = "all processes train one model: give all samples one shape, and the data of each process the same classes"
+FROZEN_REMEDY = "; frozen weights must be equal everywhere: load them from one file, for example with `init_from`"
 
 
 @dataclass
@@ -35,6 +36,7 @@ class Holding:
         form: shape and classes of the samples, for messages.
         same: True if others must hold the same data.
         known: by rank, the digests of others when they first joined the run.
+        frozen: digest of the model's frozen tensors, which is part of the form; empty if it has none.
     """
 
     data: bytes = NOTHING
@@ -42,22 +44,25 @@ class Holding:
     form: str = ""
     same: bool = True
     known: dict[int, bytes] = field(default_factory=dict)
+    frozen: str = ""
 
     @property
     def remedy(self) -> str:
         """The remedy of an error about different data."""
-        return REMEDY if self.same else FORM_REMEDY
+        return (REMEDY if self.same else FORM_REMEDY) + (FROZEN_REMEDY if self.frozen else "")
 
     def fits(self, rank: int, data: bytes) -> bool:
         """True if a process may join with this data."""
         if data == NOTHING:
             return True
         if self.same:
-            return _sets(data) == _sets(self.data)
+            return data == self.data if self.frozen else _sets(data) == _sets(self.data)
         return _form(data) == _form(self.data) and _sets(data) == _sets(self.known.get(rank, data))
 
     def refusal(self, rank: int, name: str, data: bytes) -> str:
         """Return the reason why `name`, which holds `data`, may not join."""
+        if self._only_weights_differ(data):
+            return f"{name} has other frozen weights in its model than this process"
         if self.same:
             return f"{name} holds other data: {difference(self.data, data, 'here', 'there')}"
         if _form(data) != _form(self.data):
@@ -66,6 +71,8 @@ class Holding:
 
     def refused(self, name: str, data: bytes) -> DifferentData:
         """Return the error of this process when `name`, which holds `data`, has refused it for its data."""
+        if self._only_weights_differ(data):
+            return DifferentData(f"{name} has other frozen weights in its model than this process", self.remedy)
         compared = (
             difference(self.data, data, "here", f"at {name}")
             if self.same
@@ -76,6 +83,9 @@ class Holding:
             )
         )
         return DifferentData(f"{name} did not let this process in for its data, {self.source}: {compared}", self.remedy)
+
+    def _only_weights_differ(self, data: bytes) -> bool:
+        return bool(self.frozen) and _sets(data) == _sets(self.data) and _form(data) != _form(self.data)
 
 
 def pack(digests: Mapping[str, str], form: str = "") -> bytes:

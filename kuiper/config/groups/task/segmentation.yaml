@@ -1,0 +1,7 @@
+_target_: kuiper.tasks.segmentation.Segmentation
+_doc_: one class per pixel, voxel or time step; the primary metric is mean_iou
+_targets_: masks
+_losses_: [cross_entropy]
+_kuiper_: cv
+# target of positions that do not count
+ignore_index: -100

@@ -1,0 +1,65 @@
+"""Objects that a spec names inline, as Hydra does: `model: {_target_: mine.Net, width: 32}`. Imports no torch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from kuiper import registry
+from kuiper.config.signatures import Call
+from kuiper.spec import schema
+
+GROUPS = ("model", "dataset", "loss", "optimizer", "schedule")
+_METADATA: dict[str, dict[str, Any]] = {
+    "model": {"_engine_": "sequential"},
+    "optimizer": {"_beside_": ["param_groups"]},
+    "schedule": {"_beside_": ["step_every"]},
+}
+_OFFERED = {
+    "model": ("shape", "classes", "tokens", "per_token", "causal"),
+    "dataset": ("seed",),
+    "schedule": ("optimizer", "step", "steps"),
+}
+_IMPLIED = ("_partial_", "_convert_")
+"""Hydra's keys that have no effect at the top of an object: kuiper makes the call, and passes plain containers."""
+_STEP_EVERY = schema.Key("int", low=1, literals=("epoch",))
+
+
+def is_inline(value: Any) -> bool:
+    """Return True for a setting that names its own target."""
+    return isinstance(value, Mapping) and "_target_" in value
+
+
+def as_group(group: str, written: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an inline object with the metadata that a group file would give it."""
+    given = {key: value for key, value in written.items() if key not in _IMPLIED}
+    return {"_inline_": True, **_METADATA.get(group, {}), **given}
+
+
+def call_of(group: str, conf: Mapping[str, Any]) -> Call:
+    """Return the call of an inline target, for the check of its signature."""
+    extra = [f"_args_[{index}]" for index in range(len(conf.get("_args_", ())))]
+    return Call(
+        ["params", *extra] if group == "optimizer" else extra,
+        list(registry.target_parameters(conf)),
+        _OFFERED.get(group, ()),
+        only_keywords=group == "loss",
+    )
+
+
+def faults(group: str, conf: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield key, message and remedy for each problem of the keys that kuiper itself reads."""
+    if group == "schedule" and (wrong := schema.check(_STEP_EVERY, conf.get("step_every", 1))[1]):
+        yield "schedule.step_every", wrong, "give the number of steps or rounds between two steps of the scheduler"
+    groups = conf.get("param_groups", []) if group == "optimizer" else []
+    if not isinstance(groups, list) or not all(map(_is_parameter_group, groups)):
+        yield (
+            "optimizer.param_groups",
+            f"is {schema.shown(groups)}, and must be a list of mappings that each have name patterns under `params`",
+            "write, for example, `param_groups: [{params: '*.bias', weight_decay: 0}]`",
+        )
+
+
+def _is_parameter_group(group: Any) -> bool:
+    patterns = group.get("params") if isinstance(group, dict) else None
+    return bool(patterns) and all(isinstance(pattern, str) for pattern in registry.as_list(patterns))

@@ -1,0 +1,176 @@
+"""A trial training step that finds out what a module does besides computing its output."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import random as python_random
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.overrides import TorchFunctionMode
+from torch.utils._pytree import tree_map_only
+
+from kuiper import random
+from kuiper.data.seeding import seed_globals
+from kuiper.data.source import tensors_in
+from kuiper.errors import SpecError
+from kuiper.learner.tensors import batch_norm_buffers, is_persistent, named_tensors, owner, same_values
+
+log = logging.getLogger(__name__)
+
+_READS_VALUES = frozenset({"__bool__", "__int__", "__index__", "__float__", "item", "tolist", "nonzero", "unique"})
+_WRITES = frozenset({"__setitem__", "__iadd__", "__isub__", "__imul__", "__itruediv__", "__ior__", "__iand__"})
+_LIBRARIES = ("torch", "torchvision", "transformers", "peft", "timm", "kuiper")
+"""Packages that read tensor values to validate their input, which says nothing about the layers that will run."""
+
+
+@dataclass(frozen=True)
+class Behaviour:
+    """The side effects of a module's training step.
+
+    Attributes:
+        running: names of the buffers and frozen parameters that `forward` writes to, except those of BatchNorm.
+        skips_parameters: True if a trainable parameter got no gradient, or if the control flow depends on tensor
+            values or random numbers, so that one may get none in another step.
+        draws_outside_torch: True if `forward` draws from the global generator of NumPy or `random`.
+        writes_inputs: True if `forward` changes its inputs in place.
+    """
+
+    running: tuple[str, ...] = ()
+    skips_parameters: bool = False
+    draws_outside_torch: bool = False
+    writes_inputs: bool = False
+
+
+def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -> Behaviour:
+    """Run one forward and backward pass, and leave the module as it was.
+
+    Args:
+        module: in training mode.
+        loss: computes the module's loss on a copy of `inputs`.
+
+    Raises:
+        SpecError: the module keeps state in a way that cannot be kept apart for each node.
+    """
+    attributes = _attributes(module)
+    first, behaviour = _trial_step(module, loss, inputs)
+    after_first = _attributes(module)
+    if _changed(attributes, after_first):  # A cache or a saved activation is harmless; a second pass tells.
+        second, _ = _trial_step(module, loss, inputs)
+        changed = _changed(after_first, _attributes(module))
+        if changed and not torch.allclose(first, second, rtol=1e-6, atol=0, equal_nan=True):
+            raise SpecError(
+                f"model: forward keeps state in the plain attribute {changed[0]}, which nodes would share",
+                "register it with `register_buffer`, so that it is kept for each node and saved in checkpoints",
+            )
+        for name in changed:
+            if isinstance(attributes.get(name), int | float):
+                setattr(*owner(module, name), attributes[name])
+                log.warning("model: all nodes of a process share the counter %s; make it a buffer if it matters", name)
+    return behaviour
+
+
+def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -> tuple[Tensor, Behaviour]:
+    tensors = named_tensors(module)
+    trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
+    # Frozen parameters may be most of the memory, so the observer copies one only when it is about to be written.
+    saved = {name: each.detach().clone() for name, each in (*trainable.items(), *module.named_buffers())}
+    seed_globals(0)
+    random.key_torch(0)
+    generators = _generator_states()
+    given = tree_map_only(Tensor, Tensor.clone, inputs)
+    with _Observer(tensors, saved) as observer:
+        value = loss(given)
+    writes_inputs = any(each._version for each in tensors_in(given))
+    draws = _generator_states() != generators
+    if value.dim() or not value.requires_grad:
+        found = f"has shape {list(value.shape)}" if value.dim() else "does not depend on any trainable parameter"
+        raise SpecError(f"loss: its value {found}", "return one number for the batch, and do not detach the output")
+    value.backward()
+    unused = any(each.grad is None for each in trainable.values())
+    module.zero_grad()
+
+    running, batch_norm = [], batch_norm_buffers(module)
+    for name, now in named_tensors(module).items():
+        before = tensors.get(name)
+        if before is None or now.shape != saved.get(name, before).shape:
+            if is_persistent(module, name):
+                raise SpecError(
+                    f"model: forward creates or resizes {name}",
+                    "create it in __init__ with its final shape; register a cache with `persistent=False`",
+                )
+        elif name in observer.written or now is not before or (name in saved and not same_values(now, saved[name])):
+            if name in trainable:
+                raise SpecError(
+                    f"model: forward writes to the trainable parameter {name}, and a gradient cannot carry that change",
+                    "compute with a changed copy instead, for example with torch.nn.utils.parametrize",
+                )
+            setattr(*owner(module, name), before)
+            before.data = saved.get(name, before.data)
+            if name not in batch_norm:
+                running.append(name)
+    return value.detach(), Behaviour(tuple(running), unused or draws or observer.reads_values, draws, writes_inputs)
+
+
+class _Observer(TorchFunctionMode):
+    """Notes writes to a module's tensors, also through `.data`, and control flow that depends on tensor values."""
+
+    def __init__(self, tensors: Mapping[str, Tensor], saved: dict[str, Tensor]) -> None:
+        super().__init__()
+        self._tensors, self._saved = tensors, saved
+        self._names = {_storage(each): name for name, each in tensors.items() if _storage(each)}
+        self.written: set[str] = set()
+        self.reads_values = False
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        called = getattr(function, "__name__", "")
+        in_place = called.endswith("_") and not called.endswith("__") and called != "requires_grad_"
+        sets_data = called == "__set__" and getattr(function.__self__, "__name__", "") == "data"
+        if (in_place or sets_data or called in _WRITES) and args:
+            for written in args[0] if isinstance(args[0], list | tuple) else args[:1]:
+                if isinstance(written, Tensor) and (name := self._names.get(_storage(written))):
+                    self.written.add(name)
+                    self._saved.setdefault(name, self._tensors[name].detach().clone())
+        elif called in _READS_VALUES or (called == "where" and len(args) == 1):
+            frame = inspect.currentframe()
+            caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
+            self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
+        return function(*args, **(kwargs or {}))
+
+
+def _storage(tensor: Tensor) -> int:
+    try:
+        return tensor.untyped_storage().data_ptr()
+    except RuntimeError:  # Sparse tensors, and tensors inside vmap, have no storage.
+        return 0
+
+
+def _generator_states() -> tuple[Any, ...]:
+    state: Any = np.random.get_state()
+    return python_random.getstate(), state[1].tobytes(), state[2]
+
+
+def _attributes(module: nn.Module) -> dict[str, Any]:
+    """Return copies of the numbers and tensors that layers hold as plain attributes, by name."""
+    found = {}
+    for path, layer in module.named_modules():
+        for name, value in vars(layer).items():
+            if isinstance(value, list | tuple) and value and isinstance(value[-1], Tensor):
+                value = value[-1]  # such as the hidden state of an LSTM
+            if isinstance(value, int | float | Tensor) and not isinstance(value, nn.Parameter):
+                found[f"{path}.{name}".lstrip(".")] = value.detach().clone() if isinstance(value, Tensor) else value
+    return found
+
+
+def _changed(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    def same(old: Any, new: Any) -> bool:
+        if type(old) is not type(new):
+            return False
+        return same_values(old, new) if isinstance(new, Tensor) else old is new or old == new
+
+    return [name for name, value in after.items() if not same(before.get(name), value)]

@@ -1,0 +1,151 @@
+"""The role of each tensor of a module: trainable, frozen, or a buffer that `forward` updates."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.batchnorm import _BatchNorm
+
+from kuiper.errors import JobFailed, SpecError
+
+_STANDARD_BATCH_NORM = (_BatchNorm.forward, nn.SyncBatchNorm.forward)
+
+
+class TrainingModes:
+    """The train or eval mode that each layer has during training.
+
+    Layers that the user put in eval mode stay in it. If the root module itself is in eval mode, as `from_pretrained`
+    returns it, all layers train.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self._module = module
+        self._in_eval = [layer for layer in module.modules() if module.training and not layer.training]
+        self.apply()
+
+    def apply(self) -> None:
+        """Put the module in training mode."""
+        self._module.train()
+        for layer in self._in_eval:
+            layer.training = False
+
+
+class FrozenGuard:
+    """Detects changes to tensors that looked constant when the job was built, which would leak between nodes.
+
+    Args:
+        by_value: True to compare the values of buffers too, which also finds writes through `.data`.
+    """
+
+    def __init__(self, module: nn.Module, frozen: Mapping[str, Tensor], by_value: bool) -> None:
+        watched = {name: each for name, each in frozen.items() if is_persistent(module, name)}  # others are caches
+        self._watched = [(name, *owner(module, name), each, each._version) for name, each in watched.items()]
+        buffers = {name: each for name, each in watched.items() if not isinstance(each, nn.Parameter)}
+        self._values = {name: each.clone() for name, each in buffers.items()} if by_value else {}
+
+    def check(self) -> None:
+        """Raise JobFailed if one of the tensors has changed."""
+        for name, layer, attribute, tensor, version in self._watched:
+            written = getattr(layer, attribute) is not tensor or tensor._version != version
+            if written or (name in self._values and not same_values(tensor, self._values[name])):
+                raise JobFailed(
+                    f"model: forward changed {name}, although it left it unchanged when the job was built",
+                    f"write `running_buffers: [{name}]`, so that it is kept for each node",
+                )
+
+
+def named_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """Return all parameters, then all buffers, by name. A tied tensor appears once."""
+    return {**dict(module.named_parameters()), **dict(module.named_buffers())}
+
+
+def owner(module: nn.Module, name: str) -> tuple[Any, str]:
+    """Return the layer that holds a tensor, and the tensor's attribute name in that layer."""
+    path, _, attribute = name.rpartition(".")
+    return module.get_submodule(path), attribute
+
+
+def is_persistent(module: nn.Module, name: str) -> bool:
+    """Return True if a tensor is part of the module's state dict."""
+    layer, attribute = owner(module, name)
+    return attribute not in layer._non_persistent_buffers_set
+
+
+def batch_norm_layers(module: nn.Module) -> dict[str, _BatchNorm]:
+    """Return the BatchNorm layers that update their running statistics and do not read them in training."""
+    return {
+        name: layer
+        for name, layer in module.named_modules()
+        if isinstance(layer, _BatchNorm) and type(layer).forward in _STANDARD_BATCH_NORM
+        if layer.training and layer.track_running_stats
+    }
+
+
+def batch_norm_buffers(module: nn.Module) -> dict[str, Tensor]:
+    """Return the buffers of `batch_norm_layers` by name, including their batch counters."""
+    layers = batch_norm_layers(module)
+    return {name: buffer for path, layer in layers.items() for name, buffer in layer.named_buffers(path, recurse=False)}
+
+
+def batch_norm_statistics(module: nn.Module, kept: bool) -> dict[str, Tensor]:
+    """Return running means and variances by name; where the momentum is fixed, the count of batches is not used."""
+    found = {name: each for name, each in batch_norm_buffers(module).items() if each.is_floating_point()}
+    for name in found if kept else ():
+        if owner(module, name)[0].momentum is None:
+            raise SpecError(
+                f"buffers: the layer of {name} has momentum None, an average over all batches "
+                "that it ever saw, which no step can apply",
+                "write `buffers: reestimate`, or give the layer a momentum",
+            )
+    return found
+
+
+def running_tensors(tensors: Mapping[str, Tensor], names: Sequence[str], patterns: Sequence[str]) -> dict[str, Tensor]:
+    """Select the tensors that `forward` updates: those that the probe named, and those that match a pattern."""
+    selected = set(names)
+    for pattern in patterns:
+        matches = {name for name in tensors if fnmatchcase(name, pattern)}
+        if not matches:
+            raise SpecError(
+                f"running_buffers: {pattern!r} matches no buffer of the model outside BatchNorm",
+                f"its buffers are: {', '.join(list(tensors)[:20]) or 'none'}",
+            )
+        selected |= matches
+    running = {name: each for name, each in tensors.items() if name in selected}
+    for name, tensor in running.items():
+        if not _stored_values(tensor).isfinite().all():
+            raise SpecError(
+                f"model: forward updates {name}, which starts with values that are not finite and cannot be averaged",
+                "start it from finite values",
+            )
+    return running
+
+
+def same_values(first: Tensor, second: Tensor) -> bool:
+    """Return True if two tensors have the same shape, dtype and values. NaN equals NaN."""
+    if (first.shape, first.dtype) != (second.shape, second.dtype):
+        return False
+    first, second = _stored_values(first), _stored_values(second)
+    return first.shape == second.shape and bool(((first == second) | (first.isnan() & second.isnan())).all())
+
+
+def frozen_digest(module: nn.Module, frozen: Mapping[str, Tensor]) -> str:
+    """Return 32 hexadecimal digits for the frozen tensors in a module's state dict, or "" if there are none."""
+    tensors = {name: each for name, each in frozen.items() if is_persistent(module, name)}
+    if not tensors:
+        return ""
+    digest = hashlib.sha256()
+    for name, tensor in tensors.items():
+        digest.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
+        values = _stored_values(tensor.detach()).cpu().flatten().clone(memory_format=torch.contiguous_format)
+        digest.update(values.view(torch.uint8).numpy().data)
+    return digest.hexdigest()[:32]
+
+
+def _stored_values(tensor: Tensor) -> Tensor:
+    return tensor if tensor.layout is torch.strided else tensor.to_sparse_coo().coalesce().values()

@@ -1,0 +1,35 @@
+"""The layout of a model's tensors in one flat vector.
+
+Tensors follow each other in the module's order. Four-dimensional tensors are stored as (out, height, width, in), which
+is torch's channels_last. Messages and checkpoints use this layout, whatever memory format the module computes in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import torch
+from torch import Tensor
+
+Slices = Mapping[str, tuple[int, torch.Size]]
+"""The offset and shape of each tensor, by name."""
+
+
+def shaped_views(flat: Tensor, slices: Slices) -> dict[str, Tensor]:
+    """Return each tensor as a view into a vector (size,), or into several vectors (k, size)."""
+    return {name: _from_flat(flat[..., at : at + shape.numel()], shape) for name, (at, shape) in slices.items()}
+
+
+def to_flat(parameter: Tensor, lead: int) -> Tensor:
+    """Flatten a tensor whose first `lead` dimensions count nodes, to shape (*lead, numel)."""
+    if parameter.dim() == lead:
+        return parameter.unsqueeze(-1)
+    return (parameter.movedim(lead + 1, -1) if parameter.dim() == lead + 4 else parameter).flatten(lead)
+
+
+def _from_flat(part: Tensor, shape: torch.Size) -> Tensor:
+    lead = part.shape[:-1]
+    if len(shape) != 4:
+        return part.view((*lead, *shape))
+    out, channels, height, width = shape
+    return part.view(*lead, out, height, width, channels).movedim(-1, -3)

@@ -1,0 +1,226 @@
+"""Any `torch.optim` optimizer behind kuiper's functional interface."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from kuiper.errors import SpecError
+from kuiper.optim.base import State
+from kuiper.optim.layout import Slices, shaped_views
+
+_STARTED = "started tensors"
+MakeOptimizer = Callable[[Any], torch.optim.Optimizer]
+
+
+@dataclass(frozen=True)
+class ParameterGroup:
+    """Parameters with options of their own.
+
+    Attributes:
+        patterns: shell-style patterns of parameter names. A parameter belongs to the first group that matches it.
+        options: such as `lr`, in place of the optimizer's defaults.
+        make: builds another optimizer for this group, as Muon needs for biases.
+    """
+
+    patterns: Sequence[str]
+    options: Mapping[str, Any] = field(default_factory=dict)
+    make: MakeOptimizer | None = None
+
+
+class TorchOptimizer:
+    """Steps flat vectors with a torch optimizer, which sees each parameter in its real shape.
+
+    The torch optimizer keeps nothing between calls: each step loads one node's state into it and reads it back. State
+    with a value per parameter, such as `exp_avg`, is one flat vector (d,), so gossip can mix it.
+
+    Args:
+        make: builds the optimizer from parameters or parameter groups.
+        slices: of the trainable parameters.
+
+    Attributes:
+        learning_rates: of all parameter groups, the default group first.
+
+    Raises:
+        SpecError: a pattern matches nothing, or the optimizer needs a closure or keeps state that cannot be saved.
+    """
+
+    def __init__(
+        self,
+        make: MakeOptimizer,
+        slices: Slices,
+        groups: Sequence[ParameterGroup] = (),
+        device: torch.device | str = "cpu",
+    ) -> None:
+        self._slices = slices
+        self._parameters = {name: nn.Parameter(torch.ones(shape, device=device)) for name, (_, shape) in slices.items()}
+        self._optimizers = _optimizers(make, groups, self._parameters)
+        self._groups = [group for optimizer in self._optimizers for group in optimizer.param_groups]
+        if not all(isinstance(group.get("lr"), int | float) for group in self._groups):
+            raise SpecError("optimizer: it has no learning rate for the schedule to scale", "give it a number as `lr`")
+        self.learning_rates: list[float] = [group["lr"] for group in self._groups]
+        self._optimizer_of = {p: one for one in self._optimizers for group in one.param_groups for p in group["params"]}
+        self._initial = {name: copy.deepcopy(self._state_of(name)) for name in slices}
+        self._templates = self._find_state()
+        self._flat_keys = sorted({key for name in slices for key in self._templates[name] if self._is_flat(name, key)})
+
+    @property
+    def lr(self) -> float:
+        return self.learning_rates[0]
+
+    def init(self, theta: Tensor) -> State:
+        """Return zeros for theta (d,) or (k, d). The torch optimizer creates a tensor's state at its first step."""
+        lead = theta.shape[:-1]
+        state = {_STARTED: theta.new_zeros((*lead, len(self._slices), 1), dtype=torch.bool)}
+        state |= {f"optimizer {key}": theta.new_zeros(theta.shape) for key in self._flat_keys}
+        for name, template in self._templates.items():
+            for key, value in template.items():
+                if not self._is_flat(name, key):
+                    like = torch.as_tensor(value, dtype=torch.float64 if isinstance(value, float) else None)
+                    state[f"optimizer {key} {name}"] = theta.new_zeros((*lead, *like.shape), dtype=like.dtype)
+        return state
+
+    def step(
+        self,
+        theta: Tensor,
+        gradient: Tensor,
+        state: State,
+        lr_scale: float = 1.0,
+        out: Tensor | None = None,
+        used: Tensor | None = None,
+    ) -> tuple[Tensor, State]:
+        """Take one step of theta (d,) or (k, d). The inputs are not changed, unless `out` is theta.
+
+        Args:
+            used: (tensors,) or (k, tensors), False for a parameter whose gradient is None.
+        """
+        out = theta.clone() if out is None else out.copy_(theta)
+        state = {name: each.clone() for name, each in state.items()}
+        for group, lr in zip(self._groups, self.learning_rates, strict=True):
+            group["lr"] = lr * lr_scale
+        nodes: Sequence[Any] = range(len(theta)) if theta.dim() == 2 else [...]
+        for node in nodes:
+            has_gradient = [True] * len(self._slices) if used is None else used[node].tolist()
+            self._step_node(out[node], gradient[node], {name: each[node] for name, each in state.items()}, has_gradient)
+        return out, state
+
+    def _step_node(self, theta: Tensor, gradient: Tensor, state: State, used: list[bool]) -> None:
+        """Update one node's parameters and state in place."""
+        views = shaped_views(theta, self._slices)
+        gradients = shaped_views(gradient.to(theta.dtype, copy=True), self._slices)  # an optimizer may write to them
+        flat = {key: shaped_views(state[f"optimizer {key}"], self._slices) for key in self._flat_keys}
+        started, stored = state[_STARTED].flatten().tolist(), dict[str, State]()
+        for index, (name, parameter) in enumerate(self._parameters.items()):
+            parameter.data, parameter.grad = views[name].contiguous(), None
+            if not used[index]:
+                continue
+            self._set_gradient(parameter, gradients[name].contiguous())
+            template = self._templates[name]
+            stored[name] = {
+                key: flat[key][name] if self._is_flat(name, key) else state[f"optimizer {key} {name}"]
+                for key in template
+            }
+            self._optimizer_of[parameter].state[parameter] = (
+                {key: _like(template[key], value) for key, value in stored[name].items()}
+                if started[index]
+                else copy.deepcopy(self._initial[name])
+            )
+        for optimizer in self._optimizers:
+            optimizer.step()
+        for name, places in stored.items():
+            views[name].copy_(self._parameters[name].detach())
+            found = self._state_of(name)
+            if found.keys() != places.keys():
+                raise _unsupported(f"the entries of its state for {name} change from step to step")
+            for key, place in places.items():
+                place[...] = found[key]
+        state[_STARTED] |= state[_STARTED].new_tensor(used)[:, None]
+
+    def _find_state(self) -> dict[str, dict[str, Any]]:
+        """Take a step on placeholder values, and return an example of each entry of each parameter's state."""
+        for parameter in self._parameters.values():
+            self._set_gradient(parameter, torch.ones_like(parameter))
+        before = self._shared_numbers()
+        for optimizer in self._optimizers:
+            closure = inspect.signature(optimizer.step).parameters.get("closure")
+            if closure is not None and closure.default is closure.empty:
+                raise _unsupported(f"{type(optimizer).__name__} needs a closure that computes the loss again")
+            optimizer.step()
+        foreign = any(key not in self._optimizer_of for optimizer in self._optimizers for key in optimizer.state)
+        if foreign or self._shared_numbers() != before:
+            raise _unsupported("it keeps state outside `state[parameter]`, which nodes would share")
+        templates = {name: self._state_of(name) for name in self._slices}
+        for name, template in templates.items():
+            for key, value in template.items():
+                if isinstance(value, Tensor):
+                    template[key] = value.new_zeros(()).expand(value.shape)
+                elif not isinstance(value, int | float):
+                    raise _unsupported(f"its state {key!r} of {name} is a {type(value).__name__}")
+        return templates
+
+    def _shared_numbers(self) -> list[Any]:
+        places = (*self._groups, *map(vars, self._optimizers))
+        return [value for place in places for value in place.values() if type(value) in (int, float)]
+
+    def _state_of(self, name: str) -> dict[str, Any]:
+        parameter = self._parameters[name]
+        entries = self._optimizer_of[parameter].state.get(parameter, {})
+        return {key: value for key, value in entries.items() if value is not None}
+
+    def _is_flat(self, name: str, key: str) -> bool:
+        value, shape = self._templates[name][key], self._slices[name][1]
+        return isinstance(value, Tensor) and key != "step" and (value.shape, value.dtype) == (shape, torch.float32)
+
+    def _set_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
+        sparse = isinstance(self._optimizer_of[parameter], torch.optim.SparseAdam)
+        parameter.grad = gradient.to_sparse(1) if sparse else gradient
+
+
+def _like(template: Any, stored: Tensor) -> Any:
+    return stored.to(template.device).contiguous() if isinstance(template, Tensor) else stored.item()
+
+
+def _optimizers(
+    make: MakeOptimizer, groups: Sequence[ParameterGroup], parameters: Mapping[str, nn.Parameter]
+) -> list[torch.optim.Optimizer]:
+    """Divide the parameters among the groups. Return the main optimizer, then those of groups with their own."""
+    left, main, others = dict(parameters), list[dict[str, Any]](), []
+    for group in groups:
+        for pattern in group.patterns:
+            if not any(fnmatchcase(name, pattern) for name in left):
+                raise SpecError(
+                    f"optimizer.param_groups: {pattern!r} matches no trainable parameter that earlier groups left",
+                    f"match whole names with `*` for any text; these are left: {', '.join(list(left)[:20]) or 'none'}",
+                )
+        members = [left.pop(name) for name in list(left) if any(fnmatchcase(name, one) for one in group.patterns)]
+        if group.make is None:
+            main.append({"params": members, **group.options})
+        else:
+            others.append(group.make(members))
+    if not left and not main:
+        return others
+    options = {key for each in main for key in each} - {"params"}
+    rest = [{"params": list(left.values())}] if left else []
+    optimizer = make(rest + main if main else list(left.values()))
+    if not isinstance(optimizer, torch.optim.Optimizer):
+        raise SpecError(f"optimizer: its target returns {type(optimizer).__name__}", "return a torch.optim.Optimizer")
+    if unknown := sorted(options - optimizer.defaults.keys()):  # torch would ignore a misspelt option
+        raise SpecError(
+            f"optimizer.param_groups: {unknown[0]!r} is not an option of {type(optimizer).__name__}",
+            f"its options are {', '.join(optimizer.defaults)}",
+        )
+    return [optimizer, *others]
+
+
+def _unsupported(reason: str) -> SpecError:
+    return SpecError(
+        f"optimizer: {reason}",
+        "choose one that steps from the gradients alone and keeps tensors or numbers in `state[parameter]`",
+    )

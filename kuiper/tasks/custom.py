@@ -1,0 +1,84 @@
+"""Tasks that train on a loss function of the user's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from kuiper.errors import SpecError
+from kuiper.score import Score
+from kuiper.tasks.calling import call_module, predictions, select
+from kuiper.tasks.task import Task
+
+LossFunction = Callable[[Any, Any], Tensor]
+
+
+class Custom(Task):
+    """Train on `loss(model(inputs), targets)`, for outputs and targets of any structure.
+
+    A loss of `torch.nn` gets the predictions within a tuple or dict output. Any other loss gets the whole output.
+
+    Args:
+        loss: returns one number for a batch.
+        scored_as: a task that adds its scores, such as accuracy. Without one, the loss is the only score.
+
+    Raises:
+        SpecError: the loss has trainable parameters.
+    """
+
+    leading = Score("loss", "loss", lower_is_better=True)
+
+    def __init__(self, loss: LossFunction, scored_as: Task | None = None) -> None:
+        for name, parameter in loss.named_parameters() if isinstance(loss, nn.Module) else ():
+            if parameter.requires_grad:
+                raise SpecError(
+                    f"loss: it has the trainable parameter {name}, and only the model is trained",
+                    "move the parameter to the model and return it from forward, or freeze it",
+                )
+        self._loss, self._task = loss, scored_as
+        self._from_torch = getattr(loss, "func", loss).__module__.startswith("torch.")
+        self._device = torch.device("cpu")
+        if scored_as is not None:
+            self.leading = scored_as.leading
+
+    def forward(self, module: nn.Module, inputs: Any) -> Any:
+        return call_module(module, inputs)
+
+    def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
+        return () if self._task is None else self._task.output_shape(targets, classes)
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:
+        if self._task is not None:
+            self._task.check(predictions(outputs), targets, classes)
+
+    def loss(self, outputs: Any, targets: Any) -> Tensor:
+        if isinstance(self._loss, nn.Module) and (device := _first_tensor(targets).device) != self._device:
+            self._loss, self._device = self._loss.to(device), device
+        if self._from_torch:
+            outputs = predictions(outputs)
+            if self._task is not None:
+                outputs, targets = self._task.torch_loss_arguments(outputs, targets)
+        return self._loss(outputs, targets)
+
+    def losses(self, outputs: Any, targets: Any) -> Tensor:
+        count = len(_first_tensor(targets))
+        return torch.stack([self.loss(*select((outputs, targets), slice(at, at + 1), count)) for at in range(count)])
+
+    def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
+        count = len(_first_tensor(targets))
+        reduction = getattr(self._loss, "keywords", {}).get("reduction", getattr(self._loss, "reduction", "mean"))
+        total = self.loss(outputs, targets).item() * (1 if reduction == "sum" else count)
+        others = {} if self._task is None else self._task.sums(predictions(outputs), targets)
+        return others | {"custom loss": total, "custom samples": count}
+
+    def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
+        others = {} if self._task is None else self._task.scores(sums)
+        return others | {"loss": sums["custom loss"] / sums["custom samples"]}
+
+
+def _first_tensor(batch: Any) -> Tensor:
+    return next(leaf for leaf in tree_leaves(batch) if isinstance(leaf, Tensor))

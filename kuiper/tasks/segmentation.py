@@ -1,0 +1,71 @@
+"""One class for each pixel, voxel or time step."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from kuiper.data import IGNORED
+from kuiper.errors import SpecError
+from kuiper.score import Score
+from kuiper.tasks.task import PredictionTask
+
+
+class Segmentation(PredictionTask):
+    """Classify each position: outputs (B, classes, ...) are logits, targets (B, ...) are class numbers.
+
+    Scores: mean_iou, the intersection over union in percent, averaged over the classes that occur in the targets or
+    the predictions; top_1, the percentage of correct positions; and the mean cross entropy.
+
+    Args:
+        ignore_index: the target of positions that do not count.
+    """
+
+    leading = Score("mean_iou", "mean IoU", "%")
+
+    def __init__(self, ignore_index: int = IGNORED) -> None:
+        self._ignored = ignore_index
+
+    def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
+        if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:
+            raise SpecError(
+                "task: segmentation needs a mask of class numbers as the target of each sample",
+                "return an integer tensor such as (height, width), or choose another task",
+            )
+        return (classes, *targets.shape[1:])
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:
+        super().check(outputs, targets, outputs.shape[1])  # Masks stay on disk, so their classes are not counted.
+
+    def torch_loss_arguments(self, outputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
+        return outputs, targets.long()
+
+    def losses(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        counted = (targets.long() != self._ignored).flatten(1).sum(1)
+        return self._by_position(outputs, targets).flatten(1).sum(1) / counted.clamp(min=1)
+
+    def loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        return self._by_position(outputs, targets).sum() / (targets.long() != self._ignored).sum().clamp(min=1)
+
+    def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
+        classes, counted = outputs.shape[1], targets.long() != self._ignored
+        loss = self._by_position(outputs, targets).sum(dtype=torch.float64).item()
+        pairs = (targets.long() * classes + outputs.argmax(1))[counted]
+        return {"confusion": pairs.bincount(minlength=classes**2).view(classes, classes).double().cpu(), "loss": loss}
+
+    def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
+        confusion = sums["confusion"]
+        correct, total = confusion.diag(), max(confusion.sum().item(), 1)
+        union = confusion.sum(0) + confusion.sum(1) - correct
+        return {
+            "mean_iou": 100.0 * (correct / union).nanmean().item(),
+            "top_1": 100.0 * correct.sum().item() / total,
+            "loss": sums["loss"] / total,
+        }
+
+    def _by_position(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        return functional.cross_entropy(outputs, targets.long(), ignore_index=self._ignored, reduction="none")
