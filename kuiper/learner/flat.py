@@ -70,6 +70,11 @@ class FlatModel:
         SpecError: the module cannot be trained as a plain loop would train it; the message names the tensor.
     """
 
+    theta: Tensor
+    parts: list[Tensor]
+    parameters: int
+    slices: dict[str, tuple[int, torch.Size]]
+
     def __init__(
         self,
         module: nn.Module,
@@ -131,12 +136,12 @@ class FlatModel:
         self, held: Mapping[str, Tensor], running: Mapping[str, Tensor], channels_last: bool, device: torch.device | str
     ) -> None:
         """Allocate theta. Each tensor becomes a view into it where it can, and is copied from it where it cannot."""
-        self.slices: dict[str, tuple[int, torch.Size]] = {}
+        self.slices = {}
         offset = 0
         for name, tensor in held.items():
             if tensor.is_complex() or tensor.layout is not torch.strided:
                 raise SpecError(
-                    f"model: {name} is {'complex' if tensor.is_complex() else 'sparse'}, and nodes exchange real arrays",
+                    f"model: {name} is {'complex' if tensor.is_complex() else 'sparse'}, which nodes cannot exchange",
                     "store it as a dense real tensor and convert it in forward, for example with torch.view_as_complex",
                 )
             self.slices[name] = (offset, tensor.shape)

@@ -177,7 +177,7 @@ TUNE: dict[str, Key] = {
         "metric of the last evaluation that decides the best value",
         default="validation_top_1",
         pattern="(validation_)?(top_1|top_5|loss|perplexity|rmse|r2|mean_iou)",
-        shape="validation_top_1, or top_1 for the test set; or top_5, loss, perplexity, rmse, r2, mean_iou in place of top_1",
+        shape="validation_top_1, or top_1 for the test set; likewise top_5, loss, perplexity, rmse, r2 or mean_iou",
     ),
     "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
 }

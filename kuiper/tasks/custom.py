@@ -49,7 +49,9 @@ class Custom(Task):
         return call_module(module, inputs)
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
-        return () if self._task is None else self._task.output_shape(targets, classes)
+        if self._task is None:
+            return tuple(_first_tensor(targets).shape[1:])
+        return self._task.output_shape(targets, classes)
 
     def check(self, outputs: Any, targets: Any, classes: int) -> None:
         if self._task is not None:

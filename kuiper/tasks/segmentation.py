@@ -33,7 +33,7 @@ class Segmentation(PredictionTask):
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:
             raise SpecError(
-                "task: segmentation needs a mask of class numbers as the target of each sample",
+                "task: segmentation learns a mask of class numbers for each sample, and the targets are no masks",
                 "return an integer tensor such as (height, width), or choose another task",
             )
         return (classes, *targets.shape[1:])

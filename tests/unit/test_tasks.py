@@ -22,6 +22,7 @@ from kuiper.models.bigram import bigram
 from kuiper.models.softmax import softmax
 from kuiper.score import PERPLEXITY, Score
 from kuiper.tasks import Classification, Language, Regression, Tagging, Task
+from kuiper.tasks.segmentation import Segmentation
 
 DATA: dict[str, Dataset] = {
     "classes": synthetic(1, samples=60, test_samples=40, features=6, classes=4),
@@ -35,11 +36,22 @@ LOG = math.log
 
 def task_of(name: str) -> tuple[Task, Dataset]:
     conf = registry.table("task")[name]
+    if name == "custom":
+        return factory(conf)(nn.MSELoss()), DATA["numbers"]
+    if name == "segmentation":
+        return factory(conf)(), DATA["tokens"]
     return offer(factory(conf), loss=conf["_losses_"][0]), DATA[conf["_targets_"]]
 
 
-def model(data: Dataset) -> nn.Module:
+class ClassesFirst(nn.Embedding):
+    def forward(self, x):
+        return super().forward(x).transpose(1, 2)
+
+
+def model(data: Dataset, task: str = "") -> nn.Module:
     random.seed_torch(1, "initial weights")
+    if task == "segmentation":
+        return ClassesFirst(data.vocabulary, data.classes)
     if data.vocabulary:
         return bigram(data.shape, data.classes, data.vocabulary)
     return softmax(data.shape, data.classes)
@@ -49,7 +61,7 @@ def model(data: Dataset) -> nn.Module:
 def test_the_laws_of_tasks(name: str) -> None:
     task, data = task_of(name)
     x, y = data.test_x, data.test_y
-    outputs = model(data)(x).detach()
+    outputs = model(data, name)(x).detach()
     assert outputs.shape == (len(x), *task.output_shape(y, data.classes))
     assert task.losses(outputs, y).shape == (len(x),)
     torch.testing.assert_close(task.losses(outputs, y).mean(), task.loss(outputs, y))
@@ -60,7 +72,7 @@ def test_the_laws_of_tasks(name: str) -> None:
     assert scores == pytest.approx(task.scores(whole)) and {task.leading.name, "loss"} <= set(scores)
     assert scores["loss"] == pytest.approx(task.loss(outputs, y).item(), rel=1e-5)
     for kind, wrong in DATA.items():
-        if wrong is not data and (name, kind) != ("regression", "tags"):
+        if wrong is not data and name != "custom" and (name, kind) != ("regression", "tags"):
             with pytest.raises(SpecError, match=f"task: {'classification' if name == 'speech' else name} learns"):
                 task.output_shape(wrong.train_y, wrong.classes)
 
@@ -73,7 +85,7 @@ def test_engines_agree_and_training_helps(name: str) -> None:
     shards = np.array_split(np.arange(len(data.train_y)), 3)
 
     def learner(engine: str) -> Learner:
-        return Learner(FlatModel(model(data), task), data, Batches(data, shards, 8, 1, adversary), engine)
+        return Learner(FlatModel(model(data, name), task), data, Batches(data, shards, 8, 1, adversary), engine)
 
     one, other = learner("sequential"), learner("batched")
     theta, nodes = one.model.theta.clone(), np.arange(3)
@@ -90,6 +102,11 @@ def test_engines_agree_and_training_helps(name: str) -> None:
 TEXTS = torch.tensor([[0, 1, IGNORED], [2, IGNORED, IGNORED], [IGNORED] * 3])
 TAGS, POINTS = torch.tensor([[1.0, 1, 0], [0, 0, 1], [0, 0, 0]]), torch.tensor([[0.0, 1], [2, 1], [4, 1]])
 ANSWERS: list[tuple[Task, Any, torch.Tensor, list[float], dict[str, float]]] = [
+    # class 0 is predicted at the three positions that count: its IoU is 1/3, that of the other two classes 0
+    (Segmentation(), torch.tensor([[[2.0, 1, 1]] * 3] * 3).log().transpose(1, 2), TEXTS,
+     [1.5 * LOG(2), LOG(4), 0], {"mean_iou": 100 / 9, "top_1": 100 / 3, "loss": 5 / 3 * LOG(2)}),
+    # outputs (B, 1) against targets (B,): errors 1, 0 and 1
+    (Regression(), torch.tensor([[1.0], [2], [3]]), POINTS[:, 0], [1, 0, 1], {"rmse": (2 / 3) ** 0.5, "r2": 0.75, "loss": 2 / 3}),
     # the most likely class has probability 1/2, the other two 1/4
     (Classification(), torch.tensor([[2.0, 1, 1]] * 4).log(), torch.tensor([0, 1, 2, 0]),
      [LOG(2), LOG(4), LOG(4), LOG(2)], {"top_1": 50, "top_5": 100, "loss": 1.5 * LOG(2)}),
