@@ -1,6 +1,10 @@
-# make quickstart   train with 3 Byzantine workers of 10, without and with a robust rule, and draw it
+# make quickstart   train with 3 Byzantine workers of 10, without and with a robust aggregator, and plot it
+# make install      install the development tools too. Without a GPU, both targets pick the CPU build of PyTorch;
+#                   TORCH=default or TORCH=cpu overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
-# make test         all tests but the slow ones and those below
+# make test         all tests but the slow ones and those below; needs only Python and make
+# make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
+# make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
 # make test-docs    every block of README.md, docs/ and CONTRIBUTING.md, run as pasted, and evals/gpu in small
 # make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
 #                   openssh-server, and root and iproute2 for links that are cut
@@ -8,33 +12,41 @@
 
 PYTHON ?= python3
 BIN := .venv/bin
+PACKAGE := setup.cfg pyproject.toml constraints.txt
+PIP_INSTALL := pip install -q --disable-pip-version-check
 # Tests run in so many processes at once: some wait while others compute.
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
 
-.PHONY: install quickstart lint test test-docs test-slow test-cluster test-slurm clean
+.PHONY: install quickstart lint test test-browser test-minimum test-docs test-slow test-cluster test-slurm clean
 
 install: .venv/installed
 
-# torch goes first and alone, pinned: anything else could pull in another build of it.
-.venv/installed: setup.cfg pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "kuiper needs Python 3.11 or newer; say which: make PYTHON=/path/to/python3 $(MAKECMDGOALS)"; exit 1; }
-	$(PYTHON) -m venv .venv
-	@echo "installing PyTorch and what else is needed into .venv (once; some minutes)"
-	$(BIN)/pip install -q --disable-pip-version-check -c constraints.txt torch
-	$(BIN)/pip install -q --disable-pip-version-check -c constraints.txt -e '.[lint,test,trackers]'
+# Create the environment $(1), with pip options $(2). torch comes first: another package could pull in a different build.
+define environment
+@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
+  || { echo "kuiper needs Python 3.11 or newer; choose one: make PYTHON=/path/to/python3 $(MAKECMDGOALS)"; exit 1; }
+@echo "installing PyTorch and the other dependencies into $(1) (once; a few minutes)"
+$(PYTHON) -m venv $(1)
+$(1)/bin/python scripts/install_torch.py $(2)
+endef
+
+.venv/installed: EXTRAS := [lint,test,trackers]
+.venv/installed .venv/runtime: $(PACKAGE)
+	$(call environment,.venv)
+	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.$(EXTRAS)'
 	$(BIN)/python -m kuiper.compile_ahead
 	@touch $@
 
-quickstart: install
+# Running needs no extras. A full installation is used if there is one.
+quickstart: $(or $(wildcard .venv/installed),.venv/runtime)
 	$(BIN)/python manager.py submit configs/quickstart.yml --follow -o job_name=quickstart-average -o aggregator=average
 	$(BIN)/python manager.py submit configs/quickstart.yml --follow
 	$(BIN)/python manager.py plot quickstart-average quickstart -o logs/quickstart.png
 
 lint: install
-	$(BIN)/ruff format --check kuiper evals docs manager.py
-	$(BIN)/ruff check kuiper evals docs tests manager.py
+	$(BIN)/ruff format --check kuiper evals docs scripts manager.py
+	$(BIN)/ruff check kuiper evals docs scripts tests manager.py
 	$(BIN)/mypy
 
 test: install
@@ -42,6 +54,21 @@ test: install
 
 test-docs: install
 	$(BIN)/python -m pytest -n $(WORKERS) -m docs tests/integration
+
+test-browser: install
+	$(BIN)/python -m pytest -m browser tests/unit -rs
+
+MINIMUM_EXTRAS := wandb,tensorboard,parquet
+MINIMUM_TESTS := tests/integration/test_libraries.py tests/unit/test_cli_output.py tests/unit/test_json_errors.py
+
+.venv-minimum/installed: $(PACKAGE)
+	$(call environment,$(@D),--no-compile)
+	$(@D)/bin/python scripts/minimum_versions.py $(MINIMUM_EXTRAS) > $(@D)/constraints.txt
+	$(@D)/bin/$(PIP_INSTALL) --no-compile -c $(@D)/constraints.txt -e '.[$(MINIMUM_EXTRAS)]' pytest pytest-timeout hypothesis
+	@touch $@
+
+test-minimum: .venv-minimum/installed
+	.venv-minimum/bin/python -m pytest -m 'not docs and not browser' $(MINIMUM_TESTS)
 
 test-slow: install
 	$(BIN)/python -m pytest -m slow
@@ -53,5 +80,5 @@ test-slurm: install
 	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m slurm tests/cluster -rs --durations=10
 
 clean:
-	rm -rf .venv build *.egg-info .pytest_cache .hypothesis
+	rm -rf .venv .venv-minimum build *.egg-info .pytest_cache .hypothesis
 	find . -name __pycache__ -prune -exec rm -rf {} +

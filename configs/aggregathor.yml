@@ -1,3 +1,4 @@
+# Get the data first: python manager.py download mnist
 # AggregaThor: one server that waits for the first n - f of ten workers, two of which attack; the convnet on MNIST.
 # Simulated with seeds 1, 2 and 3: 89.0, 90.9 and 90.4 % after 200 steps.
 job_name: aggregathor

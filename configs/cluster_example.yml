@@ -1,3 +1,4 @@
+# Get the data first, on each host: python manager.py download mnist --root ~/data
 # MNIST on five machines: a server and four hosts with two workers each. Edit the two lines with
 # addresses, and the user; then `doctor`, `trust`, `submit`, close the laptop, and `collect`.
 job_name: cluster-example

@@ -1,5 +1,6 @@
+# Get the data first: python manager.py download mnist
 # Double momentum under attack, with the settings of the CTMA study (Dahan & Levy 2024): 8 of 17 workers send the opposite
-# of their momentum, and the rule is the median boosted by CTMA. The study also has, as options here:
+# of their momentum, and the aggregator is the median boosted by CTMA. The study also has, as options here:
 #   -o aggregator=X      {ctma: {base: rfa}}, {ctma: {base: trimmed_mean}}, median, trimmed_mean, rfa, average
 #   -o pre_aggregator=X  [nnm], [bucketing], before any of them
 #   -o attack=X          label_flip, {ipm: {eps: 0.5}} (called empire there), alie (little)

@@ -8,7 +8,7 @@ job_conf:
   topology: ring                        # `python manager.py topology ring --nodes 8` draws it
   num_workers: 8
   dataset: digits
-  partition: {dirichlet: {alpha: 0.5}}  # the nodes' data differ
+  partition: {dirichlet: {alpha: 0.5}}  # non-IID data
   model: {mlp: {hidden: [64]}}
   optimizer: {sgd: {lr: 0.05, momentum: 0.9}}
   batch_size: 16

@@ -1,5 +1,5 @@
 # The elastic-gossip thesis' hello world: four nodes train one small network on iris by
-# all-reduce. Aggregate batch 4, Nesterov momentum .99. A few seconds.
+# all-reduce. Aggregate batch 4, Nesterov momentum 0.99. A few seconds.
 job_name: iris
 ps_ip: localhost
 worker_ips: [localhost:4]              # four processes, one node in each

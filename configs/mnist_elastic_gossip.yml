@@ -1,3 +1,4 @@
+# Get the data first: python manager.py download mnist
 # No server: four peers train on their own shards and, at every fourth step on average, mix
 # with a random peer by elastic gossip. `ps` only observes: mean and worst accuracy over the
 # peers, and that of their average. About 25 seconds on 2 cores.

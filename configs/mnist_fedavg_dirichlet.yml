@@ -1,6 +1,7 @@
-# Federated averaging over 100 clients with skewed labels (Dirichlet, alpha .3) and devices of
+# Get the data first: python manager.py download mnist
+# Federated averaging over 100 clients with skewed labels (Dirichlet, alpha 0.3) and devices of
 # very different speed. 13 clients are asked each round and the 10 that finish first count. The
-# clock is virtual: stragglers are never trained, and `--simulate` gives the same bits. 15 to
+# clock is virtual: stragglers are never trained, and `--simulate` is bitwise identical. 15 to
 # 25 seconds.
 job_name: mnist-fedavg-dirichlet
 ps_ip: localhost

@@ -1,3 +1,4 @@
+# Get the data first: python manager.py download mnist
 # Robust training under attack: 20 workers, 4 of them send "a little is enough" (mu - z sigma),
 # the server keeps what multi_krum selects. Compare with `-o attack=ipm -o attack.eps=10`, with
 # `-o aggregator=average`, and with the honest run, `-o num_byzantine=0 -o attack=none`.

@@ -1,6 +1,6 @@
+# Get the data first: python manager.py download mnist
 # Plain synchronous training with a parameter server: an MLP on MNIST, 10 workers, the average.
 # Reaches 97% and more. About 25 seconds on 2 cores, 10 with `--simulate`.
-# MNIST is not downloaded by itself: `-o dataset.download=true` once, or point `root` at it.
 job_name: mnist-parameter-server
 ps_ip: localhost
 worker_ips: [localhost:2]

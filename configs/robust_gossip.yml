@@ -1,5 +1,5 @@
-# Two cliques with one edge between them, and a Byzantine node that pulls its neighbours apart. Each node applies the rule to its
-# own model and its neighbours': compare -o aggregator=average, median, gts, clipped_gossip.
+# Two cliques with one edge between them, and a Byzantine node that pulls its neighbours apart. Each node applies the
+# aggregator to its own model and its neighbours': compare -o aggregator=average, median, gts, clipped_gossip.
 job_name: robust-gossip
 ps_ip: localhost
 worker_ips: [localhost:2]

@@ -1,5 +1,5 @@
-# Stochastic gradient push: each node sends to one other in a step, and gets from a third. The graph has one direction only,
-# and changes; nothing waits for an answer. `osgp` lets messages travel during the next step.
+# Stochastic gradient push: each node sends to one other in a step, and gets from a third. The graph is directed
+# and time-varying; nothing waits for an answer. `osgp` lets messages travel during the next step.
 job_name: sgp
 ps_ip: localhost
 worker_ips: [localhost:2]

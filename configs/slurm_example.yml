@@ -1,3 +1,4 @@
+# Get the data first, on the cluster: python manager.py download mnist --root ~/data
 # MNIST on a cluster with Slurm: a server and eight workers, one process each. Edit the line of the launcher and the
 # folder, which every node must have; then `doctor`, `plan`, `submit`, close the laptop, and `collect`.
 job_name: slurm-example

@@ -1,4 +1,4 @@
-# Three rules under three attacks, with three seeds each: 27 jobs, some seconds each.
+# Three aggregators under three attacks, with three seeds each: 27 jobs, a few seconds each.
 job_name: rules
 mode: simulate
 study:

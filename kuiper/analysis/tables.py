@@ -215,7 +215,7 @@ def parquet(frame: pandas.DataFrame) -> bytes:
     try:
         import pyarrow  # noqa: F401
     except ImportError as error:
-        raise UsageError("parquet needs pyarrow", "pip install 'kuiper[parquet]', or write .csv") from error
+        raise UsageError("parquet needs pyarrow", "pip install pyarrow, or write .csv") from error
     content: bytes = frame.to_parquet(None, engine="pyarrow", index=False)
     return content
 

@@ -21,6 +21,7 @@ from kuiper.cli import (
     collect,
     completion,
     doctor,
+    download,
     init,
     logs,
     plan,
@@ -110,7 +111,13 @@ def check(
 
 
 SECTIONS: dict[str, dict[str, Callable[..., None]]] = {
-    "Prepare a job": {"init": init.init, "choices": choices.choices, "check": check, "plan": plan.plan},
+    "Prepare a job": {
+        "init": init.init,
+        "choices": choices.choices,
+        "download": download.download,
+        "check": check,
+        "plan": plan.plan,
+    },
     "Prepare hosts": {"trust": trust.trust, "doctor": doctor.doctor},
     "Run": {"submit": submit.submit, "stop": stop.stop, "resume": resume.resume, "retry": retry.retry},
     "Monitor": {"list": list_verb.list_jobs, "status": status.status, "logs": logs.logs, "wait": wait.wait},

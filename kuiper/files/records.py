@@ -42,7 +42,7 @@ def parquet_batches(path: str | Path, columns: Columns, size: int) -> Iterator[T
     try:
         import pyarrow.parquet
     except ImportError as error:
-        raise FileError(path, "reading Parquet needs pyarrow", "pip install 'kuiper[parquet]'") from error
+        raise FileError(path, "reading Parquet needs pyarrow", "pip install pyarrow") from error
     origin, row = Origin(path, has_lines=False), 1
     with open_bytes(path) as stream:
         try:

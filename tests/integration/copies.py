@@ -15,8 +15,11 @@ from tests.integration.jobs import ROOT
 
 def copy_repository(folder: Path, below: str = "") -> Path:
     """Copy the files that git tracks or would, as they are now; those below a folder of the repository only."""
-    words = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", *filter(None, [below])]
-    listed = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split("\0")
+    if below:  # source only: this needs no git, so `make test` also passes in an unpacked archive
+        listed = [str(path.relative_to(ROOT)) for path in (ROOT / below).rglob("*") if "__pycache__" not in path.parts]
+    else:
+        words = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+        listed = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split("\0")
     names = [name for name in listed if name and (ROOT / name).is_file()]
     for parent in {(folder / name).parent for name in names}:
         parent.mkdir(parents=True, exist_ok=True)

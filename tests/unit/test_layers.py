@@ -72,7 +72,7 @@ LAYERS: dict[str, str] = {
     "cluster": "errors files phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
     "analysis": "errors files yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
     "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
-    "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology",
+    "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
 }
 NEVER = {"cluster": {"config.build", "config.instantiate"}, "cli": {"config.build", "config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -38,6 +39,8 @@ def fill(folder: Path, files: dict[str, str]) -> Path:
 
 
 def git(folder: Path) -> None:
+    if shutil.which("git") is None:
+        pytest.skip("needs git")
     subprocess.run(["git", "init", "-q", str(folder)], check=True)
 
 

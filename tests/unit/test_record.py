@@ -89,6 +89,7 @@ def test_log_lines_have_bunyans_fields() -> None:
     assert failure["level"] == 50 and "ValueError: bad" in failure["err"]["stack"]
 
 
+@pytest.mark.browser
 @pytest.mark.skipif(shutil.which("npm") is None, reason="npm is not installed")
 def test_bunyan_itself_shows_our_log(tmp_path: Path) -> None:
     """The viewer from npm reads every line: as a record with time, level and name, and not as text."""

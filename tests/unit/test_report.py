@@ -125,6 +125,7 @@ def test_a_page_needs_nothing_else_and_nothing_in_it_is_run(runs: Runs) -> None:
     assert len(text) < 500_000
 
 
+@pytest.mark.browser
 @pytest.mark.skipif(BROWSER is None, reason="needs chromium, to open the page")
 @pytest.mark.parametrize("width", [1200, 500])
 def test_a_browser_shows_the_page_and_has_nothing_to_say(runs: Runs, tmp_path: Path, width: int) -> None:

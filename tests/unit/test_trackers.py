@@ -129,7 +129,7 @@ def test_one_that_is_not_installed_says_how(
     monkeypatch.delitem(sys.modules, "kuiper.record.trackers.wandb", raising=False)
     record(tmp_path, ["wandb"], range(1, 3))
     [warning] = warnings(capsys.readouterr().err)
-    assert "pip install 'kuiper[wandb]'" in warning
+    assert "pip install wandb" in warning
     assert [line["event"] for line in read_metrics(tmp_path / "metrics.jsonl")] == [
         "step", "step", "evaluation", "end"]
 

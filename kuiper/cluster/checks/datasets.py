@@ -15,6 +15,7 @@ from kuiper.cluster.checks.survey import ENDING, after_setup, environment
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.staging.own_environment import guarded
+from kuiper.config.public_data import download_command
 from kuiper.errors import HostError
 from kuiper.user_paths import DEFAULT_ROOT
 
@@ -84,6 +85,8 @@ def _finding(name: str, conf: Mapping[str, Any], parameter: str, found: dict[str
         remedy = f"copy it there, or give `dataset: {{{dataset['_name_']}: {{{parameter}: ...}}}}`"
         if dataset[parameter] is None:
             remedy += ", or `export KUIPER_DATA=...` in setup_commands"
+        if command := download_command(dataset):
+            remedy = f"run {command} on that host, or {remedy}"
         return finding("wrong", missing, remedy)
     if found["unreadable"]:
         unreadable = f"{found['unreadable']} in {found['place']}"

@@ -97,7 +97,7 @@ def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[
 def _torch(name: str, facts: Facts) -> Finding:
     if facts["torch"]:
         return Finding(name, "torch", "ok", f"{facts['torch']} {facts.get('capability', '')}".rstrip())
-    remedy = f"{facts['executable']} -m pip install kuiper's requirements, or say which: "
+    remedy = f"run `{facts['executable']} -m pip install .` in a clone of kuiper on that host, or choose a Python: "
     remedy += "{host: ..., python: /path/to/python}, or activate an environment in setup_commands"
     return Finding(name, "torch", "wrong", f"{facts['executable']} cannot import torch: {facts['why']}", remedy)
 

@@ -14,6 +14,7 @@ from kuiper import traces
 from kuiper.cluster.checks.clients import client_problems
 from kuiper.cluster.remote.datasets import first_missing
 from kuiper.cluster.runs.paths import absolute
+from kuiper.config.public_data import download_command
 from kuiper.errors import ConflictError, SpecError
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.schema import InvalidSpec, Problem, shown
@@ -168,6 +169,8 @@ def _files_of(group: str, spec: Spec, conf: Mapping[str, Any]) -> Iterator[Probl
                 remedy += ", or export KUIPER_DATA=..."
             if "download" in conf:
                 remedy += ", or write `download: true`"
+            if command := download_command(conf):
+                remedy = f"run {command}; or {remedy}"
             wrong = f"is {shown(given)}, and there is no {looked}"
             yield Problem(where, called, wrong, remedy)
 

@@ -98,7 +98,7 @@ class _TrackerThread(threading.Thread):
         try:
             self._module = _module(name)  # here: imports in two threads at once can see each other half done
         except ImportError as error:
-            self.turn_off(f"{error}; pip install 'kuiper[{name}]'")
+            self.turn_off(f"{error}; pip install {name}")
         self.start()
 
     def send(self, step: int, numbers: dict[str, float]) -> None:
