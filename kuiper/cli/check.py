@@ -80,6 +80,7 @@ def check(
                 f"  built      {built['parameters']:,} parameters, {built['samples']:,} training samples of shape "
                 f"{built['shape']} in {built['classes']} {built['unit']}, at least {built['smallest_shard']:,} per node"
             )
+            more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         print("\n".join(summary(configs[0]) + more))
     return 0
 
@@ -106,7 +107,7 @@ def summary(config: dict[str, Any]) -> list[str]:
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
         ("data", f"{_call(conf['dataset'])}, {_call(conf['partition'])}, batch {conf['batch_size']}"),
-        ("model", f"{_call(conf['model'])}, {conf['loss']}, {conf['engine']} engine"),
+        ("model", f"{_call(conf['model'])}, {_call(conf['loss'])}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
     ]
     momentum = conf.get("worker_momentum")
@@ -143,12 +144,20 @@ def _counted(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-def _call(group: dict[str, Any]) -> str:
+def _call(group: Any) -> str:
     """sgd(lr=0.1, momentum=0.9)"""
+    name = group.get("_name_", group.get("_target_")) if isinstance(group, dict) else None
+    if name is None:
+        return str(group)
     given = {key: value for key, value in group.items() if not key.startswith("_") and value is not None}
-    shown = {key: _call(value) if isinstance(value, dict) else value for key, value in given.items()}
-    arguments = ", ".join(f"{key}={value}" for key, value in shown.items())
-    return f"{group['_name_']}({arguments})" if given else group["_name_"]
+    arguments = ", ".join(f"{key}={_call(value)}" for key, value in given.items())
+    return f"{name}({arguments})" if given else name
+
+
+def _tensor_line(kind: str, sizes: dict[str, int]) -> str:
+    """Return a line with the size and the first names of the model's tensors of one kind."""
+    more = f" and {len(sizes) - 4} more" if len(sizes) > 4 else ""
+    return f"  {kind:<10} {sum(sizes.values()):,} values: {', '.join(list(sizes)[:4])}{more}"
 
 
 def _nodes(nodes: list[int]) -> str:
