@@ -2,20 +2,43 @@
 
 from __future__ import annotations
 
-import csv
 import logging
 import os
+import unicodedata
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper.errors import SpecError
+from kuiper.files.cells import warn_of_similar
+from kuiper.files.client_maps import LISTING
+from kuiper.files.messages import FileError, for_key, quote, warn
+from kuiper.files.table import read_batches
+from kuiper.files.text import is_hidden
 
 log = logging.getLogger(__name__)
+
+_MAX_CLASSES = 1 << 24
+
+
+@dataclass
+class _Paths(Sequence[Path]):
+    """Paths below a folder, made on access, because a million `Path` objects take seconds and hundreds of MB."""
+
+    folder: Path
+    names: list[str]
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    def __getitem__(self, index: Any) -> Any:
+        return _Paths(self.folder, self.names[index]) if isinstance(index, slice) else self.folder / self.names[index]
 
 
 @dataclass
@@ -23,18 +46,25 @@ class Listing:
     """Files of one set, in their order.
 
     Attributes:
-        files: their paths.
-        names: those below the folder of the set, by which a client map finds them.
+        folder: the folder of the set.
+        names: their paths below that folder, by which a client map finds them.
         labels: the class of each, a name.
         numbers: the class of each, from 0; [] where only names are known.
         clients: the client of each, a name; [] where none is known.
+        table: the file that lists them, if any.
     """
 
-    files: list[Path] = field(default_factory=list)
+    folder: Path = Path()
     names: list[str] = field(default_factory=list)
     labels: list[str] = field(default_factory=list)
     numbers: list[int] = field(default_factory=list)
     clients: list[str] = field(default_factory=list)
+    table: Path | None = None
+
+    @property
+    def files(self) -> Sequence[Path]:
+        """The full path of each file."""
+        return _Paths(self.folder, self.names)
 
     def client_numbers(self, train: Listing | None = None) -> Tensor | None:
         """Return the client (N,) int64 of each file, numbered in order of appearance; None where none is known.
@@ -49,7 +79,7 @@ class Listing:
 def listed(root: Path, part: str) -> Listing | None:
     """Read `root/client_data_mapping/PART.csv`, or `root/PART.csv`: client_id,sample_path,label_name,label_id.
 
-    Paths count from `root` or from `root/PART`. Its first line, a header, is skipped.
+    Paths count from `root` or from `root/PART`. One of label_name and label_id is enough.
 
     Returns:
         None where there is no such file.
@@ -61,25 +91,22 @@ def listed(root: Path, part: str) -> Listing | None:
     file = next(filter(Path.is_file, files), None)
     if file is None:
         return None
-    found = Listing()
-    try:
-        with file.open(newline="", encoding="utf-8") as stream:
-            rows = csv.reader(stream)
-            next(rows, None)
-            for client, path, label, number in filter(None, rows):
-                found.clients.append(client)
-                found.names.append(path)
-                found.labels.append(label)
-                found.numbers.append(int(number))
-    except (OSError, ValueError, csv.Error) as error:
-        raise SpecError(
-            f"dataset.root: {file} cannot be read: {error}",
-            "let each line be client_id,sample_path,label_name,label_id, below a header",
-        ) from error
-    if not found.names or min(found.numbers) < 0:
-        raise SpecError(f"dataset.root: {file} lists no file, or a label_id below 0", "number the classes from 0")
-    folder = root if (root / found.names[0]).exists() else root / part
-    found.files = [folder / name for name in found.names]
+    found = Listing(table=file)
+    with for_key("dataset.root"):
+        for batch in read_batches(file, LISTING):
+            if "label_name" not in batch and "label_id" not in batch:
+                raise FileError(file, "has neither a 'label_name' nor a 'label_id' column", "add one, or rename it")
+            found.clients += batch.labels("client_id", allow_empty=True)
+            found.names += batch.paths("sample_path")
+            found.numbers += batch.integers("label_id", minimum=0) if "label_id" in batch else []
+            found.labels += batch.labels(
+                "label_name" if "label_name" in batch else "label_id", allow_empty="label_id" in batch
+            )
+    warn_of_similar(found.clients, file, "client_id")
+    warn_of_similar(found.labels, file, "label_name")
+    if "\\" in found.names[0] and not any(os.path.exists(top / found.names[0]) for top in (root, root / part)):
+        found.names = [name.replace("\\", "/") for name in found.names]  # written on Windows
+    found.folder = root if os.path.exists(root / found.names[0]) else root / part
     return found
 
 
@@ -95,16 +122,15 @@ def in_folder(folder: Path, suffix: str, label_of: Callable[[str], str | None], 
         SpecError: the folder cannot be read, or has no such file.
     """
     try:
-        names = sorted(name for name in os.listdir(folder) if name.lower().endswith(suffix) and name[0] != ".")
+        names = sorted(name for name in os.listdir(folder) if name.lower().endswith(suffix) and not is_hidden(name))
     except OSError as error:
         raise SpecError(f"dataset.root: {folder} cannot be used: {error}", f"put files {form} there") from error
-    found, others = Listing(), []
+    found, others = Listing(folder), []
     for name in names:
-        label = label_of(name[: -len(suffix)])
+        label = label_of(unicodedata.normalize("NFC", name[: -len(suffix)]))
         if label is None:
             others.append(name)
             continue
-        found.files.append(folder / name)
         found.names.append(name)
         found.labels.append(label)
     if not found.files:
@@ -135,11 +161,11 @@ def by_name(train: Listing, test: Listing, classes: Sequence[str] = ()) -> tuple
     names = tuple(classes) or tuple(sorted(set(train.labels)))
     number = {name: index for index, name in enumerate(names)}
     for found in (train, test):
-        for file, label in zip(found.files, found.labels, strict=True):
+        for file, label in zip(found.names, found.labels, strict=True):
             if label not in number:
                 raise SpecError(
-                    f"dataset.root: {file} is of the class {label!r}, which is none of the {len(names)} classes"
-                    + ("" if classes else " of the training set"),
+                    f"dataset.root: {found.folder / file} is of the class {label!r}, "
+                    f"which is none of the {len(names)} classes" + ("" if classes else " of the training set"),
                     "give both sets the same classes",
                 )
     labels = [torch.tensor([number[label] for label in found.labels]) for found in (train, test)]
@@ -147,10 +173,40 @@ def by_name(train: Listing, test: Listing, classes: Sequence[str] = ()) -> tuple
 
 
 def by_number(train: Listing, test: Listing) -> tuple[Tensor, Tensor, tuple[str, ...]]:
-    """Return the same from the numbers in CSV files; a number that no file has is the name of its class."""
+    """Return the same from the numbers in CSV files; a number that no file has is the name of its class.
+
+    Raises:
+        SpecError: the two files number a class differently, or a number is too large to be a class.
+    """
+    if not train.numbers or not test.numbers:
+        return by_name(train, test)
+    _require_same_numbers(train, test)
     called = dict(zip(train.numbers + test.numbers, train.labels + test.labels, strict=True))
+    if max(called) >= _MAX_CLASSES:
+        table = train.table if max(called) in train.numbers else test.table
+        raise SpecError(f"dataset.root: {table} has the label_id {max(called)}", "number the classes from 0")
     names = tuple(called.get(number, str(number)) for number in range(max(called) + 1))
     return torch.tensor(train.numbers), torch.tensor(test.numbers), names
+
+
+def _require_same_numbers(train: Listing, test: Listing) -> None:
+    """Compare the classes of two listings. Classes may share a name, as ImageNet's two cranes do."""
+    pairs, test_pairs = (dict.fromkeys(zip(one.labels, one.numbers, strict=True)) for one in (train, test))
+    name_of, numbers_of = {number: name for name, number in pairs}, defaultdict(list)
+    for name, number in pairs:
+        numbers_of[name].append(number)
+    new = [pair for pair in test_pairs if pair not in pairs]
+    for name, number in new:
+        if name in numbers_of and (number in name_of or len(numbers_of[name]) == 1):
+            raise SpecError(
+                f"dataset.root: {quote(name)} is {numbers_of[name][0]} in {train.table} and {number} in {test.table}",
+                "give each class the same label_id in both files, or remove that column from both",
+            )
+    for table, found in ((train.table, list(pairs)), (test.table, new)):
+        for name, number in found:
+            if name_of.get(number, name) != name:
+                warn(table, f"label_id {number} is both {quote(name)} and {quote(name_of[number])}; they are one class")
+                break
 
 
 def require_memory(samples: int, values: int, remedy: str) -> None:
@@ -172,4 +228,4 @@ def require_memory(samples: int, values: int, remedy: str) -> None:
 
 def as_array(names: Sequence[str]) -> np.ndarray:
     """Return names as an array (N,) that can be indexed with one."""
-    return np.array(names, dtype=str)
+    return np.array(names, dtype=object)

@@ -13,6 +13,8 @@ from kuiper.data._scale import standardise
 from kuiper.data.cifar import CIFAR10
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.errors import SpecError
+from kuiper.files.messages import for_key
+from kuiper.files.text import read_lines
 from kuiper.user_paths import in_full
 
 _FORM = "ID__TAG.jpg"
@@ -94,13 +96,8 @@ def _pixels(train: Listing, test: Listing, size: int) -> np.ndarray:
 
 def _tags(file: Path) -> dict[str, None]:
     """Return the lines of `classTags`, in their order."""
-    try:
-        tags = dict.fromkeys(filter(None, map(str.strip, file.read_text(encoding="utf-8").splitlines())))
-    except (OSError, ValueError) as error:
-        raise SpecError(
-            f"dataset.root: {file} cannot be read: {error}", "write the tag of one class on each line"
-        ) from error
-    return tags
+    with for_key("dataset.root"):
+        return dict.fromkeys(read_lines(file))
 
 
 def _tag_among(tags: dict[str, None]) -> Callable[[str], str | None]:

@@ -5,9 +5,8 @@ Letters: N training samples, n nodes, C clients.
 
 from __future__ import annotations
 
-import csv
 import logging
-import pickle
+import unicodedata
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -15,9 +14,12 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from kuiper import plain_pickle
 from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
+from kuiper.files.cells import warn_of_similar
+from kuiper.files.client_maps import map_batches, pickled_map
+from kuiper.files.messages import for_key, quote, warn
+from kuiper.files.pickles import is_pickle
 from kuiper.user_paths import in_full
 
 log = logging.getLogger(__name__)
@@ -73,26 +75,28 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
     """Return a data set whose training samples belong to the clients that a file names.
 
     Args:
-        path: of the map, in full. `*.csv`: client_id,sample_path,label_name,label_id below a header, where clients
-            are numbered as they appear. Any other file: a pickle {sample name: client number}; nothing in it is run.
+        path: of the map, in full. A table with the columns client_id and sample_path, where clients are numbered
+            as they appear; or a pickle {sample name: client number}, of which nothing is run.
             A sample is found by its path below the training set, its file name, that without its suffix, or the part
-            before `__`. Where a data set has no names, row i of a CSV is sample i.
+            before `__`. Where a data set has no names, row i of a table is sample i.
 
     Raises:
         SpecError: the file cannot be read, is no map, or has none of the samples; `path` is relative.
     """
     file = in_full("path", path, "partition")
-    names, numbers = _read_csv(file) if file.suffix.lower() == ".csv" else _read_pickle(file)
+    with for_key("partition.path"):
+        pickled = is_pickle(file)
+        names, numbers = _read_pickle(file) if pickled else _read_table(file, data.train_names is not None)
     total = len(data.train_x)
     if data.train_names is None:
-        if len(numbers) != total or file.suffix.lower() != ".csv":
+        if len(numbers) != total or pickled:
             raise SpecError(
                 f"partition.path: {file} has {len(numbers)} samples, and the data set {total}, without names",
                 "give a CSV with one row for each training sample, in their order",
             )
         clients = numbers
     else:
-        client_of = dict(zip(names, numbers.tolist(), strict=True))
+        client_of = _by_sample(names, numbers.tolist(), file)
         clients = np.array([_client(name, client_of) for name in data.train_names.tolist()], np.int64)
     lost = int((clients == NOBODY).sum())
     if lost == total:
@@ -106,38 +110,43 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
     return replace(data, train_clients=torch.from_numpy(clients), test_clients=None)
 
 
+def _portable(name: str) -> str:
+    """Return a path in one spelling, whether Linux, macOS or Windows wrote it."""
+    return unicodedata.normalize("NFC", name).replace("\\", "/").removeprefix("./")
+
+
+def _by_sample(names: list[str], clients: list[int], file: Path) -> dict[str, int]:
+    client_of = dict(zip(map(_portable, names), clients, strict=True))
+    if len(client_of) < len(names):
+        shared = [name for name, client in zip(names, clients, strict=True) if client_of[_portable(name)] != client]
+        if shared:
+            warn(file, f"gives samples such as {quote(shared[0])} to several clients; the last row counts")
+    return client_of
+
+
 def _client(name: str, client_of: Mapping[str, int]) -> int:
+    name = _portable(name)
     file = name.rpartition("/")[2]
     stem = file.rpartition(".")[0] or file
     forms = (name, file, stem, stem.partition("__")[0])
     return next((client_of[form] for form in forms if form in client_of), NOBODY)
 
 
-def _read_csv(file: Path) -> tuple[list[str], np.ndarray]:
+def _read_table(file: Path, with_names: bool) -> tuple[list[str], np.ndarray]:
     """Names of samples, and their clients (rows,), numbered in the order of their appearance."""
     number: dict[str, int] = {}
     names, clients = [], []
-    try:
-        with file.open(newline="", encoding="utf-8") as stream:
-            rows = csv.reader(stream)
-            next(rows, None)
-            for row in filter(None, rows):
-                names.append(row[1])
-                clients.append(number.setdefault(row[0], len(number)))
-    except (OSError, ValueError, IndexError, csv.Error) as error:
-        raise SpecError(f"partition.path: {file} cannot be read: {error}", _FORMAT) from error
-    if not names:
-        raise SpecError(f"partition.path: {file} has no sample", _FORMAT)
+    for batch in map_batches(file, with_names):
+        names += batch.paths("sample_path") if with_names else []
+        clients += [number.setdefault(client, len(number)) for client in batch.labels("client_id", allow_empty=True)]
+    warn_of_similar(number, file, "client_id")
     return names, np.array(clients, np.int64)
 
 
 def _read_pickle(file: Path) -> tuple[list[str], np.ndarray]:
     """Names of samples, and their clients (entries,), numbered in their order."""
-    try:
-        content = plain_pickle.loads(file.read_bytes())
-    except (OSError, pickle.UnpicklingError) as error:
-        raise SpecError(f"partition.path: {file} cannot be read: {error}", _FORMAT) from error
-    if not isinstance(content, dict) or not content or not all(type(each) is int for each in content.values()):
+    content = pickled_map(file)
+    if not content or not all(type(each) is int for each in content.values()):
         raise SpecError(f"partition.path: {file} holds no {{sample name: client number}}", _FORMAT)
     numbers = np.unique(np.array(list(content.values()), np.int64), return_inverse=True)[1]
     return [str(name) for name in content], numbers

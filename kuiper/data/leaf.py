@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
+from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,9 @@ from kuiper.data._scale import as_float32, standardise
 from kuiper.data.dataset import Dataset
 from kuiper.data.tokens import SPECIAL, UNKNOWN, Vocabulary, padded
 from kuiper.errors import SpecError
+from kuiper.files.messages import for_key, quote, warn
+from kuiper.files.records import read_json
+from kuiper.files.text import suffix, visible_files
 from kuiper.user_paths import in_full
 
 LETTERS = "\n !\"&'(),-.0123456789:;>?ABCDEFGHIJKLMNOPQRSTUVWXYZ[]abcdefghijklmnopqrstuvwxyz}"
@@ -69,15 +72,21 @@ def _read(folder: Path, name: str, number: dict[str, int]) -> tuple[list[Any], l
     x: list[Any] = []
     y: list[Any] = []
     owners: list[np.ndarray] = []
-    files = sorted(folder.glob("*.json"))
+    files = [file for file in visible_files(folder) if suffix(file) == ".json"] if folder.is_dir() else []
     if not files:
         raise SpecError(f"dataset.root: {folder} has no .json file", "point dataset.root at LEAF's folder data")
     for file in files:
+        unknown: list[str] = []
         try:
-            content = json.loads(file.read_bytes())["user_data"]
+            with for_key("dataset.root"):
+                content = read_json(file)["user_data"]
             for user, samples in content.items():
                 if len(samples["x"]) != len(samples["y"]):
                     raise ValueError(f"{user} has {len(samples['x'])} x and {len(samples['y'])} y")
+                if name == "shakespeare":
+                    samples = _known_letters(user, samples, unknown)
+                elif odd := [one for one in samples["y"] if isinstance(one, int | float) and (one < 0 or one % 1)]:
+                    raise ValueError(f"{user} has the label {odd[0]}, and classes are integers from 0")
                 # Lists of Python's numbers would take eight times the memory.
                 x += list(np.array(samples["x"], np.float32)) if name in ("femnist", "synthetic") else samples["x"]
                 y += samples["y"]
@@ -86,7 +95,20 @@ def _read(folder: Path, name: str, number: dict[str, int]) -> tuple[list[Any], l
             raise SpecError(
                 f"dataset.root: {file} cannot be read: {error}", "let LEAF's preprocess.sh write it again"
             ) from error
+        if unknown:
+            warn(
+                file, f"left out {len(unknown)} samples whose target is not one of LEAF's letters, such as {unknown[0]}"
+            )
+    if not y:
+        raise SpecError(f"dataset.root: {folder} has no samples", "let LEAF's preprocess.sh write it again")
     return x, y, torch.from_numpy(np.concatenate(owners))
+
+
+def _known_letters(user: str, samples: dict[str, Any], unknown: list[str]) -> dict[str, Any]:
+    """Return a user's samples whose target has a class, and describe the others in `unknown`."""
+    known = [not isinstance(one, str) or (len(one) == 1 and one in LETTERS) for one in samples["y"]]
+    unknown += [f"{quote(one)} of user {quote(user)}" for one, ok in zip(samples["y"], known, strict=True) if not ok]
+    return {key: list(compress(samples[key], known)) for key in ("x", "y")}
 
 
 def _images(train: list[Any], test: list[Any], length: int, words: int) -> Inputs:

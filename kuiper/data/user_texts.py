@@ -12,6 +12,8 @@ from kuiper.data.dataset import IGNORED, Dataset
 from kuiper.data.masking import hide
 from kuiper.data.tokens import Tokenizer, Vocabulary, padded
 from kuiper.errors import SpecError
+from kuiper.files.messages import for_key
+from kuiper.files.text import read_text, visible_files
 from kuiper.models._shapes import PADDING
 from kuiper.user_paths import in_full
 
@@ -68,13 +70,8 @@ def user_texts(
 
 def _texts(folder: Path) -> list[str]:
     """Read all files of a folder but hidden ones, in the order of their names."""
-    try:
-        files = sorted(path for path in folder.iterdir() if path.is_file() and not path.name.startswith("."))
-        texts = [path.read_text(encoding="utf-8", errors="replace") for path in files]
-    except OSError as error:
-        raise SpecError(
-            f"dataset.root: {folder} cannot be used: {error}", "put one text file for each user there"
-        ) from error
+    with for_key("dataset.root"):
+        texts = [read_text(path, replace=True) for path in visible_files(folder)]
     if not texts:
         raise SpecError(f"dataset.root: {folder} has no file", "put one text file for each user there")
     return texts

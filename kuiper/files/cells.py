@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,6 +26,7 @@ class Origin:
         mark: the decimal mark that the first rows show, or "".
         has_lines: False if positions are row numbers, as in Parquet.
         marks: the decimal mark of each column, once a cell has shown it.
+        gaps: the columns whose empty cells have been reported.
     """
 
     path: str | Path
@@ -33,6 +34,7 @@ class Origin:
     mark: str = ""
     has_lines: bool = True
     marks: dict[str, str] = field(default_factory=dict)
+    gaps: set[str] = field(default_factory=set)
 
 
 @dataclass
@@ -76,10 +78,16 @@ class Table:
         """Return a column of identifiers, such as classes or clients, in the form that `label` gives them.
 
         Equal labels of a batch are one object, so a long column takes little memory.
+
+        Args:
+            allow_empty: return "" for an empty cell, with a warning, instead of raising an error.
         """
         cells = self._strings(name)
         cleaned = {cell: label(cell) for cell in set(cells)}
         labels = list(map(cleaned.__getitem__, cells))
+        if allow_empty and name not in self.origin.gaps and "" in cleaned.values():
+            self.origin.gaps.add(name)
+            warn(self.location(labels.index("")), f"{name} is empty; all rows without one count as having the same")
         return labels if allow_empty else self._filled(name, labels)
 
     def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
@@ -95,16 +103,18 @@ class Table:
                     return values
         return [self._number(row, name, mark, missing) for row in range(len(cells))]
 
-    def integers(self, name: str) -> list[int]:
+    def integers(self, name: str, *, minimum: int = -(2**63)) -> list[int]:
         """Return a column of whole numbers that fit int64. They may be written as 12, 12.0 or 1.2e1."""
         with suppress(ValueError):
             whole = list(map(int, self._strings(name)))
-            if max(map(abs, whole), default=0) < 2**63:
+            if minimum <= min(whole) and max(whole) < 2**63:
                 return whole
         values = self.numbers(name)
         for row, value in enumerate(values):
             if not value.is_integer() or abs(value) >= 2**53:
                 raise self.error(row, name, "which is too large" if value.is_integer() else "but must be an integer")
+            if value < minimum:
+                raise self.error(row, name, f"but must be at least {minimum}")
         return list(map(int, values))
 
     def _number(self, row: int, name: str, mark: str, missing: float | None) -> float:
@@ -146,7 +156,7 @@ def label(text: str) -> str:
     return text[:-2] if _WHOLE_FLOAT.fullmatch(text) else text
 
 
-def warn_of_similar(labels: Sequence[str], location: object, name: str) -> None:
+def warn_of_similar(labels: Iterable[str], location: object, name: str) -> None:
     """Warn if two labels differ only in letter case, character width or a final period. They stay distinct."""
     seen: dict[str, str] = {}
     for one in dict.fromkeys(labels):

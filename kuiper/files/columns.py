@@ -33,6 +33,7 @@ class Columns:
         layouts: column orders to assume, with a warning, where names are not recognized; one per table width.
         others: also read every other named column, under its name in the file.
         ignore_rest: if the columns come first in the file, ignore whatever follows them in a row.
+        unused: names of columns that are not read, and that must not be taken for another column by position.
     """
 
     required: Sequence[str] = ()
@@ -41,6 +42,7 @@ class Columns:
     layouts: Sequence[Sequence[str]] = ()
     others: bool = False
     ignore_rest: bool = False
+    unused: Sequence[str] = ()
 
     def matches(self, header: Sequence[str]) -> dict[str, list[int]]:
         """Return the positions at which `header` names each column. An exact name wins over other spellings."""
@@ -94,6 +96,7 @@ class Columns:
         for layout in self.layouts:
             fits = len(layout) == len(positions) or (self.ignore_rest and len(layout) < len(positions))
             assumed = dict(zip(layout, positions, strict=False))
-            if fits and found.items() <= assumed.items():
+            names = {fold(first_row[at]) for at in assumed.values()}
+            if fits and found.items() <= assumed.items() and names.isdisjoint(map(fold, self.unused)):
                 return {name: at for name, at in assumed.items() if name not in found}
         return {}

@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TextIO
 
 from kuiper.files import numerals
 from kuiper.files.cells import Origin, Table
@@ -15,52 +16,61 @@ from kuiper.files.messages import FileError, quote, warn
 from kuiper.files.text import open_text
 
 MAX_BATCH_CELLS = 1 << 19
+_UNIT = re.compile(r"\s*(-?|ms|s|kbit/s|\(\D{1,12}\)|\[\D{1,12}\])\s*")
 _TOTAL = re.compile(r"\s*((grand )?totals?|sum):?\s*", re.IGNORECASE)
 
 
 def batches(path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
     """Yield the rows of a file in batches of at most `size`."""
     with open_text(path) as stream:
-        dialect, sample, has_header = detect(stream, columns, path)
-        start, first = sample[0]
-        positions = columns.locate(first[: width(first)], f"{path}:{start}", has_header)
-        header, expected, needed = first if has_header else None, len(first), max(positions.values(), default=0) + 1
-        ignore_rest = columns.ignore_rest and needed == len(positions)
-        numbers = (cells[at] for _, cells in sample[has_header:] for at in positions.values() if at < len(cells))
-        origin = Origin(path, dialect.separator, numerals.decimal_mark(numbers))
-        size = max(1, min(size, MAX_BATCH_CELLS // max(expected, 1)))
-        lines: list[int] = []
-        rows: list[Sequence[str]] = []
+        yield from stream_batches(stream, path, columns, size)
 
-        def batch() -> Table:
-            return Table(origin, {name: [row[at] for row in rows] for name, at in positions.items()}, lines)
 
-        for line, cells in dialect.rows(stream, path):
-            if line < start + has_header:
-                if line < start and not has_header:
-                    warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
+def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
+    """Yield the batches of a seekable stream that holds the text of the file `path`."""
+    dialect, sample, has_header = detect(stream, columns, path)
+    start, first = sample[0]
+    positions = columns.locate(first[: width(first)], f"{path}:{start}", has_header)
+    header, expected, needed = first if has_header else None, len(first), max(positions.values(), default=0) + 1
+    ignore_rest = columns.ignore_rest and needed == len(positions)
+    numbers = (cells[at] for _, cells in sample[has_header:] for at in positions.values() if at < len(cells))
+    origin = Origin(path, dialect.separator, numerals.decimal_mark(numbers))
+    size = max(1, min(size, MAX_BATCH_CELLS // max(expected, 1)))
+    lines: list[int] = []
+    rows: list[Sequence[str]] = []
+
+    def batch() -> Table:
+        return Table(origin, {name: [row[at] for row in rows] for name, at in positions.items()}, lines)
+
+    for line, cells in dialect.rows(stream, path):
+        if line < start + has_header:
+            if line < start and not has_header:
+                warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
+            continue
+        if line == start + 1 and has_header and expected > 1 and all(map(_UNIT.fullmatch, cells)):
+            warn(f"{path}:{line}", f"skipped a row of units, {quote(cells)}; values are not converted")
+            continue
+        if cells == header and not all(map(numerals.is_number, cells)) and expected > 1:
+            continue  # files that were concatenated
+        if len(cells) != expected:
+            if len(cells) == 1 and cells[0].startswith(("# ", "```")):
                 continue
-            if cells == header and not all(map(numerals.is_number, cells)) and expected > 1:
-                continue  # files that were concatenated
-            if len(cells) != expected:
-                if len(cells) == 1 and cells[0].startswith(("# ", "```")):
-                    continue
-                if len(cells) < needed or (width(cells) > expected and not ignore_rest):
-                    raise FileError(
-                        f"{path}:{line}",
-                        f"has {len(cells)} columns, but line {start} has {expected}",
-                        f"give every row the same columns, and quote values that contain {dialect.separator!r}",
-                    )
-            if len(rows) == size:
-                yield batch()
-                lines, rows = [], []
-            lines.append(line)
-            rows.append(tuple(cells))  # unlike lists, tuples of strings do not burden the garbage collector
-        if rows and _ends_with_totals(rows, origin.mark or "."):
-            rows.pop()
-            warn(f"{path}:{lines.pop()}", "skipped a row of totals")
-        if rows:
+            if len(cells) < needed or (width(cells) > expected and not ignore_rest):
+                raise FileError(
+                    f"{path}:{line}",
+                    f"has {len(cells)} columns, but line {start} has {expected}",
+                    f"give every row the same columns, and quote values that contain {dialect.separator!r}",
+                )
+        if len(rows) == size:
             yield batch()
+            lines, rows = [], []
+        lines.append(line)
+        rows.append(tuple(cells))  # unlike lists, tuples of strings do not burden the garbage collector
+    if rows and _ends_with_totals(rows, origin.mark or "."):
+        rows.pop()
+        warn(f"{path}:{lines.pop()}", "skipped a row of totals")
+    if rows:
+        yield batch()
 
 
 def _ends_with_totals(rows: Sequence[Sequence[str]], mark: str) -> bool:

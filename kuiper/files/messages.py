@@ -22,7 +22,7 @@ class FileError(SpecError):
     """
 
     def __init__(self, location: object, cause: str = "", remedy: str = "") -> None:
-        super().__init__(f"{location}: {cause}", remedy)
+        super().__init__(f"{location}{' ' if cause.startswith('cannot be') else ': '}{cause}", remedy)
         self.location, self.cause = str(location), cause
 
 

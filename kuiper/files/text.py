@@ -48,6 +48,12 @@ def read_text(path: str | Path, *, replace: bool = False) -> str:
         return unicodedata.normalize("NFC", decode(stream.read(), path, replace=replace))
 
 
+def read_lines(path: str | Path) -> list[str]:
+    """Return the entries of a list with one per line, without surrounding spaces, blank lines and code fences."""
+    lines = (line.strip().lstrip("\ufeff") for line in read_text(path).splitlines())
+    return [line for line in lines if line and not line.startswith("```")]
+
+
 def decode(data: bytes, name: object, *, replace: bool = False) -> str:
     """Decode the bytes of the file `name` as `read_text` does, but keep accents as they are, as paths require."""
     stream = io.BytesIO(data)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import csv
-import pickle
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from kuiper import plain_pickle
 from kuiper.errors import SpecError
+from kuiper.files.client_maps import client_sizes
+from kuiper.files.messages import FileError
+from kuiper.files.text import visible_files
 from kuiper.user_paths import expanded
 
 
@@ -31,21 +31,15 @@ def clients_of_map(path: str, low: int | None, high: int | None) -> int:
 
 
 def samples_by_client(path: str) -> Counter[Any]:
-    """Return how many samples each client has in a map, a CSV or a pickle.
+    """Return how many samples each client has in a map, a table or a pickle.
 
     Raises:
         SpecError: the file is not here, or cannot be read.
     """
-    file = Path(expanded(path))
     try:
-        if file.suffix.lower() == ".csv":
-            with file.open(newline="", encoding="utf-8") as stream:
-                rows = csv.reader(stream)
-                next(rows, None)
-                return Counter(row[0] for row in rows if row)
-        return Counter(plain_pickle.loads(file.read_bytes()).values())
-    except (OSError, ValueError, TypeError, AttributeError, csv.Error, pickle.UnpicklingError) as error:
-        raise _unread(file, error) from error
+        return client_sizes(Path(expanded(path)))
+    except FileError as error:
+        raise _unread(error) from error
 
 
 def users_of_texts(root: str) -> int:
@@ -54,13 +48,14 @@ def users_of_texts(root: str) -> int:
     Raises:
         SpecError: the folder is not here.
     """
-    folder = Path(expanded(root)) / "train"
     try:
-        return sum(1 for file in folder.iterdir() if file.is_file() and not file.name.startswith("."))
-    except OSError as error:
-        raise _unread(folder, error) from error
+        return len(visible_files(Path(expanded(root)) / "train"))
+    except FileError as error:
+        raise _unread(error) from error
 
 
-def _unread(path: Path, error: Exception) -> SpecError:
-    why = error.strerror if isinstance(error, OSError) else str(error)
-    return SpecError(f"{path} cannot be read here ({why})", "write `num_workers: ...`, the number of clients")
+def _unread(error: FileError) -> SpecError:
+    if not isinstance(error.__cause__, OSError):
+        return SpecError(error.message, error.remedy)
+    why = error.__cause__.strerror or error.__cause__
+    return SpecError(f"{error.location} cannot be read here ({why})", "write `num_workers: ...`, the number of clients")

@@ -61,7 +61,7 @@ WRONG = {
     "no class tags": ("openimage", lambda root: (root / "classTags").unlink(), "classTags cannot be read"),
     "an image of the list is gone": ("femnist", lambda root: (root / "train/writer_3_7.png").unlink(), "writer_3_7.png"),
     "a list without numbers": (
-        "femnist", lambda root: (root / "client_data_mapping/train.csv").write_text("a,b,c,d\nx,y,z,w\n"), "train.csv cannot be read"),
+        "femnist", lambda root: (root / "client_data_mapping/train.csv").write_text("a,b,c,d\nx,y,z,w\n"), "train.csv:2: label_id is 'w'"),
     "another rate": ("google_speech", lambda root: write_wav(root / "train/yes_a_nohash_0.wav", rate=8000), "at 8000 Hz; 1 of 16 at 16000"),
     "no wav": ("google_speech", lambda root: (root / "train/yes_a_nohash_0.wav").write_bytes(b"RIFF"), "yes_a_nohash_0.wav cannot be read"),
     "a word of the test set alone": ("google_speech", lambda root: write_wav(root / "test/cat_a_nohash_0.wav"), "'cat'"),

@@ -1,0 +1,69 @@
+"""Files that assign samples to clients: client maps, sample listings and counts per class."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from kuiper.files.cells import warn_of_similar
+from kuiper.files.messages import FileError
+from kuiper.files.pickles import is_pickle, read_pickle
+from kuiper.files.table import Columns, Table, read_batches
+
+ALIASES = {
+    "client_id": ("client", "user_id", "user"),
+    "sample_path": ("data_path", "file_path", "image_path", "path", "file_name", "file"),
+    "label_name": ("class_name",),
+    "label_id": ("class_id",),
+    "samples": ("num_samples", "count"),
+}
+_FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
+_COUNTS = ("client_id", "label_name", "samples")
+LISTING = Columns(_FEDSCALE[:2], _FEDSCALE[2:], ALIASES, layouts=[_FEDSCALE, _FEDSCALE[:3]])
+
+
+def map_batches(path: Path, with_paths: bool) -> Iterator[Table]:
+    """Yield the column `client_id` of a client map, and `sample_path` if asked."""
+    names = _FEDSCALE[: 1 + with_paths]
+    return read_batches(path, Columns(names, (), ALIASES, [names], ignore_rest=True, unused=_FEDSCALE[len(names) :]))
+
+
+def pickled_map(path: Path) -> dict[Any, Any]:
+    """Return a client map in Oort's format, {sample name: client}."""
+    content = read_pickle(path, "client map")
+    if not isinstance(content, dict) or not all(isinstance(one, int | float | str) for one in content.values()):
+        raise FileError(path, "holds no {sample name: client number}", "docs/files.md shows the formats")
+    return content
+
+
+def client_sizes(path: Path) -> Counter[Any]:
+    """Return the number of samples of each client in a client map or a listing."""
+    if is_pickle(path):
+        return Counter(pickled_map(path).values())
+    sizes: Counter[Any] = Counter()
+    for batch in map_batches(path, with_paths=False):
+        sizes.update(batch.labels("client_id", allow_empty=True))
+    warn_of_similar(sizes, path, "client_id")
+    return sizes
+
+
+def class_counts(path: Path) -> dict[str, Counter[str]]:
+    """Return the number of samples by client and class, from a table of counts or a table with a row per sample."""
+    columns = Columns(_COUNTS[:2], ("samples", "sample_path", "label_id"), ALIASES, layouts=[_COUNTS, _FEDSCALE])
+    counts: dict[str, Counter[str]] = {}
+    for batch in read_batches(path, columns):
+        if len(batch.columns) == len(columns.required):
+            raise FileError(path, "has neither a 'samples' nor a 'sample_path' column", "add one, or rename it")
+        is_map = "samples" not in batch or ("sample_path" in batch and "label_id" in batch)
+        samples = [1] * len(batch) if is_map else batch.integers("samples", minimum=0)
+        clients, names = (batch.labels(name, allow_empty=is_map) for name in columns.required)
+        for client, name, number in zip(clients, names, samples, strict=True):
+            if client not in counts:
+                counts[client] = Counter()
+            if number:
+                counts[client][name] += number
+    warn_of_similar(counts, path, "client_id")
+    warn_of_similar((name for classes in counts.values() for name in classes), path, "label_name")
+    return counts
