@@ -1,7 +1,7 @@
 """Write the parts of docs/ that repeat what the code says: `python -m docs.generate`.
 
-docs/choices.md and docs/verbs.md are written whole. In docs/spec.md the lines between `<!-- keys of NAME -->` and
-`<!-- end -->` are: the table of the keys of that name in kuiper/spec/schema.py.
+docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between `<!-- keys of NAME -->`
+and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
 """
 
 from __future__ import annotations
@@ -30,27 +30,32 @@ COMMON = ("json", "quiet", "verbose", "help")
 def pages() -> dict[str, str]:
     """Return name -> text of the pages that are generated, in whole or in part."""
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
-    return {"choices.md": choices_page(), "verbs.md": verbs_page(), "spec.md": spec}
+    return {"choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
 
 
 def choices_page() -> str:
     """Return the page of all groups and their choices."""
-    head = """# What a spec can choose
+    head = """# Choices
 
-A group is set in `job_conf` to one of its choices: `aggregator: median`, or with parameters
-`aggregator: {multi_krum: {m: 5}}`. `pre_aggregator` takes a list. n is the number of rows that reach a rule, d their
-length, f the number of Byzantine rows that the rule is told to expect. `kuiper choices GROUP` prints the same."""
+Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`, or add parameters, as in
+`aggregator: {multi_krum: {m: 5}}`. `pre_aggregator` takes a list. `kuiper choices GROUP` prints the same information.
+
+In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
+updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains the columns "acts on" and "attacks on".
+Parameters are shown with their defaults."""
     tables = [f"## {group}\n\n{choices.group_markdown(group)}" for group in choices.groups()]
     return "\n\n".join([GENERATED, head, choices.groups_markdown(), *tables]) + "\n"
 
 
 def verbs_page() -> str:
     """Return the page of all verbs with their arguments and options."""
-    head = """# Verbs
+    head = """# Commands
 
-`kuiper VERB --help` prints the same. Without an installed `kuiper`, write `python manager.py VERB`. JOB is a job's name
-(its newest run, or one run per seed) or a run id. Every verb also takes `--json` (print JSON and nothing else on
-standard output), `-q` (print only what was asked for), `-v` (show the traceback of an error) and `-h`."""
+Run a command as `kuiper COMMAND` or `python manager.py COMMAND`. JOB is a run id, a job name (its latest run) or a
+study name (all its jobs).
+
+Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
+and `-h` for help. See also the [exit codes](reliability.md#exit-codes)."""
     verbs = command().commands
     return "\n\n".join([GENERATED, head, *(verb(name, verbs[name]) for name in VERBS)]) + "\n"
 
@@ -62,7 +67,7 @@ def verb(name: str, command: Any) -> str:
         record = parameter.get_help_record(typer.Context(command))
         if record and parameter.name not in (*COMMON, "as_json"):
             rows.append([f"`{record[0]}`", record[1]])
-    return "\n\n".join([f"## {name}", about, *([table(["argument or option", "does"], rows)] if rows else [])])
+    return "\n\n".join([f"## {name}", about, *([table(["Argument or option", "Description"], rows)] if rows else [])])
 
 
 def keys(name: str) -> str:
@@ -73,7 +78,7 @@ def keys(name: str) -> str:
         default = defaults[key] if name == "VALUES" else one.default
         shown = "required" if one.required or default == MISSING else f"`{written(default)}`"
         rows.append([f"`{key}`", one.doc, schema.expects(one), shown])
-    return table(["key", "is", "type and bounds", "default"], rows) + "\n"
+    return "\n" + table(["Key", "Description", "Allowed values", "Default"], rows) + "\n\n"
 
 
 def written(value: Any) -> str:
