@@ -29,8 +29,8 @@ HERE = Path(__file__).parent
 HOSTS = 200
 PHASES = {
     "reached": "connected",
-    "python": "looked at",
-    "code": "with the code",
+    "python": "checked",
+    "code": "sent the code",
     "staged": "staged",
     "worker": "started",
     "RUNNING": "running",
@@ -105,7 +105,7 @@ def table(title: str, result: dict[str, Any], hosts: int) -> list[str]:
     """Return the rows of one submit, status and stop."""
     rows = [
         f"{title}:", "",
-        "| | seconds | CPU seconds of the submitter | its processes | connections a host | kB a host |",
+        "| | seconds | CPU seconds of the submitter | subprocesses | connections per host | kB per host |",
         "|---|---|---|---|---|---|",
     ]  # fmt: skip
     for name, part in result["parts"].items():
@@ -127,7 +127,7 @@ def main(hosts: int) -> int:
             known.write_text(lab.known_hosts())
             conf = write_spec(lab, "many", hosts)
             lines = [f"{hosts} hosts on {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} before.", ""]
-            for title in ("First submit", "With the code there"):
+            for title in ("First submit", "With the code already on the hosts"):
                 with counted(lab) as most:
                     words = [sys.executable, "-m", "evals.hosts.run", "measure", str(conf)]
                     done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True)

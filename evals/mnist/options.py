@@ -34,7 +34,7 @@ def seconds_a_step(run_dir: Path) -> str:
 
 def precision() -> Iterator[str]:
     """A parameter server with ten workers and the CNN of 431,080 parameters."""
-    yield "| precision | row_dtype | test accuracy, % | bytes in, a step | seconds a step |"
+    yield "| precision | row_dtype | test accuracy, % | bytes received per step | seconds per step |"
     yield "|---|---|---|---|---|"
     for computed in ("float32", "bfloat16"):
         for sent in DTYPES:

@@ -83,7 +83,7 @@ def main() -> None:
         spread = f" ± {statistics.stdev(found):.2f}" if len(found) > 1 else ""
         rows.append(f"| {name} | {statistics.mean(found):.2f}{spread} | {runs[0][1]:,.0f} |")
         print(rows[-1], flush=True)
-    head = ["| run | test accuracy, % | rows, MB |", "|---|---|---|"]
+    head = ["| run | test accuracy, % | updates, MB |", "|---|---|---|"]
     table = [*head, *rows, "", f"Seeds {arguments.seeds}; {machine()}."]
     (HERE / "results.md").write_text("\n".join(table) + "\n")
 

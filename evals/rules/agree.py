@@ -19,12 +19,12 @@ SAME = 1e-3
 BYZFL = {"krum": "krum, variant byzfl", "multi_krum": "multi_krum, variant byzfl"}
 """What the pairs say; the same rules without a variant come after."""
 CDIST = (
-    "of over 25 rows ByzFL has distances from torch.cdist, which multiplies uncentred float32 rows: far "
-    "from zero it takes others"
+    "above 25 inputs, torch.cdist in ByzFL multiplies uncentred float32 values; far "
+    "from zero, rounding changes the selection"
 )
 WHY = {
     "krum": "paper: n - f - 2 neighbours; ByzFL: n - f - 1",
-    "multi_krum": "paper: n - f - 2 neighbours, n - f - 2 rows (AggregaThor's); ByzFL: n - f - 1, and n - f",
+    "multi_krum": "paper: n - f - 2 neighbours, mean of n - f - 2 (as AggregaThor); ByzFL: n - f - 1, and n - f",
     "krum, variant byzfl": CDIST,
     "multi_krum, variant byzfl": CDIST,
     "monna": CDIST,
@@ -38,11 +38,11 @@ WHY = {
 def main() -> None:
     shifted = [f"n = {n}, f = {f}" + (f", all {by:+g}" if by else "") for n, f, by in CASES]
     lines = [
-        "The largest difference between kuiper and ByzFL 0.0.11, as a part of the largest entry of the "
-        f"result: normal rows, d = {D:,}, float32,",
-        "f of them moved away. Written by `python -m evals.rules.agree`.",
+        "The largest difference between kuiper and ByzFL 0.0.11, relative to the largest entry of the "
+        f"result: Gaussian inputs, d = {D:,}, float32,",
+        "with f outliers. Written by `python -m evals.rules.agree`.",
         "",
-        f"| rule | {' | '.join(shifted)} | |",
+        f"| aggregator | {' | '.join(shifted)} | |",
         "|---" * (len(CASES) + 2) + "|",
     ]
     for name, said in [
@@ -54,7 +54,7 @@ def main() -> None:
         why = WHY[said] if differs or name == "bucketing" else ""
         lines.append(f"| {said} | {' | '.join(map(_shown, apart))} | {why} |")
         print(lines[-1], flush=True)
-    lines += ["", "ByzFL returns float32 whatever it is given, and its Clipping and ARC change their input."]
+    lines += ["", "ByzFL returns float32 for any input dtype, and its Clipping and ARC change their input."]
     (Path(__file__).parent / "agreement.md").write_text("\n".join(lines) + "\n")
 
 

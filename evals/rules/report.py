@@ -22,9 +22,9 @@ def report(found: dict[str, Any], result: Path) -> None:
     if found["memory"]:
         lines += [
             "",
-            "Peak memory beyond the input, in inputs (n = 25, d = 1e6):",
+            "Peak memory beyond the input, as a multiple of its size (n = 25, d = 1e6):",
             "",
-            "| rule | ours | ByzFL |",
+            "| aggregator | kuiper | ByzFL |",
             "|---|---|---|",
         ]
         for one in found["memory"]:
@@ -40,7 +40,7 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
         "",
         f"n = {size[0]}, d = {size[1]:,}, f = {size[2]}:",
         "",
-        "| rule | ours | ByzFL | speed-up | reads | part of its bound | first call |",
+        "| aggregator | kuiper | ByzFL | speed-up | time in input reads | fraction of target | first call |",
         "|---|---|---|---|---|---|---|",
     ]
     ratios = []
@@ -66,7 +66,7 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
         )
     if ratios:
         mean = math.exp(sum(map(math.log, ratios)) / len(ratios))
-        lines += ["", f"Geometric mean of {len(ratios)} speed-ups: {mean:.1f}; the least: {min(ratios):.1f}."]
+        lines += ["", f"Geometric mean of {len(ratios)} speed-ups: {mean:.1f}; minimum: {min(ratios):.1f}."]
     return lines
 
 

@@ -63,7 +63,7 @@ def main() -> None:
         print(json.dumps(simulate(*arguments.one, arguments.nodes[0])))
         return
     lines = [
-        "| algorithm | graph | nodes | edges | ms a step | us an edge | s to the first step | peak MB |",
+        "| algorithm | graph | nodes | edges | ms per step | µs per edge | s to the first step | peak MB |",
         "|---|---|---|---|---|---|---|---|",
     ]
     print("\n".join(lines))

@@ -51,7 +51,7 @@ class Measured(NamedTuple):
 
 def table(found: dict[Load, Measured]) -> list[str]:
     lines = [
-        "| workers | floats | transport | GB/s, median | best | times gloo | ms a step | steps |",
+        "| workers | floats | transport | GB/s, median | best | ratio to gloo | ms per step | steps |",
         "|" + "---|" * 8,
     ]
     for load, measured in found.items():
@@ -109,9 +109,9 @@ def report(
         busy: load average before all.
     """
     every = [*both.values(), *rows.values()]
-    lines = ["Model out and row in, counted together:", "", *table(both), ""]
-    lines += ["Rows only, into the server:", "", *table(rows), ""]
-    lines += [f"SIGKILL of a worker of {kill.workers}, {kill.row:,} floats, TLS; the server knows after:", ""]
+    lines = ["Models sent and gradients received, combined:", "", *table(both), ""]
+    lines += ["Gradients received only:", "", *table(rows), ""]
+    lines += [f"SIGKILL of one worker out of {kill.workers}, {kill.row:,} floats, TLS; time until the server detects it:", ""]
     for when, times in killed.items():
         middle, worst = 1e3 * statistics.median(times), 1e3 * max(times)
         lines.append(f"- {when}: {middle:.1f} ms, worst of {len(times)} {worst:.1f} ms")
@@ -121,7 +121,7 @@ def report(
     lines += [
         "",
         f"{os.cpu_count()} cores, {platform.machine()}, {versions}; load average {busy:.1f} at the start{beside}.",
-        "Memory at the most, all three transports open: "
+        "Peak memory with all three transports open: "
         f"{server:.1f} GB in the server, {workers:.1f} GB in all workers.",
     ]
     return "\n".join(lines) + "\n"

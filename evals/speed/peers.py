@@ -134,7 +134,7 @@ def about() -> str:
     """Return what the last result was measured on."""
     load = os.getloadavg()[2]
     return (
-        "Least seconds of a round, and in brackets the processor's seconds of the mean one. "
+        "Seconds for the fastest round, with the mean CPU time per round in parentheses. "
         f"{machine()}; load average {load:.1f}{', so other work ran beside it' if load > 2 * CORES else ''}."
     )
 

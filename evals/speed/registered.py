@@ -61,7 +61,7 @@ def main() -> None:
     if arguments.run:
         run(arguments.run)
         return
-    lines = ["| clients | MiB at most | processor's ms a round |", "|---|---|---|"]
+    lines = ["| clients | peak MiB | CPU ms per round |", "|---|---|---|"]
     for clients in arguments.clients:
         words = [sys.executable, "-m", "evals.speed.registered", "--run", str(clients)]
         done = subprocess.run(words, capture_output=True, text=True, check=True)

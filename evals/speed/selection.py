@@ -68,7 +68,7 @@ def main() -> None:
         f"CPU milliseconds to register clients and to select {CHOSEN} of them, median of {REPEATS}; "
         f"load average {os.getloadavg()[0]:.1f}.",
         "",
-        f"| clients | selector | {' | '.join(columns)} | a copy |",
+        f"| clients | selector | {' | '.join(columns)} | array copy (baseline) |",
         "|---|---|" + "---|" * (len(columns) + 1),
     ]
     for clients in arguments.clients:

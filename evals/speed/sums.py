@@ -66,9 +66,9 @@ def main() -> None:
         return
     found = {clients: [measure(clients, sums) for sums in (True, False)] for clients in sorted(arguments.clients)}
     lines = [
-        "MiB that a simulation takes at most, Python and torch included; 427,510 parameters.",
+        "Peak memory of a simulation in MiB, including Python and PyTorch; 427,510 parameters.",
         "",
-        "| clients a round | sums | single updates |",
+        "| clients per round | partial sums | individual updates |",
         "|---|---|---|",
         *(f"| {clients:,} | {' | '.join(f'{each:,}' for each in peaks)} |" for clients, peaks in found.items()),
     ]

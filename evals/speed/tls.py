@@ -1,4 +1,4 @@
-"""Processor seconds a GB of TLS, for each way to send and to receive, beside what no way can save.
+"""CPU seconds per GB of TLS, for each way to send and to receive, beside what no way can save.
 
     python -m evals.speed.tls [--senders 4] [--turns 15]
 
@@ -116,9 +116,9 @@ class Way(NamedTuple):
 WAYS = {
     "plain": Way(lambda raw, _: raw.sendall, lambda raw, _: receive_function(raw)),
     "TLS, as the mesh": Way(send, receive),
-    "TLS, as the mesh, once more": Way(send, receive),
+    "TLS, as the mesh, repeated": Way(send, receive),
     "TLS, a loop of `recv_into`": Way(send, receive_blocking),
-    "TLS, two connections a peer": Way(send, receive, 2),
+    "TLS, two connections per peer": Way(send, receive, 2),
     "TLS, corked": Way(send_corked, receive),
     "TLS, writes of 256 kB": Way(send_pieces, receive),
     "TLS, reads of 256 kB": Way(send, receive_pieces),
@@ -189,15 +189,15 @@ def main() -> None:
         for name, content in issue("tls", ["ps"], 3600)["ps"].items():
             Path(folder, name).write_bytes(content)
         measured = measure(options.senders, options.turns, Path(folder))
-    lines = ["| way | send | receive | both | GB/s |", "|---|---|---|---|---|"]
+    lines = ["| method | send | receive | both | GB/s |", "|---|---|---|---|---|"]
     for name, (sent, received, clock) in measured.items():
         lines.append(f"| {name} | {sent:.2f} | {received:.2f} | {sent + received:.2f} | {1 / clock:.2f} |")
     sent, received = measured["plain"][:2] + cipher_seconds()
     most = len(os.sched_getaffinity(0)) / (sent + received)
     lines += [
-        f"| bound: plain and the cipher | {sent:.2f} | {received:.2f} | {sent + received:.2f} | {most:.2f} |",
+        f"| lower bound: plain + cipher | {sent:.2f} | {received:.2f} | {sent + received:.2f} | {most:.2f} |",
         "",
-        f"Processor seconds a GB, medians of {options.turns} turns, {options.senders} senders.",
+        f"CPU seconds per GB, medians of {options.turns} turns, {options.senders} senders.",
         f"{machine()}; {ssl.OPENSSL_VERSION}.",
     ]
     Path(__file__).with_suffix(".md").write_text("\n".join([*lines, ""]))

@@ -1,0 +1,84 @@
+site_name: kuiper
+site_description: Distributed learning experiments from one YAML file
+strict: true
+use_directory_urls: false
+hooks: [docs/hooks.py]
+extra_css: [site.css]
+exclude_docs: |
+  *.py
+  __pycache__/
+not_in_nav: |
+  /evals/*/
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false  # system fonts: the site loads nothing from other hosts
+  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: {permalink: true, toc_depth: 3}
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            heading_level: 3
+            show_root_heading: true
+            show_root_full_path: false
+            show_source: false
+            separate_signature: true
+            show_signature_annotations: true
+            docstring_section_style: list
+            filters: ["!^_", "^__call__$"]
+            docstring_options: {returns_multiple_items: false, returns_named_value: false, warnings: false}
+
+nav:
+  - Overview: index.md
+  - tutorial.md
+  - Running jobs:
+      - cluster.md
+      - slurm.md
+      - launchers.md
+      - simulation.md
+      - reliability.md
+  - Results:
+      - studies.md
+      - results.md
+      - trackers.md
+      - python.md
+  - Methods:
+      - families.md
+      - robustness.md
+      - federated.md
+      - gossip.md
+      - communication.md
+  - Models and data:
+      - extending.md
+      - models.md
+      - datasets.md
+  - Migrating:
+      - migrating.md
+      - garfield.md
+  - Reference:
+      - spec.md
+      - Choices: choices.md
+      - Commands: commands.md
+      - record.md
+      - api.md
+      - speed.md
+      - limits.md
+  - Project:
+      - evals/README.md
+      - CHANGELOG.md
+      - CONTRIBUTING.md
