@@ -17,7 +17,7 @@ import yaml
 
 from kuiper import registry
 from kuiper.cli import choices
-from kuiper.cli.app import VERBS, command
+from kuiper.cli.app import SECTIONS, command
 from kuiper.config.metadata import MISSING
 from kuiper.spec import schema
 
@@ -57,7 +57,10 @@ study name (all its jobs).
 Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
 and `-h` for help. See also the [exit codes](reliability.md#exit-codes)."""
     verbs = command().commands
-    return "\n\n".join([GENERATED, head, *(verb(name, verbs[name]) for name in VERBS)]) + "\n"
+    parts = [GENERATED, head]
+    for heading, names in SECTIONS.items():
+        parts += [f"## {heading}", *(verb(name, verbs[name]) for name in names)]
+    return "\n\n".join(parts) + "\n"
 
 
 def verb(name: str, command: Any) -> str:
@@ -67,7 +70,7 @@ def verb(name: str, command: Any) -> str:
         record = parameter.get_help_record(typer.Context(command))
         if record and parameter.name not in (*COMMON, "as_json"):
             rows.append([f"`{record[0]}`", record[1]])
-    return "\n\n".join([f"## {name}", about, *([table(["Argument or option", "Description"], rows)] if rows else [])])
+    return "\n\n".join([f"### {name}", about, *([table(["Argument or option", "Description"], rows)] if rows else [])])
 
 
 def keys(name: str) -> str:

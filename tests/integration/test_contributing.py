@@ -19,7 +19,7 @@ PAGE = (ROOT / "CONTRIBUTING.md").read_text()
 STEP = re.compile(r"^\d\. (?P<words>.*?)(?:\n\n(?P<block> +```\w+\n.*?^ +```)|\n$|\Z)", re.M | re.S)
 JOB = {"dataset": "digits", "model": "softmax", "num_workers": 5, "num_byzantine": 1, "steps": 3}
 RECIPES = {
-    "Add an aggregation rule": {"aggregator": "quasi_midrange", "attack": "ipm"},
+    "Add an aggregator": {"aggregator": "quasi_midrange", "attack": "ipm"},
     "Add an attack": {"algorithm": "parameter_server", "aggregator": "median", "attack": "opposite_extreme"},
     "Add an algorithm": {"algorithm": "damped", "aggregator": None, "attack": "sign_flip"},
 }

@@ -12,16 +12,17 @@ import venv
 from pathlib import Path
 
 import pytest
-import yaml
 
 from kuiper.cli.app import VERBS
 from kuiper.registry import table
+from kuiper.spec.schema import FOLDERS
 from tests.integration import fork_server
 from tests.integration.copies import copy_repository
 from tests.integration.jobs import ROOT
 
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
+SPEC_NAME = re.compile(r"# (\w+\.yml)\n")
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
@@ -51,25 +52,49 @@ def paste(folder: Path, language: str, text: str) -> str:
     words = {"bash": ["bash", "-ec", text], "python": ["python", "-c", forked + text]}[language]
     path = f"{folder / '.venv' / 'bin'}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(words, cwd=folder, capture_output=True, text=True, timeout=300,
-                          env={**os.environ, "PATH": path, "XDG_STATE_HOME": str(folder.parent / "state")})
+                          env={**os.environ, "PATH": path, "WANDB_MODE": "offline", "COLUMNS": "160",
+                               "XDG_STATE_HOME": str(folder.parent / "state")})
     assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
     return done.stdout + done.stderr
 
 
 @pytest.mark.docs
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
-def test_every_block_of_the_readme_runs_as_pasted_and_in_order(clone: Path) -> None:
-    first, *_ = blocks("README.md")
-    for language, text in blocks("README.md"):
-        if (language, text) == first:
-            paste(clone, language, CLONE.sub("", text))  # the copy stands for the clone
-            fork_from_now_on(clone)
-        elif language == "yaml":
-            assert yaml.safe_load(text) == yaml.safe_load((clone / "configs" / "quickstart.yml").read_text())
-        else:
-            paste(clone, language, text)
-    assert (clone / "logs" / "quickstart.png").is_file() and (clone / "rules.png").is_file()
+def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> None:
+    (language, install), *readme = split_at_hosts("README.md")[0]
+    paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone
+    fork_from_now_on(clone)
+    follow(clone, readme)
+    (language, install), *tutorial = split_at_hosts("docs/tutorial.md")[0]
+    paste(clone, language, install.replace("make quickstart", "make --dry-run quickstart"))  # it ran above
+    printed = follow(clone, tutorial)
+    assert re.search(r"average.*not reached", printed) and not re.search(r"multi_krum.*not reached", printed)
+    printed = follow(clone, blocks("docs/results.md"))
+    assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
+    assert "offline-run-" in follow(clone, blocks("docs/trackers.md"))
+    for page in ("models", "simulation", "robustness", "federated", "gossip"):
+        assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
+    for name in ("logs/quickstart.png", "demo.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
+        assert (clone / name).is_file(), name
+
+
+def split_at_hosts(page: str) -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:
+    """Split a page's blocks at the first that needs SSH hosts; tests/cluster/test_tutorial.py runs the second part."""
+    found = blocks(page)
+    first = next(index for index, (_, text) in enumerate(found) if "manager.py trust" in text)
+    return found[:first], found[first:]
+
+
+def follow(folder: Path, steps: list[tuple[str, str]]) -> str:
+    """Save the specs and run the code among these blocks; return the output."""
+    printed = ""
+    for language, text in steps:
+        if language in ("bash", "python"):
+            printed += paste(folder, language, text)
+        elif named := SPEC_NAME.match(text):
+            (folder / named[1]).write_text(text)
+    return printed
 
 
 @pytest.mark.docs
@@ -90,19 +115,22 @@ def fork_from_now_on(clone: Path) -> None:
         fork_server.script(python, python.with_name("python3"))
 
 
-def test_the_readme_tells_of_every_verb_and_counts_every_choice() -> None:
+def test_the_readme_is_short_links_every_page_and_suggests_only_choices_that_exist() -> None:
     text = (ROOT / "README.md").read_text()
-    assert len(text.splitlines()) <= 150
-    cells = [re.findall(r"`(\w+)`", line.split("|")[1]) for line in text.splitlines() if line.startswith("| `")]
-    assert set(VERBS) <= {word for cell in cells for word in cell}
-    for line in text.splitlines():
-        groups = re.match(r"\| (`[a-z_`, ]+`) \| (.*) \|$", line)
-        known = [set(table(group)) for group in re.findall(r"`(\w+)`", groups[1])] if groups else []
-        if known and all(known):
-            named = set(re.findall(r"`(\w+)`", groups[2]))
-            more = re.search(r"and (\d+) more", groups[2])
-            assert named <= set.union(*known), line
-            assert len(named) + int(more[1] if more else 0) == len(set.union(*known)), line
+    assert len(text.splitlines()) <= 110
+    assert set(re.findall(r"\(docs/([\w-]+\.md)\)", text)) == {page.name for page in ROOT.glob("docs/*.md")}
+    suggested = re.findall(r"^  (\w+): .*# or (.*), \.\.\.$", text, re.MULTILINE)
+    assert suggested
+    for group, names in suggested:
+        assert set(names.split(", ")) <= set(table(group))
+
+
+def test_the_reference_has_every_command_and_every_choice() -> None:
+    assert set(VERBS) <= set(re.findall(r"^#+ (\w+)$", (ROOT / "docs/commands.md").read_text(), re.MULTILINE))
+    choices = (ROOT / "docs/choices.md").read_text()
+    for group in FOLDERS:
+        section = choices.partition(f"\n## {group}\n")[2].partition("\n## ")[0]
+        assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == list(table(group))
 
 
 @pytest.mark.docs

@@ -10,15 +10,17 @@ import pytest
 import yaml
 
 from docs import generate
+from kuiper import registry
 from kuiper.cli.app import command
 from kuiper.config.load import load
+from kuiper.spec import schema
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("evals/**/*.md")]
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", ["choices.md", "verbs.md", "spec.md"])
+@pytest.mark.parametrize("page", ["choices.md", "commands.md", "spec.md"])
 def test_generated_pages_are_current(page: str) -> None:
     assert (ROOT / "docs" / page).read_text() == generate.pages()[page], "run `python -m docs.generate`"
 
@@ -60,3 +62,22 @@ def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
             if spec and "job_name" in spec and "allow" not in spec:
                 (tmp_path / "conf.yml").write_text(text)
                 load(tmp_path / "conf.yml")
+
+
+def test_the_settings_of_the_migration_tables_are_valid() -> None:
+    rows = [line for line in (ROOT / "docs" / "migrating.md").read_text().splitlines() if line.startswith("| ")]
+    settings = [found for row in rows for found in re.findall(r"`(\w+): ([^`]+)`", row.split("|")[2])]
+    assert settings
+    for key, text in settings:
+        value = yaml.safe_load(text)
+        if key in schema.FOLDERS:
+            for choice in value if isinstance(value, list) else [value]:
+                registry.chosen(key, choice)
+        else:
+            assert not schema.check(schema.VALUES[key], value)[1], key
+
+
+def test_the_pages_that_the_source_names_exist() -> None:
+    for source in [*ROOT.glob("kuiper/**/*.py"), *ROOT.glob("kuiper/**/*.yaml"), *ROOT.glob("configs/*.yml")]:
+        for page, anchor in re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", source.read_text()):
+            assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
