@@ -2,10 +2,11 @@
 # make install      install the development tools too. Without a GPU, both targets pick the CPU build of PyTorch;
 #                   TORCH=default or TORCH=cpu overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
+# make docs         build the manual into site/; any warning is an error
 # make test         all tests but the slow ones and those below; needs only Python and make
 # make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
 # make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
-# make test-docs    every block of README.md, docs/ and CONTRIBUTING.md, run as pasted, and evals/gpu in small
+# make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, and evals/gpu in small
 # make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
 #                   openssh-server, and root and iproute2 for links that are cut
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
@@ -18,7 +19,7 @@ PIP_INSTALL := pip install -q --disable-pip-version-check
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
 
-.PHONY: install quickstart lint test test-browser test-minimum test-docs test-slow test-cluster test-slurm clean
+.PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-cluster test-slurm clean
 
 install: .venv/installed
 
@@ -48,6 +49,13 @@ lint: install
 	$(BIN)/ruff format --check kuiper evals docs scripts manager.py
 	$(BIN)/ruff check kuiper evals docs scripts tests manager.py
 	$(BIN)/mypy
+
+.venv/docs: .venv/installed
+	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[docs]'
+	@touch $@
+
+docs: .venv/docs
+	$(BIN)/python -m mkdocs build --strict
 
 test: install
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
@@ -80,5 +88,5 @@ test-slurm: install
 	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m slurm tests/cluster -rs --durations=10
 
 clean:
-	rm -rf .venv .venv-minimum build *.egg-info .pytest_cache .hypothesis
+	rm -rf .venv .venv-minimum site build *.egg-info .pytest_cache .hypothesis
 	find . -name __pycache__ -prune -exec rm -rf {} +

@@ -111,7 +111,10 @@ def report(
     every = [*both.values(), *rows.values()]
     lines = ["Models sent and gradients received, combined:", "", *table(both), ""]
     lines += ["Gradients received only:", "", *table(rows), ""]
-    lines += [f"SIGKILL of one worker out of {kill.workers}, {kill.row:,} floats, TLS; time until the server detects it:", ""]
+    lines += [
+        f"SIGKILL of one worker out of {kill.workers}, {kill.row:,} floats, TLS; time until the server detects it:",
+        "",
+    ]
     for when, times in killed.items():
         middle, worst = 1e3 * statistics.median(times), 1e3 * max(times)
         lines.append(f"- {when}: {middle:.1f} ms, worst of {len(times)} {worst:.1f} ms")
@@ -121,7 +124,6 @@ def report(
     lines += [
         "",
         f"{os.cpu_count()} cores, {platform.machine()}, {versions}; load average {busy:.1f} at the start{beside}.",
-        "Peak memory with all three transports open: "
-        f"{server:.1f} GB in the server, {workers:.1f} GB in all workers.",
+        f"Peak memory with all three transports open: {server:.1f} GB in the server, {workers:.1f} GB in all workers.",
     ]
     return "\n".join(lines) + "\n"
