@@ -57,12 +57,14 @@ LAYERS: dict[str, str] = {
     "spec": "errors files roles registry user_paths plain_pickle",
     "config": "errors files registry random spec topology user_paths",
     # the data plane's way in
-    "config.build": f"{_MATHS} registry {_PURE} algorithms link learner record config.instantiate",
+    "config.torch_objects": "registry learner optim tasks config.instantiate",
+    "config.instantiate": "errors registry config.targets models._torchvision",
+    "config.build": f"{_MATHS} registry {_PURE} algorithms link learner record config.instantiate config.torch_objects",
     "run_data": "errors user_paths link.mesh.holding record.data",
     "rollback": "link.mesh.frames",
     "process": f"{_MATHS} registry {_PURE} algorithms link learner record config.build pool rollback run_data code_digest environment",
     "pool": "config.build learner yaml_text",
-    "trial": "errors registry data learner record config.build config.bounds config.sizes trial_run",
+    "trial": "errors registry data learner record config.build config.bounds config.sizes config.torch_objects trial_run",
     "trial_run": "registry process record",
     "run": "errors record.atomic record.log process pool yaml_text",
     "compile_ahead": "aggregation attacks compression",
@@ -74,7 +76,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
     "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
 }
-NEVER = {"cluster": {"config.build", "config.instantiate"}, "cli": {"config.build", "config.instantiate"}}
+NEVER = {"cluster": {"config.build", "config.instantiate", "config.torch_objects"}, "cli": {"config.build", "config.instantiate", "config.torch_objects"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
 
