@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -58,6 +59,18 @@ def faults(group: str, conf: Mapping[str, Any]) -> Iterator[tuple[str, str, str]
             f"is {schema.shown(groups)}, and must be a list of mappings that each have name patterns under `params`",
             "write, for example, `param_groups: [{params: '*.bias', weight_decay: 0}]`",
         )
+
+
+def relative_paths(conf: Mapping[str, Any]) -> list[str]:
+    """Warn of arguments that are paths relative to this directory, which a check finds and a job does not."""
+    return [
+        f"{group}.{key} looks like a relative path, but jobs run in a copy of the code: write {os.path.abspath(value)}"
+        for group in GROUPS
+        if isinstance(conf[group], Mapping) and conf[group].get("_inline_")
+        for key, value in registry.target_parameters(conf[group]).items()
+        if isinstance(value, str) and not os.path.isabs(value)
+        if value.startswith(("./", "../")) or os.path.exists(value)
+    ]
 
 
 def _is_parameter_group(group: Any) -> bool:

@@ -17,6 +17,7 @@ from kuiper import random
 from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.config.sizes import warnings
 from kuiper.data.seeding import seed_globals
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import FlatModel, saved
@@ -282,3 +283,9 @@ def test_evaluation_keeps_to_its_batch_size_and_leaves_the_test_set_unchanged(tm
     learner.model.module.register_forward_hook(lambda module, inputs, output: sizes.append(len(output)))
     assert learner.evaluate(learner.model.theta) == learner.evaluate(learner.model.theta)
     assert sizes == [10, 10, 4] * 2
+
+
+def test_a_relative_path_gets_a_warning(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    [warning] = warnings(configure(tmp_path, dataset=own("data", kind="./images"))["conf"])
+    assert warning.startswith("dataset.kind") and warning.endswith(f"write {tmp_path / 'images'}")
