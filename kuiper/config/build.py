@@ -24,6 +24,7 @@ from kuiper.data import Dataset, hold_out
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset
+from kuiper.data.prefetch import with_prefetch
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
@@ -132,8 +133,10 @@ class Builder:
 
         The adversary gets to know the rule, which goes by what the model's rows hold.
         """
-        data = data or self.dataset()
-        if data.in_memory and data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES:
+        # The processes of a pool use all cores already.
+        data = with_prefetch(data or self.dataset(), 0 if self.conf.get("pool") else self.conf.get("loader_workers"))
+        resident = self.conf["dataset"].get("storage") == "memory"
+        if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
             data = data.to(device)
         if adversary.acts_on == "labels" and not data.in_memory and kind_of(data.targets) not in ("classes", "tokens"):
             raise SpecError(

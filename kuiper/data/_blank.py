@@ -22,15 +22,7 @@ def warn_of_blanks(name: str, array: np.ndarray, training: bool) -> None:
         array: (n, features) or (n, channels, height, width).
     """
     if array.ndim == 4:
-        blank = _blank_pictures(array)
-        if len(blank):
-            log.warning(
-                "%s: %d of %d pictures are blank, all pixels of one colour; the first is number %d",
-                name,
-                len(blank),
-                len(array),
-                blank[0],
-            )
+        warn_of_blank_pictures(name, blank_pictures(array), len(array))
         return
     constant = np.flatnonzero(array.min(0) == array.max(0)) if training and len(array) > 1 else np.empty(0, np.int64)
     if len(constant) == array.shape[1]:
@@ -45,7 +37,14 @@ def warn_of_blanks(name: str, array: np.ndarray, training: bool) -> None:
         )
 
 
-def _blank_pictures(array: np.ndarray) -> np.ndarray:
+def warn_of_blank_pictures(name: str, blank: np.ndarray, total: int) -> None:
+    """Log how many of `total` pictures are blank, given their indices."""
+    if len(blank):
+        message = "%s: %d of %d pictures are blank, all pixels of one colour; the first is number %d"
+        log.warning(message, name, len(blank), total, blank[0])
+
+
+def blank_pictures(array: np.ndarray) -> np.ndarray:
     """Indices of pictures of more than one pixel whose channels each have one value."""
     if array[0, 0].size == 1:
         return np.empty(0, np.int64)

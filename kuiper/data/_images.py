@@ -1,4 +1,4 @@
-"""From encoded images to pixels, and from bytes of pixels to normalised tensors.
+"""From encoded images to pixels.
 
 Letters: n images, h height, w width, c channels.
 """
@@ -9,21 +9,26 @@ import io
 import logging
 import struct
 from collections import Counter
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import numpy as np
+import PIL
 import torch
 from PIL import Image, ImageOps
 from torch import Tensor
 
 from kuiper.data._scale import rounds
+from kuiper.data.dataset import Dataset
+from kuiper.data.normalize import Normalize
+from kuiper.data.sample_files import Decoder, FileSet, file_dataset
 from kuiper.errors import SpecError
 
 log = logging.getLogger(__name__)
 
-_CHUNK = 256  # images a thread decodes at a time
+Preprocess = Callable[[Image.Image], Tensor]
+"""Turns an upright RGB image into a model's input. It must be deterministic and thread-safe."""
 _DAMAGED = (OSError, ValueError, SyntaxError, Image.DecompressionBombError)  # as Pillow reports it
 _ALPHA = ("RGBA", "LA", "PA", "La", "RGBa")
 _BACKGROUND = (128, 128, 128, 255)  # behind what is transparent: black and white both show on it
@@ -38,70 +43,115 @@ _TRANSPARENT = "are transparent all over, and become mid-grey"
 _PAGES = "have several pages, of which the first is read"
 
 
-def decode(sources: Sequence[Path | bytes], size: int) -> np.ndarray:
-    """Decode images in parallel threads (Pillow releases the interpreter's lock while it decodes).
+class Encoded(NamedTuple):
+    """The contents of an image file, with a name for messages."""
 
-    An image is turned as its EXIF says, laid on mid-grey where it is transparent, cropped to its central square
-    and resized. Grey images of 16 or 32 bits keep their levels.
+    name: str
+    content: bytes
+
+
+def image_dataset(
+    root: Path, sets: Sequence[FileSet], decoder: ImageDecoder, normalize: Any, storage: str, **attributes: Any
+) -> Dataset:
+    """Return the dataset of image files, see `file_dataset`. `normalize` is {mean, std} or None."""
+    if decoder.preprocess is None:
+        return file_dataset(root, sets, decoder, Normalize.parse(normalize, decoder.shape[0]), storage, **attributes)
+    if normalize is not None:
+        raise SpecError("dataset.normalize: the pretrained model normalizes its images itself", "remove normalize")
+    return file_dataset(root, sets, decoder, torch.from_numpy, "files", **attributes)
+
+
+class ImageDecoder(Decoder):
+    """Decodes files, or their contents, in any format that Pillow reads.
+
+    An image is turned as its EXIF says, laid on mid-grey where it is transparent, and made square. The result is
+    uint8 or, where a grey image has more bits, float32: those of 8 and 16 bits up to 255, those of 32 bits in their
+    own unit.
 
     Args:
-        sources: files, or their contents, in any format that Pillow reads.
         size: pixels of a side.
-
-    Returns:
-        (n, size, size, 3), red, green and blue. uint8, or, where an image has more bits, float32: those of 8 and 16
-        bits up to 255, those of 32 bits in their own unit.
+        channels: 3 for RGB, 1 for luminance.
+        resize: `crop` keeps the central square (bicubic); `stretch` keeps the whole picture (bilinear).
+        preprocess: replaces the three above.
 
     Raises:
         SpecError: an image cannot be decoded, has values that float32 cannot tell apart, or has 32 bits among others
             that have not.
     """
-    pixels_nhwc = np.empty((len(sources), size, size, 3), np.uint8)
-    deep: dict[int, np.ndarray] = {}
-    units: dict[str, object] = {}  # of values, with an image that has it
-    notes: list[str] = []
 
-    def work(start: int) -> None:
-        for index, source in enumerate(sources[start : start + _CHUNK], start):
-            name = source if isinstance(source, Path) else f"number {index}"
-            try:
-                with Image.open(source if isinstance(source, Path) else io.BytesIO(source)) as image:
-                    notes.extend(_left_out(image))
-                    image.load()
-                    if _is_transparent(image):
-                        notes.append(_TRANSPARENT)
-                    if image.mode[0] in "IF" or _is_signed(image):
-                        deep[index], unit = _grey(image, size)
-                    else:
-                        pixels_nhwc[index], unit = np.asarray(_turned(_colour(image), image, size)), "white"
-            except _DAMAGED as error:
-                raise SpecError(f"image {name} cannot be decoded: {error}", "replace it") from error
-            units.setdefault(unit, name)
+    def __init__(
+        self, size: int, channels: int = 3, resize: str = "crop", preprocess: Preprocess | None = None
+    ) -> None:
+        if size < 1:
+            raise SpecError(f"dataset.size: {size} is below 1", "choose at least 1 pixel")
+        if channels not in (1, 3):
+            raise SpecError(f"dataset.channels: {channels!r} is not supported", "choose 1 or 3")
+        if resize not in ("crop", "stretch"):
+            raise SpecError(f"dataset.resize: {resize!r} is not known", "choose crop or stretch")
+        self.shape, self.resize, self.preprocess = (channels, size, size), resize, preprocess
+        self._units: dict[str, object] = {}  # of values, with an image that has it
+        self._notes: list[str] | None = None  # collected during a whole pass
+        self._warned: set[str] = set()
 
-    with ThreadPoolExecutor() as pool:
-        for _ in pool.map(work, range(0, len(sources), _CHUNK)):
-            pass  # an error in a thread is raised here
-    for note, count in Counter(notes).items():
-        log.warning("%d of %d images %s", count, len(sources), note)
-    if len(units) > 1:
-        (one, its), (other, others) = sorted(units.items())[:2]
-        raise SpecError(
-            f"image {its} has {one} values, and image {others} {other} values: they have no common white",
-            "save all images in one format of 8 or 16 bits",
-        )
-    if deep:
-        pixels_nhwc = pixels_nhwc.astype(np.float32)
-        for index, grey_hw in deep.items():
-            pixels_nhwc[index] = grey_hw[..., None]
-    return pixels_nhwc
+    def __repr__(self) -> str:
+        return f"ImageDecoder({self.shape}, {self.resize}, Pillow {PIL.__version__})"
 
+    def __call__(self, files: Sequence[str | Path | Encoded]) -> np.ndarray:
+        return np.stack([self._decode(file) for file in files])
 
-def normalised(pixels_nhwc: np.ndarray, mean_c: Sequence[float], deviation_c: Sequence[float]) -> Tensor:
-    """float32 (n, c, h, w): pixels over 255, less the mean, over the deviation of each channel."""
-    pixels_nchw = torch.from_numpy(pixels_nhwc).permute(0, 3, 1, 2)
-    x = pixels_nchw.to(torch.float32, memory_format=torch.contiguous_format)
-    mean, deviation = (torch.tensor(values).view(-1, 1, 1) for values in (mean_c, deviation_c))
-    return x.mul_(1 / (255 * deviation)).sub_(mean / deviation)
+    def whole_pass(self, files: Sequence[Any]) -> Iterator[np.ndarray]:
+        self._notes = []
+        yield from super().whole_pass(files)
+        for note, count in Counter(self._notes).items():
+            log.warning("%d of %d images %s", count, len(files), note)
+        self._warned, self._notes = set(self._notes), None
+
+    def _decode(self, file: str | Path | Encoded) -> np.ndarray:
+        name = file.name if isinstance(file, Encoded) else file
+        try:
+            with Image.open(io.BytesIO(file.content) if isinstance(file, Encoded) else file) as image:
+                notes = _left_out(image)
+                image.load()
+                if _is_transparent(image):
+                    notes.append(_TRANSPARENT)
+                pixels, unit = _grey(image) if image.mode[0] in "IF" or _is_signed(image) else (_colour(image), "white")
+                self._note(name, notes, unit)
+                return self._resized(_turned(pixels, image), unit)
+        except _DAMAGED as error:
+            raise SpecError(f"image {name} cannot be decoded: {error}", "replace it") from error
+
+    def _resized(self, image: Image.Image, unit: str) -> np.ndarray:
+        """Return the pixels (c, h, w) of an RGB image, or of a grey one with more than 8 bits."""
+        if self.preprocess is not None:
+            if unit != "white":
+                raise ValueError(f"it has {unit} values, and the pretrained model takes 8 or 16 bits")
+            rgb = image.point(lambda level: level / 257 + 0.5).convert("RGB") if image.mode == "F" else image
+            return np.asarray(self.preprocess(rgb))
+        channels, square = self.shape[0], (self.shape[1], self.shape[2])
+        if channels == 1 and image.mode == "RGB":
+            image = image.convert("L")
+        if image.size != square:
+            crop = self.resize == "crop"
+            image = ImageOps.fit(image, square) if crop else image.resize(square, Image.Resampling.BILINEAR)
+        if image.mode == "RGB":
+            return np.frombuffer(b"".join(image.tobytes("raw", band) for band in "RGB"), np.uint8).reshape(self.shape)
+        grey = np.asarray(image)
+        return np.broadcast_to(grey / np.float32(257) if (image.mode, unit) == ("F", "white") else grey, self.shape)
+
+    def _note(self, name: object, notes: list[str], unit: str) -> None:
+        for note in notes:
+            if self._notes is not None:
+                self._notes.append(note)
+            elif note not in self._warned:
+                self._warned.add(note)
+                log.warning("images such as %s %s", name, note)
+        self._units.setdefault(unit, name)
+        if len(self._units) > 1:
+            (one, its), (other, others) = sorted(self._units.items())[:2]
+            raise SpecError(
+                f"image {its} has {one} values, and image {others} {other} values: they have no common white",
+                "save all images in one format of 8 or 16 bits",
+            )
 
 
 def _colour(image: Image.Image) -> Image.Image:
@@ -109,7 +159,7 @@ def _colour(image: Image.Image) -> Image.Image:
     if _has_alpha(image):
         image = image.convert("RGBA")
         image = Image.alpha_composite(Image.new("RGBA", image.size, _BACKGROUND), image)
-    return image.convert("RGB")
+    return image if image.mode == "RGB" else image.convert("RGB")
 
 
 def _has_alpha(image: Image.Image) -> bool:
@@ -123,8 +173,8 @@ def _is_transparent(image: Image.Image) -> bool:
     return image.convert("RGBA").getchannel("A").getextrema()[1] == 0
 
 
-def _grey(image: Image.Image, size: int) -> tuple[np.ndarray, str]:
-    """float32 (size, size) of an image with one channel of 16 or 32 bits, and its unit: white, or its type."""
+def _grey(image: Image.Image) -> tuple[Image.Image, str]:
+    """The float32 levels of an image with one channel of 16 or 32 bits, and its unit: white, or its type."""
     values = np.asarray(image)
     if _sample_format(image) == 1 and values.dtype.itemsize == 4:
         values = values.view(np.uint32)  # Pillow has no unsigned type of 32 bits, and reads them as negative
@@ -137,19 +187,16 @@ def _grey(image: Image.Image, size: int) -> tuple[np.ndarray, str]:
         raise ValueError("it has values that are not finite")
     if rounds(values):
         raise ValueError(f"its values span {values.min():g} to {values.max():g}, which float32 cannot tell apart")
-    grey = np.asarray(_turned(Image.fromarray(values.astype(np.float32)), image, size))
-    return (grey / np.float32(257), "white") if white else (grey, str(values.dtype.newbyteorder("=")))
+    return Image.fromarray(values.astype(np.float32)), "white" if white else str(values.dtype.newbyteorder("="))
 
 
-def _turned(pixels: Image.Image, image: Image.Image, size: int) -> Image.Image:
-    """Pixels as the image's EXIF says they are held, in a square of `size`."""
+def _turned(pixels: Image.Image, image: Image.Image) -> Image.Image:
+    """Pixels as the image's EXIF says they are held."""
     try:
         turn = _TURNS.get(image.getexif().get(_ORIENTATION, 1))
     except (*_DAMAGED, LookupError, TypeError, struct.error):
         turn = None  # viewers pass over an EXIF part that is broken, too
-    if turn is not None:
-        pixels = pixels.transpose(turn)
-    return pixels if pixels.size == (size, size) else ImageOps.fit(pixels, (size, size))
+    return pixels if turn is None else pixels.transpose(turn)
 
 
 def _left_out(image: Image.Image) -> list[str]:

@@ -28,7 +28,7 @@ _MAX_CLASSES = 1 << 24
 
 
 @dataclass
-class _Paths(Sequence[Path]):
+class _Paths(Sequence[str]):
     """Paths below a folder, made on access, because a million `Path` objects take seconds and hundreds of MB."""
 
     folder: Path
@@ -38,7 +38,9 @@ class _Paths(Sequence[Path]):
         return len(self.names)
 
     def __getitem__(self, index: Any) -> Any:
-        return _Paths(self.folder, self.names[index]) if isinstance(index, slice) else self.folder / self.names[index]
+        if isinstance(index, slice):
+            return _Paths(self.folder, self.names[index])
+        return os.path.join(self.folder, self.names[index])
 
 
 @dataclass
@@ -62,7 +64,7 @@ class Listing:
     table: Path | None = None
 
     @property
-    def files(self) -> Sequence[Path]:
+    def files(self) -> Sequence[str]:
         """The full path of each file."""
         return _Paths(self.folder, self.names)
 
@@ -207,23 +209,6 @@ def _require_same_numbers(train: Listing, test: Listing) -> None:
             if name_of.get(number, name) != name:
                 warn(table, f"label_id {number} is both {quote(name)} and {quote(name_of[number])}; they are one class")
                 break
-
-
-def require_memory(samples: int, values: int, remedy: str) -> None:
-    """Refuse a data set that this machine cannot hold, before it is read.
-
-    Args:
-        values: of a sample, 4 bytes each.
-
-    Raises:
-        SpecError: with both numbers of bytes.
-    """
-    needed, there = 4 * samples * values, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    if needed > there:
-        raise SpecError(
-            f"dataset: {samples} samples take {needed / 1e9:.0f} GB in memory, and this machine has {there / 1e9:.0f}",
-            remedy,
-        )
 
 
 def as_array(names: Sequence[str]) -> np.ndarray:

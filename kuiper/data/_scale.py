@@ -8,17 +8,26 @@ Letters: n samples, c features of a table or channels of images, p pixels (1 in 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
+from functools import cached_property
+from itertools import product
+from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper.data._blank import warn_of_blanks
+from kuiper.data.arrays import to_float32
+from kuiper.data.cache import Entry
+from kuiper.data.progress import Progress
 from kuiper.errors import SpecError
 
 _BLOCK = 1 << 22  # values that are converted at once
+_LOOKED_UP = 1 << 16  # bytes at once: their indices stay in the cache
+_BYTES = np.arange(256, dtype=np.uint8)[None, None]
 _EXACT = 1e-3  # of a feature's spread: the largest error that float32 may bring in
 
 
@@ -39,23 +48,78 @@ def standardise(
     Raises:
         SpecError: a value is not finite, or too far from the training set's for float32.
     """
-    _warn_of_blanks(train, test, names)
-    scale = _Scale.of(train, test, names)
-    mean_c, deviation_c = scale.moments(train)
-    results = []
-    for name, array in zip(names, (train, test), strict=True):
+    standardizer = Standardizer.checked(train, test, names)
+    return standardizer(train, names[0]), standardizer(test, names[1])
+
+
+@dataclass(frozen=True)
+class Standardizer:
+    """Statistics of a training set. Standardizing batch by batch gives the same bits as all samples at once."""
+
+    scale: _Scale
+    mean_c: np.ndarray
+    deviation_c: np.ndarray
+
+    @classmethod
+    def checked(cls, train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> Standardizer:
+        """Check both sets as `standardise` does, and return the statistics of the first."""
+        _check_values(train, test, names)
+        return cls.of(train, _is_wide_float(train) or _is_wide_float(test))
+
+    @classmethod
+    def of(cls, train: Any, wide: bool = False) -> Standardizer:
+        """Compute the statistics in two passes over slices of `train`; `wide` if values may exceed float32."""
+        scale = _Scale.of(*_extremes(train), wide)
+        count, total_c, squares_c = 0, np.zeros(len(scale.low_c)), np.zeros(len(scale.low_c))
+        for _, offset_ncp in scale.blocks(train):
+            count += offset_ncp.shape[0] * offset_ncp.shape[2]
+            total_c = total_c + offset_ncp.sum((0, 2))
+            squares_c = squares_c + np.square(offset_ncp).sum((0, 2))
+        return cls(scale, *scale.moments(count, total_c, squares_c))
+
+    @classmethod
+    def of_counts(cls, counts: np.ndarray) -> Standardizer:
+        """Compute the same from the histograms (c, 256) of uint8 samples. Sums are exact up to 10^11 pixels."""
+        low_c, high_c = np.array([np.flatnonzero(row)[[0, -1]] for row in counts], np.uint8).T
+        scale = _Scale.of(low_c, high_c, wide=False)
+        offsets = scale.offsets(_BYTES)[0]
+        return cls(scale, *scale.moments(counts[0].sum(), (counts * offsets).sum(1), (counts * offsets**2).sum(1)))
+
+    def save(self, entry: Entry) -> None:
+        """Store the statistics in a cache entry."""
+        for name, array in (vars(self.scale) | {"mean_c": self.mean_c, "deviation_c": self.deviation_c}).items():
+            entry.append(name, array)
+
+    @classmethod
+    def load(cls, entry: Entry) -> Standardizer:
+        """Return the statistics that `save` stored."""
+        return cls(_Scale(*(entry[field.name] for field in fields(_Scale))), entry["mean_c"], entry["deviation_c"])
+
+    def __call__(self, array: np.ndarray, name: str = "a batch") -> Tensor:
+        """Return samples (n, c, ...) as standardized float32."""
         result = np.empty(array.shape, np.float32)
+        if array.dtype == np.uint8 and array.ndim == 4 and np.isfinite(self._table).all():
+            size = max(1, _LOOKED_UP // math.prod(array.shape[2:]))
+            for start, (channel, table) in product(range(0, len(array), size), enumerate(self._table)):
+                part = slice(start, start + size), channel
+                table.take(array[part], out=result[part], mode="clip")
+            return torch.from_numpy(result)
         with np.errstate(over="ignore", divide="ignore"):
-            for block, offset_ncp in scale.blocks(array):
-                result[block] = ((offset_ncp - mean_c) / deviation_c).reshape(result[block].shape)
+            for block, offset_ncp in self.scale.blocks(array):
+                result[block] = ((offset_ncp - self.mean_c) / self.deviation_c).reshape(result[block].shape)
         _check_finite(
             name,
             result,
             "lies too far from the training samples for float32",
             "remove such samples, or take the logarithm of that feature",
         )
-        results.append(torch.from_numpy(result))
-    return results[0], results[1]
+        return torch.from_numpy(result)
+
+    @cached_property
+    def _table(self) -> np.ndarray:
+        """The result (c, 256) for each value of a byte."""
+        with np.errstate(over="ignore", divide="ignore"):
+            return ((self.scale.offsets(_BYTES)[0] - self.mean_c) / self.deviation_c).astype(np.float32)
 
 
 def as_float32(
@@ -69,29 +133,27 @@ def as_float32(
         SpecError: a value is not finite in float32, or the rounding is more than a thousandth of what its feature
             or channel spans.
     """
-    _warn_of_blanks(train, test, names)
-    for name, array in zip(names, (train, test), strict=True):
-        _check_finite(name, array, "is not finite", "remove or replace such values")
+    check_float32(train, test, names)
+    return to_float32(train), to_float32(test)
+
+
+def check_float32(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
+    """Raise the errors of `as_float32` without converting the whole arrays."""
+    _check_values(train, test, names)
     lows, highs = zip(*(_extremes(array) for array in (train, test) if len(array)), strict=True)
     low_c, high_c = np.minimum.reduce(lows), np.maximum.reduce(highs)
-    results = []
     for name, array in zip(names, (train, test), strict=True):
-        result = np.empty(array.shape, np.float32)
-        for block in _blocks(array):
+        for block in () if np.can_cast(array.dtype, np.float32) else _blocks(array):
             with np.errstate(over="ignore", under="ignore"):
-                result[block] = array[block]
-                if np.can_cast(array.dtype, np.float32):
-                    continue
-                error_ncp = np.abs(_wide(_ncp(array[block])) - _ncp(result[block]))
+                error_ncp = np.abs(_wide(_ncp(array[block])) - _ncp(array[block]).astype(np.float32))
             _check_rounding(name, error_ncp.max((0, 2), initial=0), _wide(low_c), _wide(high_c))
-        results.append(torch.from_numpy(result))
-    return results[0], results[1]
 
 
-def _warn_of_blanks(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
+def _check_values(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
     for name, array, training in zip(names, (train, test), (True, False), strict=True):
         if len(array):
             warn_of_blanks(name, array, training)
+        _check_finite(name, array, "is not finite", "remove or replace such values")
 
 
 def rounds(values: np.ndarray) -> bool:
@@ -118,12 +180,9 @@ class _Scale:
     constant_c: np.ndarray
 
     @classmethod
-    def of(cls, train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> _Scale:
-        for name, array in zip(names, (train, test), strict=True):
-            _check_finite(name, array, "is not finite", "remove or replace such values")
-        low_c, high_c = _extremes(train)
+    def of(cls, low_c: np.ndarray, high_c: np.ndarray, wide: bool) -> _Scale:
         first_c = np.zeros(len(low_c), np.int64)
-        if _is_wide_float(train) or _is_wide_float(test):
+        if wide:
             first_c = np.frexp(np.maximum(np.abs(_wide(low_c)), np.abs(_wide(high_c))))[1]
         start = cls(low_c, first_c, np.zeros_like(first_c), low_c == high_c)
         second_c = np.frexp(start.offsets(high_c[None, :, None])[0, :, 0])[1]
@@ -142,13 +201,8 @@ class _Scale:
         for block in _blocks(array):
             yield block, self.offsets(_ncp(array[block]))
 
-    def moments(self, array: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def moments(self, count: int, total_c: np.ndarray, squares_c: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Mean and deviation of the offsets, (c, 1). Both ends of the range occur: squares cancel nothing."""
-        count, total_c, squares_c = 0, np.zeros(len(self.low_c)), np.zeros(len(self.low_c))
-        for _, offset_ncp in self.blocks(array):
-            count += offset_ncp.shape[0] * offset_ncp.shape[2]
-            total_c = total_c + offset_ncp.sum((0, 2))
-            squares_c = squares_c + np.square(offset_ncp).sum((0, 2))
         mean_c = total_c / count
         deviation_c = np.sqrt(np.maximum(squares_c / count - np.square(mean_c), 0))
         with np.errstate(over="ignore", under="ignore"):
@@ -187,13 +241,18 @@ def _ncp(array: np.ndarray) -> np.ndarray:
 
 def _blocks(array: np.ndarray) -> Iterator[slice]:
     size = max(1, _BLOCK // max(1, array[:1].size))
-    return (slice(start, start + size) for start in range(0, len(array), size))
+    progress = Progress("computing statistics", len(array))
+    for start in range(0, len(array), size):
+        yield slice(start, start + size)
+        progress.advance(min(size, len(array) - start))
 
 
 def _extremes(array: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Least and greatest value of each feature, (c,), in the array's own type."""
-    axes = (0, *range(2, array.ndim))
-    return array.min(axes), array.max(axes)
+    axes = (0, *range(2, array[:1].ndim))
+    parts = (array[block] for block in _blocks(array))
+    lows, highs = zip(*((part.min(axes), part.max(axes)) for part in parts), strict=True)
+    return np.min(lows, 0), np.max(highs, 0)
 
 
 def _check_finite(name: str, array: np.ndarray, what: str, remedy: str) -> None:

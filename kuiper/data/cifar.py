@@ -1,4 +1,4 @@
-"""CIFAR-10 and CIFAR-100 (Krizhevsky 2009) as two tensors; torchvision fetches the files, as it does MNIST's."""
+"""CIFAR-10 and CIFAR-100 (Krizhevsky 2009); torchvision fetches the files, as it does MNIST's."""
 
 from __future__ import annotations
 
@@ -7,20 +7,22 @@ import logging
 import pickle
 import time
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
 
 from kuiper.data._files import fetch
-from kuiper.data._images import decode, normalised
+from kuiper.data._images import Encoded, ImageDecoder
+from kuiper.data.arrays import ArraySource, assemble, parsed, to_int64
+from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.kept import kept
+from kuiper.data.normalize import Normalize
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.user_paths import data_folder
@@ -76,11 +78,19 @@ HUNDRED = Published(
 )
 
 
-def cifar10(seed: int, root: str | None = None, download: bool = False, augment: Sequence[str] = ()) -> Dataset:
+def cifar10(
+    seed: int,
+    root: str | None = None,
+    download: bool = False,
+    augment: Sequence[str] = (),
+    *,
+    normalize: Mapping[str, Any] | None = None,
+    storage: str = "memory",
+) -> Dataset:
     """50,000 + 10,000 colour photographs of 32 x 32 pixels, (N, 3, 32, 32), 10 classes.
 
-    Each channel is standardised by its mean and deviation over the training set. 740 MB, while
-    loading 920.
+    Each channel is standardised by its mean and deviation over the training set. 740 MB in memory, or 185 MB
+    memory-mapped.
 
     Where the published files are not there and `CIFAR10/cifar10_jpeg.npz` is, that re-encoding is
     read (and the log says so): arrays {train,test}_jpeg, the bytes of all images one after the
@@ -93,21 +103,25 @@ def cifar10(seed: int, root: str | None = None, download: bool = False, augment:
             `~/.cache/kuiper/data`. Absolute or from `~`: processes run in folders of their own.
         download: fetch the published files into `root` when they are not there.
         augment: augmentations of each training batch.
+        normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
+        storage: auto, memory or mmap; see docs/data.md.
 
     Raises:
         SpecError: the files are not there, cannot be fetched, cannot be read or are not the published
             ones; `root` is relative; an unknown augmentation.
     """
-    names, folder = as_names(augment), data_folder(root)
-    if not download and not _complete(folder, TEN) and (folder / _JPEG).is_file():
-        sets = _read_jpeg(folder / _JPEG)
-    else:
-        sets = _load(TEN, folder, download)
-    train_x, train_y, test_x, test_y = sets
-    return Dataset(train_x, train_y, test_x, test_y, classes=10, augment=names)
+    return _dataset(TEN, 10, data_folder(root), download, as_names(augment), Normalize.parse(normalize, 3), storage)
 
 
-def cifar100(seed: int, root: str | None = None, download: bool = False, augment: Sequence[str] = ()) -> Dataset:
+def cifar100(
+    seed: int,
+    root: str | None = None,
+    download: bool = False,
+    augment: Sequence[str] = (),
+    *,
+    normalize: Mapping[str, Any] | None = None,
+    storage: str = "memory",
+) -> Dataset:
     """As CIFAR-10, with 100 classes of 500 + 100 images each (the fine labels).
 
     Args:
@@ -115,18 +129,44 @@ def cifar100(seed: int, root: str | None = None, download: bool = False, augment
         root: the folder that holds `cifar-100-python`; null as for `cifar10`.
         download: fetch the files into `root` when they are not there.
         augment: augmentations of each training batch.
+        normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
+        storage: auto, memory or mmap; see docs/data.md.
 
     Raises:
         SpecError: as for `cifar10`.
     """
-    names = as_names(augment)
-    train_x, train_y, test_x, test_y = _load(HUNDRED, data_folder(root), download)
-    return Dataset(train_x, train_y, test_x, test_y, classes=100, augment=names)
+    given = Normalize.parse(normalize, 3)
+    return _dataset(HUNDRED, 100, data_folder(root), download, as_names(augment), given, storage)
 
 
 @kept
-def _load(published: Published, folder: Path, download: bool) -> list[Tensor]:
-    """Training images and labels, test images and labels."""
+def _dataset(
+    published: Published,
+    classes: int,
+    folder: Path,
+    download: bool,
+    augment: tuple[str, ...],
+    normalize: Normalize | None,
+    storage: str,
+) -> Dataset:
+    if published is TEN and not download and not _complete(folder, TEN) and (folder / _JPEG).is_file():
+        entry = parsed(
+            [folder / _JPEG], (folder / _JPEG, ImageDecoder(32)), storage, partial(_read_jpeg, folder / _JPEG)
+        )
+    else:
+        _require(published, folder, download)
+        files = [folder / published.folder / name for name, _ in published.train + published.test]
+        entry = parsed(files, (folder, published.name), storage, partial(_read, published, folder))
+    convert = normalize or Normalize(*published.scale)
+    train, test = (
+        ArraySource(entry[part], to_int64(entry[f"{part}_labels"]), convert, entry.digest(part))
+        for part in ("train", "test")
+    )
+    return assemble(train, test, storage, classes, augment=augment)
+
+
+def _require(published: Published, folder: Path, download: bool) -> None:
+    """Fetch the published files if they are missing and that is allowed."""
     if not _complete(folder, published):
         if not download:
             also = f" or {_JPEG}" if published is TEN else ""
@@ -138,8 +178,10 @@ def _load(published: Published, folder: Path, download: bool) -> list[Tensor]:
         source = getattr(import_torchvision().datasets, published.name)
         fetch(folder, published.folder, lambda: _complete(folder, published),
               lambda into: source(into, download=True))  # fmt: skip
-    sets = []
-    for files in (published.train, published.test):
+
+
+def _read(published: Published, folder: Path, entry: Entry) -> None:
+    for part, files in (("train", published.train), ("test", published.test)):
         try:
             batches = [_unpickled(folder / published.folder / name, checksum) for name, checksum in files]
         except (OSError, ValueError) as error:
@@ -147,10 +189,9 @@ def _load(published: Published, folder: Path, download: bool) -> list[Tensor]:
                 f"dataset.root: {folder / published.folder} cannot be read: {error}",
                 "remove that folder and fetch it again with dataset.download=true",
             ) from error
-        pixels_nchw = np.concatenate([batch["data"] for batch in batches]).reshape(-1, 3, 32, 32)
-        labels = [label for batch in batches for label in batch[published.labels]]
-        sets += [normalised(pixels_nchw.transpose(0, 2, 3, 1), *published.scale), torch.tensor(labels)]
-    return sets
+        for batch in batches:
+            entry.append(part, batch["data"].reshape(-1, 3, 32, 32))
+            entry.append(f"{part}_labels", np.array(batch[published.labels]))
 
 
 def _unpickled(path: Path, checksum: str) -> Any:
@@ -170,20 +211,22 @@ def _complete(folder: Path, published: Published) -> bool:
     return all((folder / published.folder / name).is_file() for name, _ in published.train + published.test)
 
 
-@kept
-def _read_jpeg(path: Path) -> list[Tensor]:
-    began, sets = time.monotonic(), []
+def _read_jpeg(path: Path, entry: Entry) -> None:
+    began = time.monotonic()
     try:
         with np.load(path, allow_pickle=False) as arrays:
             for part in ("train", "test"):
                 joined, offsets, labels = (arrays[f"{part}_{kind}"] for kind in ("jpeg", "offset", "label"))
-                encoded = [joined[start:end].tobytes() for start, end in pairwise(offsets)]
-                sets += [normalised(decode(encoded, 32), *CIFAR10), torch.from_numpy(labels).long()]
+                encoded = [
+                    Encoded(f"number {i}", joined[slice(*ends)].tobytes()) for i, ends in enumerate(pairwise(offsets))
+                ]
+                entry.append(part, np.concatenate(list(ImageDecoder(32).whole_pass(encoded))))
+                entry.append(f"{part}_labels", labels.astype(np.int64))
     except SpecError as error:
         message = f"dataset.root: {path} cannot be read: {error.message}"
         raise SpecError(message, "copy the file again") from error
     except (OSError, ValueError, LookupError, TypeError, zipfile.BadZipFile) as error:
         raise SpecError(f"dataset.root: {path} cannot be read: {error}", "copy the file again") from error
-    log.warning("read CIFAR-10 from %s, a slightly lossy re-encoding: decoded in %.1f s", path,
-                time.monotonic() - began)  # fmt: skip
-    return sets
+    log.warning(
+        "read CIFAR-10 from %s, a slightly lossy re-encoding: decoded in %.1f s", path, time.monotonic() - began
+    )

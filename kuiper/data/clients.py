@@ -87,7 +87,7 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
     with for_key("partition.path"):
         pickled = is_pickle(file)
         names, numbers = _read_pickle(file) if pickled else _read_table(file, data.train_names is not None)
-    total = len(data.train_x)
+    total = len(data.train)
     if data.train_names is None:
         if len(numbers) != total or pickled:
             raise SpecError(

@@ -84,6 +84,11 @@ class Dataset:
             for name, source in (("train", self.train), ("test", self.test)):
                 if not len(source):
                     raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+                if source.labels is not None and len(source.labels) != len(source):
+                    raise SpecError(
+                        f"dataset: {name}_y is of length {len(source.labels)} beside {len(source)} samples",
+                        "give one label per sample",
+                    )
                 if source.labels is not None:  # negative labels are for the loss to judge: -100, or -1 and +1
                     _check_range(f"labels of {name}_y", source.labels.clamp(min=0), self.classes, "classes")
         if self.augment:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import compress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
 
-from kuiper.data._scale import as_float32, standardise
+from kuiper.data._scale import Standardizer, check_float32
+from kuiper.data.arrays import ArraySource, assemble, parsed, to_float32, to_int64
+from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset
+from kuiper.data.progress import Progress
 from kuiper.data.tokens import SPECIAL, UNKNOWN, Vocabulary, padded
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key, quote, warn
@@ -22,11 +24,13 @@ from kuiper.user_paths import in_full
 
 LETTERS = "\n !\"&'(),-.0123456789:;>?ABCDEFGHIJKLMNOPQRSTUVWXYZ[]abcdefghijklmnopqrstuvwxyz}"
 """The 80 classes of shakespeare, in LEAF's order."""
-Inputs = tuple[Tensor, Tensor, int]
-"""Of the training and of the test set, and the size of their vocabulary (0: none)."""
+Encoder = tuple[Callable[[list[Any]], np.ndarray], int]
+"""A function from one user's samples to an array, and the size of the vocabulary (0: none)."""
 
 
-def leaf(seed: int, root: str, name: str = "femnist", length: int = 25, words: int = 10_000) -> Dataset:
+def leaf(
+    seed: int, root: str, name: str = "femnist", length: int = 25, words: int = 10_000, *, storage: str = "memory"
+) -> Dataset:
     """Users and their samples from `root/{train,test}/*.json`, as LEAF's preprocessing writes them; users are clients.
 
     femnist: handwritten characters, (N, 1, 28, 28) standardised over the training set, 62 classes. shakespeare: 80
@@ -39,6 +43,7 @@ def leaf(seed: int, root: str, name: str = "femnist", length: int = 25, words: i
         name: of LEAF's data set.
         length: tokens of a tweet, of which longer ones are cut.
         words: of the vocabulary of tweets, the most frequent ones of the training set.
+        storage: auto, memory or mmap; see docs/data.md.
 
     Raises:
         SpecError: a file is missing, damaged, or of another data set; an unknown name; `root` is relative.
@@ -46,35 +51,54 @@ def leaf(seed: int, root: str, name: str = "femnist", length: int = 25, words: i
     if name not in _READERS:
         raise SpecError(f"dataset.name: {name!r} is not known", f"choose from {', '.join(_READERS)}")
     folder = in_full("root", root)
-    convert, classes = _READERS[name]
-    number: dict[str, int] = {}
-    train, train_y, clients = _read(folder / "train", name, number)
-    known = len(number)
-    test, test_y, testers = _read(folder / "test", name, number)
+    files = {part: _json_files(folder / part) for part in ("train", "test")}
+    parse = partial(_parse, files, name, length, words)
     try:
-        if name == "shakespeare":
-            train_y, test_y = ([LETTERS.index(letter) for letter in y] for y in (train_y, test_y))
-        labels = [torch.from_numpy(np.array(y, np.int64)) for y in (train_y, test_y)]
-        train_x, test_x, tokens = convert(train, test, length, words)
+        entry = parsed(files["train"] + files["test"], (folder, name, length, words), storage, parse)
     except (ValueError, TypeError, LookupError, AttributeError) as error:
         raise SpecError(
             f"dataset.root: {folder} holds no samples of {name}: {error}", f"choose another name: {', '.join(_READERS)}"
         ) from error
-    highest = int(max(labels[0].max(), labels[1].max())) + 1
-    return Dataset(
-        train_x, labels[0], test_x, labels[1], classes=max(classes, highest), tokens=tokens, train_clients=clients,
-        test_clients=torch.where(testers < known, testers, -1),
-    )  # fmt: skip
+    tokens = entry.values["tokens"]
+    convert = Standardizer.load(entry) if name == "femnist" else to_int64 if tokens else to_float32
+    train, test = (
+        ArraySource(entry[part], to_int64(entry[f"{part}_y"]), convert, entry.digest(part)) for part in files
+    )
+    classes = max(_READERS[name][1], int(train.targets.max()) + 1, int(test.targets.max()) + 1)
+    clients = {f"{part}_clients": to_int64(entry[f"{part}_clients"]) for part in files}
+    return assemble(train, test, storage, classes, tokens=tokens, **clients)
 
 
-def _read(folder: Path, name: str, number: dict[str, int]) -> tuple[list[Any], list[Any], Tensor]:
-    """Return x and y of all samples, and the user (N,) of each by `number`, to which new users are added in order."""
-    x: list[Any] = []
-    y: list[Any] = []
-    owners: list[np.ndarray] = []
+def _json_files(folder: Path) -> list[Path]:
     files = [file for file in visible_files(folder) if suffix(file) == ".json"] if folder.is_dir() else []
     if not files:
         raise SpecError(f"dataset.root: {folder} has no .json file", "point dataset.root at LEAF's folder data")
+    return files
+
+
+def _parse(files: dict[str, list[Path]], name: str, length: int, words: int, entry: Entry) -> None:
+    """Store the samples, labels and users of both sets, with one file in memory at a time."""
+    training = (sample for _, x, _ in _users(files["train"], name, warns=False) for sample in x)
+    encode, entry.values["tokens"] = _READERS[name][0](training, length, words)
+    number: dict[str, int] = {}
+    for part, own in files.items():
+        for user, x, y in _users(own, name, warns=True):
+            client = number.setdefault(user, len(number)) if part == "train" else number.get(user, -1)
+            if y:
+                entry.append(part, encode(x))
+                entry.append(f"{part}_y", np.array([*map(LETTERS.index, y)] if name == "shakespeare" else y, np.int64))
+                entry.append(f"{part}_clients", np.full(len(y), client, np.int32))
+        if part not in entry:
+            raise SpecError(f"dataset.root: {own[0].parent} has no samples", "let LEAF's preprocess.sh write it again")
+    if name == "femnist":
+        Standardizer.checked(entry["train"], entry["test"], ("train images", "test images")).save(entry)
+    elif name == "synthetic":
+        check_float32(entry["train"], entry["test"], ("x_train", "x_test"))
+
+
+def _users(files: list[Path], name: str, warns: bool) -> Iterator[tuple[str, list[Any], list[Any]]]:
+    """Iterate over users with their x and y."""
+    progress = Progress(f"reading {files[0].parent}")
     for file in files:
         unknown: list[str] = []
         try:
@@ -87,21 +111,17 @@ def _read(folder: Path, name: str, number: dict[str, int]) -> tuple[list[Any], l
                     samples = _known_letters(user, samples, unknown)
                 elif odd := [one for one in samples["y"] if isinstance(one, int | float) and (one < 0 or one % 1)]:
                     raise ValueError(f"{user} has the label {odd[0]}, and classes are integers from 0")
-                # Lists of Python's numbers would take eight times the memory.
-                x += list(np.array(samples["x"], np.float32)) if name in ("femnist", "synthetic") else samples["x"]
-                y += samples["y"]
-                owners.append(np.full(len(samples["y"]), number.setdefault(user, len(number))))
+                x = list(np.array(samples["x"], np.float32)) if name in ("femnist", "synthetic") else samples["x"]
+                yield user, x, samples["y"]
+                progress.advance(len(x))
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise SpecError(
                 f"dataset.root: {file} cannot be read: {error}", "let LEAF's preprocess.sh write it again"
             ) from error
-        if unknown:
+        if unknown and warns:
             warn(
                 file, f"left out {len(unknown)} samples whose target is not one of LEAF's letters, such as {unknown[0]}"
             )
-    if not y:
-        raise SpecError(f"dataset.root: {folder} has no samples", "let LEAF's preprocess.sh write it again")
-    return x, y, torch.from_numpy(np.concatenate(owners))
 
 
 def _known_letters(user: str, samples: dict[str, Any], unknown: list[str]) -> dict[str, Any]:
@@ -111,33 +131,32 @@ def _known_letters(user: str, samples: dict[str, Any], unknown: list[str]) -> di
     return {key: list(compress(samples[key], known)) for key in ("x", "y")}
 
 
-def _images(train: list[Any], test: list[Any], length: int, words: int) -> Inputs:
-    pixels, other = (np.stack(x).reshape(-1, 1, 28, 28) for x in (train, test))
-    return *standardise(pixels, other, ("train images", "test images")), 0
+def _images(train: Iterator[Any], length: int, words: int) -> Encoder:
+    return lambda x: np.stack(x).reshape(len(x), 1, 28, 28), 0
 
 
-def _rows(train: list[Any], test: list[Any], length: int, words: int) -> Inputs:
-    return *as_float32(np.stack(train), np.stack(test)), 0
+def _rows(train: Iterator[Any], length: int, words: int) -> Encoder:
+    return np.stack, 0
 
 
-def _letters(train: list[Any], test: list[Any], length: int, words: int) -> Inputs:
+def _letters(train: Iterator[Any], length: int, words: int) -> Encoder:
     number = {letter: SPECIAL + index for index, letter in enumerate(LETTERS)}
-    sets = [[[number.get(letter, UNKNOWN) for letter in text] for text in x] for x in (train, test)]
-    longest = max(map(len, sets[0]))
-    train_x, test_x = (torch.from_numpy(padded(texts, longest)) for texts in sets)
-    return train_x, test_x, SPECIAL + len(LETTERS)
+    longest = max(map(len, train), default=0)
+
+    def encode(texts: list[Any]) -> np.ndarray:
+        return padded([[number.get(letter, UNKNOWN) for letter in text] for text in texts], longest).astype(np.uint8)
+
+    return encode, SPECIAL + len(LETTERS)
 
 
-def _tweets(train: list[Any], test: list[Any], length: int, words: int) -> Inputs:
+def _tweets(train: Iterator[Any], length: int, words: int) -> Encoder:
     """A sample is a tweet's id, date, query, user and text."""
-    texts, others = ([sample[4] for sample in x] for x in (train, test))
-    vocabulary = Vocabulary.of(texts, words)
-    train_x, test_x = (torch.from_numpy(padded([vocabulary.encode(one) for one in x], length)) for x in (texts, others))
-    return train_x, test_x, vocabulary.size
+    vocabulary = Vocabulary.of((sample[4] for sample in train), words)
+    return lambda x: padded([vocabulary.encode(sample[4]) for sample in x], length).astype(np.int32), vocabulary.size
 
 
-# name -> (function of the x of both sets, length and words; classes that there are at least)
-_READERS: dict[str, tuple[Callable[[list[Any], list[Any], int, int], Inputs], int]] = {
+# name -> (function of the training samples, length and words; classes that there are at least)
+_READERS: dict[str, tuple[Callable[[Iterator[Any], int, int], Encoder], int]] = {
     "femnist": (_images, 62),
     "shakespeare": (_letters, len(LETTERS)),
     "sent140": (_tweets, 2),

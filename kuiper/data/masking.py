@@ -11,13 +11,22 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper.data.dataset import IGNORED
+from kuiper.data.source import Batch, Source, digest_of
 from kuiper.data.tokens import MASK, SPECIAL
 
 _MASKED, _REPLACED = 0.8, 0.9  # of the hidden tokens: MASK up to the first, a random word up to the second
 
 
 def hide(
-    inputs: Tensor, targets: Tensor, part: float, vocabulary: int, seed: int, node: int | np.ndarray, step: int
+    inputs: Tensor,
+    targets: Tensor,
+    part: float,
+    vocabulary: int,
+    seed: int,
+    node: int | np.ndarray,
+    step: int,
+    samples: np.ndarray | None = None,
+    mask_token: int = MASK,
 ) -> tuple[Tensor, Tensor]:
     """Hide tokens of a batch: 80% become `MASK`, 10% a random word, and 10% stay as they are.
 
@@ -29,17 +38,37 @@ def hide(
         seed: of the job.
         node: the node's id, or the k ids; a node draws the same alone and in a block.
         step: of the batch: asked again for the same step, the same are hidden.
+        samples: (b,) numbers that key the draws of the samples; None for their positions in the batch.
+        mask_token: the id of `MASK` in the vocabulary.
 
     Returns:
         inputs and targets, `IGNORED` where nothing is hidden; the arguments are left unchanged.
     """
-    samples, positions = np.arange(inputs.shape[-2])[:, None], np.arange(inputs.shape[-1])
-    counters = np.atleast_1d(node)[:, None, None], step, samples, positions
+    samples = np.arange(inputs.shape[-2]) if samples is None else samples
+    counters = np.atleast_1d(node)[:, None, None], step, samples[:, None], np.arange(inputs.shape[-1])
     chance, word = (
         torch.from_numpy(random.uniforms(seed, purpose, *counters)).reshape(inputs.shape).to(inputs.device)
         for purpose in ("hidden tokens", "random words")
     )
     hidden = (chance < part) & (targets != IGNORED)
     words = SPECIAL + (word * (vocabulary - SPECIAL)).long()
-    replaced = torch.where(chance < _MASKED * part, MASK, torch.where(chance < _REPLACED * part, words, inputs))
+    replaced = torch.where(chance < _MASKED * part, mask_token, torch.where(chance < _REPLACED * part, words, inputs))
     return torch.where(hidden, replaced, inputs), torch.where(hidden, targets, IGNORED)
+
+
+class FixedMasks(Source):
+    """Tokens for evaluation: each sample always has the same ones hidden. Arguments are as for `hide`."""
+
+    independent = True
+
+    def __init__(self, tokens: Source, part: float, vocabulary: int, seed: int) -> None:
+        self.tokens, self.settings = tokens, (part, vocabulary, seed)
+
+    def __len__(self) -> int:
+        return len(self.tokens)
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        return hide(*self.tokens.take(indices), *self.settings, 0, 0, indices)
+
+    def digest(self) -> str:
+        return digest_of(self.tokens.digest(), *self.settings)

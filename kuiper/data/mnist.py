@@ -5,8 +5,9 @@ torchvision fetches the files. It does not read them: its import takes as long a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
@@ -15,12 +16,20 @@ from torch import Tensor
 from kuiper.data._files import fetch
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.kept import kept
+from kuiper.data.normalize import Normalize
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.user_paths import data_folder
 
 
-def mnist(seed: int, root: str | None = None, download: bool = False, augment: Sequence[str] = ()) -> Dataset:
+def mnist(
+    seed: int,
+    root: str | None = None,
+    download: bool = False,
+    augment: Sequence[str] = (),
+    *,
+    normalize: Mapping[str, Any] | None = None,
+) -> Dataset:
     """Handwritten digits: 60,000 + 10,000 grey images of 28 x 28 pixels, (N, 1, 28, 28), 10 classes.
 
     Pixels in [0, 1] less .1307, over .3081: the mean and deviation of the training set. 220 MB.
@@ -31,15 +40,23 @@ def mnist(seed: int, root: str | None = None, download: bool = False, augment: S
             `~/.cache/kuiper/data`. Absolute or from `~`: processes run in folders of their own.
         download: fetch the files into `root` when they are not there.
         augment: augmentations of each training batch.
+        normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
 
     Raises:
         SpecError: the files are not there, cannot be fetched or cannot be read; `root` is
             relative; an unknown augmentation.
     """
-    return _load("MNIST", 10, data_folder(root), download, as_names(augment), 0.1307, 0.3081)
+    return _load("MNIST", 10, data_folder(root), download, as_names(augment), 0.1307, 0.3081, normalize)
 
 
-def fashion_mnist(seed: int, root: str | None = None, download: bool = False, augment: Sequence[str] = ()) -> Dataset:
+def fashion_mnist(
+    seed: int,
+    root: str | None = None,
+    download: bool = False,
+    augment: Sequence[str] = (),
+    *,
+    normalize: Mapping[str, Any] | None = None,
+) -> Dataset:
     """Articles of clothing in MNIST's format (Xiao, Rasul & Vollgraf 2017), and harder: (N, 1, 28, 28).
 
     Pixels in [0, 1] less .2860, over .3530: the mean and deviation of the training set. 220 MB.
@@ -49,11 +66,12 @@ def fashion_mnist(seed: int, root: str | None = None, download: bool = False, au
         root: the folder that holds `FashionMNIST/raw`; null as for `mnist`.
         download: fetch the files into `root` when they are not there.
         augment: augmentations of each training batch.
+        normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
 
     Raises:
         SpecError: as for `mnist`.
     """
-    return _load("FashionMNIST", 30, data_folder(root), download, as_names(augment), 0.2860, 0.3530)
+    return _load("FashionMNIST", 30, data_folder(root), download, as_names(augment), 0.2860, 0.3530, normalize)
 
 
 def _load(
@@ -64,8 +82,11 @@ def _load(
     augment: tuple[str, ...],
     mean: float,
     deviation: float,
+    normalize: Mapping[str, Any] | None,
 ) -> Dataset:
     """`name`: torchvision's, of the class and of the folder."""
+    if given := Normalize.parse(normalize, 1):
+        mean, deviation = given.mean[0], given.std[0]
     if not _complete(folder, name):
         if not download:
             raise SpecError(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -30,11 +30,13 @@ class Source(ABC):
             Several batches can then be read in one call.
         threaded: True if `take` is slow, thread-safe and does not use the global random generators.
             Batches are then prefetched in threads.
+        lookahead: number of batches that callers should announce to `prefetch`.
     """
 
     labels: Tensor | None = None
     independent = False
     threaded = False
+    lookahead = 0
 
     @abstractmethod
     def __len__(self) -> int:
@@ -48,10 +50,21 @@ class Source(ABC):
             key: seeds random transforms. Equal indices and keys give equal batches in every process.
         """
 
+    def prefetch(self, indices: np.ndarray, key: int) -> None:  # noqa: B027
+        """Announce a call of `take`. Only the sources of `kuiper.data.prefetch` act on it."""
+
+    def take_planned(self, plan: Sequence[tuple[np.ndarray, int]], position: int) -> Batch:
+        """Return one batch of a list of (indices, key), and prefetch those that follow it."""
+        for request in plan[position : position + self.lookahead + 1] if self.lookahead else ():
+            self.prefetch(*request)
+        return self.take(*plan[position])
+
     def batches(self, size: int) -> Iterator[Batch]:
         """Iterate over all samples in order. Random transforms draw the same values on every pass."""
-        for start in range(0, len(self), size):
-            yield self.take(np.arange(start, min(start + size, len(self))), int(random.keys(0, "pass", start)))
+        starts = np.arange(0, len(self), size)
+        keys = random.keys(0, "pass", starts).tolist()
+        plan = list(zip(np.split(np.arange(len(self)), starts[1:]), keys, strict=False))
+        return (self.take_planned(plan, position) for position in range(len(plan)))
 
     def digest(self) -> str:
         """Return a digest of the length, the labels and the contents of 32 samples."""
@@ -90,13 +103,16 @@ class _Subset(Source):
     def __init__(self, whole: Source, indices: np.ndarray) -> None:
         self.whole, self.indices = whole, indices
         self.labels = None if whole.labels is None else whole.labels[indices]
-        self.independent, self.threaded = whole.independent, whole.threaded
+        self.independent, self.threaded, self.lookahead = whole.independent, whole.threaded, whole.lookahead
 
     def __len__(self) -> int:
         return len(self.indices)
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
         return self.whole.take(self.indices[indices], key)
+
+    def prefetch(self, indices: np.ndarray, key: int) -> None:
+        self.whole.prefetch(self.indices[indices], key)
 
     def digest(self) -> str:
         return digest_of(self.whole.digest(), self.indices)

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import math
 import wave
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper.data._listing import Listing, as_array, by_name, in_folder, listed
-from kuiper.data._scale import standardise
 from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.normalize import Normalize
+from kuiper.data.sample_files import Decoder, FileSet, file_dataset
 from kuiper.errors import SpecError
 from kuiper.user_paths import in_full
 
@@ -27,11 +28,17 @@ MELS = 32
 _WINDOW, _HOP = 2048, 512  # samples: 32 frames a second
 _FLOOR = 1e-10  # power that counts as silence
 _RANGE = 80.0  # decibels below the loudest that are told apart
-_CHUNK = 256  # clips a thread reads at a time
 _FORM = "WORD_SPEAKER_nohash_K.wav"
 
 
-def google_speech(seed: int, root: str, augment: Sequence[str] = ("time_stretch", "time_shift")) -> Dataset:
+def google_speech(
+    seed: int,
+    root: str,
+    augment: Sequence[str] = ("time_stretch", "time_shift"),
+    *,
+    normalize: Mapping[str, Any] | None = None,
+    storage: str = "memory",
+) -> Dataset:
     """Spoken words `root/{train,test}/WORD_SPEAKER_nohash_K.wav`, of Speech Commands (Warden 2018), (N, 1, 32, 32).
 
     One second at 16 kHz becomes 32 mel bands x 32 frames, in decibels below the loudest, as Oort has it, then
@@ -42,6 +49,8 @@ def google_speech(seed: int, root: str, augment: Sequence[str] = ("time_stretch"
         seed: unused; the split is that of the folders.
         root: absolute or from `~`: processes run in folders of their own.
         augment: augmentations of each training batch. The recordings of `_background_noise_` are not mixed in.
+        normalize: {mean, std} in decibels, used instead of the statistics of the training set.
+        storage: auto, memory, mmap or files; see docs/data.md.
 
     Raises:
         SpecError: a file is missing, is no wav file or has another rate; test has a word that train has not; `root`
@@ -50,13 +59,13 @@ def google_speech(seed: int, root: str, augment: Sequence[str] = ("time_stretch"
     names, folder = as_names(augment), in_full("root", root)
     train, test = (listed(folder, part) or _spoken(folder / part) for part in ("train", "test"))
     train_y, test_y, words = by_name(train, test)
-    spectrograms = _read([*train.files, *test.files])
-    first = len(train.files)
-    train_x, test_x = standardise(
-        spectrograms[:first], spectrograms[first:], ("train spectrograms", "test spectrograms")
+    sets = (
+        FileSet(train.files, train.names, train_y, "train spectrograms"),
+        FileSet(test.files, test.names, test_y, "test spectrograms"),
     )
-    return Dataset(
-        train_x, train_y, test_x, test_y, classes=len(words), augment=names, names=words,
+    return file_dataset(
+        folder, sets, Spectrograms(), Normalize.parse(normalize, 1, unit=1), storage,
+        classes=len(words), augment=names, names=words,
         train_clients=train.client_numbers(), test_clients=test.client_numbers(train),
         train_names=as_array(train.names),
     )  # fmt: skip
@@ -85,22 +94,19 @@ def _spoken(folder: Path) -> Listing:
     return found
 
 
-def _read(files: Sequence[Path]) -> np.ndarray:
-    """Read clips in parallel threads, (n, 1, m, f) float32."""
-    spectrograms = np.empty((len(files), 1, MELS, 1 + RATE // _HOP), np.float32)
+class Spectrograms(Decoder):
+    """Reads wav files as mel spectrograms, (n, 1, m, f) float32."""
 
-    def work(start: int) -> None:
-        part = files[start : start + _CHUNK]
-        clips = torch.from_numpy(np.stack([_clip(file) for file in part]))
-        spectrograms[start : start + _CHUNK, 0] = mel_spectrograms(clips).numpy()
+    shape = (1, MELS, 1 + RATE // _HOP)
 
-    with ThreadPoolExecutor() as pool:
-        for _ in pool.map(work, range(0, len(files), _CHUNK)):
-            pass  # an error in a thread is raised here
-    return spectrograms
+    def __repr__(self) -> str:
+        return f"Spectrograms({self.shape}, torch {torch.__version__})"
+
+    def __call__(self, files: Sequence[str | Path]) -> np.ndarray:
+        return mel_spectrograms(torch.from_numpy(np.stack([_clip(file) for file in files])))[:, None].numpy()
 
 
-def _clip(file: Path) -> np.ndarray:
+def _clip(file: str | Path) -> np.ndarray:
     """Return the first second of a wav file, float32 (t,) in [-1, 1)."""
     try:
         with wave.open(str(file)) as stream:

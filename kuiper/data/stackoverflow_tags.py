@@ -7,15 +7,18 @@ import logging
 import pickle
 from collections import Counter
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
 
 from kuiper import plain_pickle
+from kuiper.data.arrays import assemble, parsed, to_float32, to_int64
+from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset
+from kuiper.data.progress import Progress
+from kuiper.data.source import Batch, Source, digest_of
 from kuiper.data.tokens import SPECIAL, padded
 from kuiper.errors import SpecError
 from kuiper.user_paths import in_full
@@ -27,7 +30,9 @@ Post = tuple[int, list[str], list[str]]
 """Number of the client, words of text and title, tags."""
 
 
-def stackoverflow_tags(seed: int, root: str, words: int = 10_000, tags: int = 500, length: int = 256) -> Dataset:
+def stackoverflow_tags(
+    seed: int, root: str, words: int = 10_000, tags: int = 500, length: int = 256, *, storage: str = "memory"
+) -> Dataset:
     """Posts of `root/stackoverflow_{train,test}.h5` for task tagging: tokens (N, length) and ones (N, tags).
 
     A file has examples/CLIENT/{tags,tokens,title}; tags are parted by |. A post's words are those of its text and title
@@ -40,22 +45,51 @@ def stackoverflow_tags(seed: int, root: str, words: int = 10_000, tags: int = 50
             `vocab_tags.txt`, pickled lists as Oort's, these are the vocabularies; without them the most frequent ones.
         words, tags: sizes of the vocabularies.
         length: words of a post; longer ones are cut, and counted.
+        storage: auto, memory or mmap; see docs/data.md.
 
     Raises:
         SpecError: the library h5py is not installed, or a file is missing or has another layout; `root` is relative.
     """
     folder = in_full("root", root)
-    sets = [list(_posts(folder / _FILE.format(part))) for part in ("train", "test")]
-    word_numbers = _vocabulary(folder / "vocab_tokens.txt", words, (post[1] for post in sets[0]))
-    tag_numbers = _vocabulary(folder / "vocab_tags.txt", tags, (post[2] for post in sets[0]))
-    train, test = (
-        _encoded(posts, word_numbers, tag_numbers, length, part)
-        for posts, part in zip(sets, ("train", "test"), strict=True)
+    files = {part: folder / _FILE.format(part) for part in ("train", "test")}
+    lists = folder / "vocab_tokens.txt", folder / "vocab_tags.txt"
+
+    def parse(entry: Entry) -> None:
+        word_numbers = _vocabulary(lists[0], words, (post[1] for post in _posts(files["train"])))
+        tag_numbers = _vocabulary(lists[1], tags, (post[2] for post in _posts(files["train"])))
+        entry.values |= {"tokens": SPECIAL + len(word_numbers), "tags": list(tag_numbers)}
+        for part, file in files.items():
+            _encode(_posts(file), word_numbers, tag_numbers, length, part, entry)
+
+    entry = parsed(
+        [*files.values(), *filter(Path.exists, lists)], (files["train"], words, tags, length), storage, parse
     )
-    return Dataset(
-        *train[:2], *test[:2], classes=len(tag_numbers), names=tuple(tag_numbers), tokens=SPECIAL + len(word_numbers),
-        train_clients=train[2],
+    names = tuple(entry.values["tags"])
+    return assemble(
+        _Posts(entry, "train", length), _Posts(entry, "test", length), storage, len(names), names=names,
+        tokens=entry.values["tokens"], train_clients=to_int64(entry["train_clients"]),
     )  # fmt: skip
+
+
+class _Posts(Source):
+    """Posts stored without padding, with one bit per tag."""
+
+    independent = True
+
+    def __init__(self, entry: Entry, part: str, length: int) -> None:
+        self.entry, self.length = entry, length
+        self.arrays = [f"{part}_{name}" for name in ("tokens", "offsets", "tags")]
+
+    def __len__(self) -> int:
+        return len(self.entry[self.arrays[2]])
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        tokens, offsets, tags = (self.entry[name] for name in self.arrays)
+        x = padded([tokens[offsets[index] : offsets[index + 1]] for index in indices], self.length)
+        return to_int64(x), to_float32(np.unpackbits(tags[indices], axis=1, count=len(self.entry.values["tags"])))
+
+    def digest(self) -> str:
+        return digest_of(*map(self.entry.digest, self.arrays))
 
 
 def _posts(file: Path) -> Iterator[Post]:
@@ -66,11 +100,13 @@ def _posts(file: Path) -> Iterator[Post]:
         raise SpecError(
             f"dataset: {file} is an HDF5 file, and the library h5py is not installed", "pip install h5py on every host"
         ) from error
+    progress = Progress(f"reading {file}")
     try:
         with library.File(file, "r") as content:
             for number, client in enumerate(content["examples"].values()):
                 columns = (client[name][()] for name in ("tags", "tokens", "title"))
                 for tags, tokens, title in zip(*columns, strict=True):
+                    progress.advance(1)
                     yield number, f"{tokens.decode()} {title.decode()}".split(), tags.decode().split("|")
     except (OSError, KeyError, AttributeError, ValueError) as error:
         raise SpecError(
@@ -93,25 +129,34 @@ def _vocabulary(file: Path, size: int, texts: Iterator[list[str]]) -> dict[str, 
     return {word: number for number, word in enumerate(words[:size])}
 
 
-def _encoded(
-    posts: list[Post], words: dict[str, int], tags: dict[str, int], length: int, part: str
-) -> tuple[Tensor, Tensor, Tensor]:
-    """Return tokens (N, length), tags (N, tags) and clients (N,) of the posts that have both."""
-    texts, targets, clients = [], [], []
-    for client, text, tagged in posts:
-        tokens = [SPECIAL + words[word] for word in text if word in words]
-        known = [tags[tag] for tag in tagged if tag in tags]
-        if tokens and known:
-            texts.append(np.array(tokens, np.int32))
-            targets.append(known)
-            clients.append(client)
-    cut = sum(len(text) > length for text in texts)
-    if cut or len(texts) < len(posts):
+def _encode(
+    posts: Iterator[Post], words: dict[str, int], tags: dict[str, int], length: int, part: str, entry: Entry
+) -> None:
+    """Store the tokens, tags and clients of the posts that have a known word and a known tag."""
+    total = kept = cut = end = 0
+    entry.append(f"{part}_offsets", np.zeros(1, np.int64))
+    while block := list(islice(posts, 4096)):
+        joined: list[int] = []
+        ends: list[int] = []
+        clients, ones = [], np.zeros((len(block), len(tags)), bool)
+        for client, text, tagged in block:
+            tokens = [SPECIAL + words[word] for word in text if word in words]
+            known = [tags[tag] for tag in tagged if tag in tags]
+            if tokens and known:
+                ones[len(ends), known] = True
+                joined += tokens[:length]
+                ends.append(end + len(joined))
+                clients.append(client)
+                cut += len(tokens) > length
+        entry.append(f"{part}_tokens", np.array(joined, np.min_scalar_type(max(joined, default=0))))
+        entry.append(f"{part}_offsets", np.array(ends, np.int64))
+        entry.append(f"{part}_tags", np.packbits(ones[: len(ends)], axis=1))
+        entry.append(f"{part}_clients", np.array(clients, np.int32))
+        total, kept, end = total + len(block), kept + len(ends), end + len(joined)
+    if cut or kept < total:
         log.warning(
             "stackoverflow_tags: of %d %s posts %d have no word or tag of the vocabularies and are left out, %d are "
-            "cut after %d words", len(posts), part, len(posts) - len(texts), cut, length,
+            "cut after %d words", total, part, total - kept, cut, length,
         )  # fmt: skip
-    y = torch.zeros(len(texts), len(tags))
-    rows = np.repeat(np.arange(len(targets)), [len(known) for known in targets])
-    y[rows, np.concatenate(targets) if targets else []] = 1.0
-    return torch.from_numpy(padded(texts, length)), y, torch.tensor(clients)
+    if not kept:
+        raise SpecError(f"dataset: the {part} set is empty", "give it at least one post with a known word and tag")

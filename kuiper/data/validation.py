@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.masking import FixedMasks
 from kuiper.data.sampling import stratified_order
 from kuiper.data.source import Source
 from kuiper.errors import SpecError
@@ -34,11 +35,15 @@ def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
     order = stratified_order(data.labels.numpy(), seed, "validation")
     held, stays = (np.sort(part) for part in (order[:count], order[count:]))
     training = {one.name: getattr(data, one.name) for one in fields(data) if one.name.startswith("train_")}
+    validation = data.train.subset(held)
+    if data.masked:
+        validation = FixedMasks(validation, data.masked, data.vocabulary, seed)
+    x, y = validation.take(np.arange(count)) if data.in_memory else (validation, validation.labels)
     return replace(
         data,
         **{name: _select(each, stays) for name, each in training.items()},
-        validation_x=_select(data.train_x, held),
-        validation_y=_select(data.train_y, held),
+        validation_x=x,
+        validation_y=y,
     )
 
 

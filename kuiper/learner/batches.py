@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
+from operator import itemgetter
 from typing import Any
 
 import numpy as np
@@ -60,6 +61,7 @@ class Batches:
         self.samples = np.concatenate(shards)
         self._orders = np.empty_like(self.samples)  # each shard in the order of its epoch
         self._epochs = np.full(len(shards), -1)  # that `_orders` holds of each node
+        self._last_plan = (b"", 0)  # its nodes, and the batch number that follows it
 
     def owners(self, clients: np.ndarray) -> np.ndarray | None:
         """Return the client (n,) that each node is; None where a node has samples of several.
@@ -77,83 +79,109 @@ class Batches:
         Raises:
             SpecError: the batches differ in shape.
         """
-        if self._in_bulk:
-            x, y = self._take(self.indices(nodes, number))
+        source = self.data.train
+        if source.independent and not source.lookahead and all(map(torch.is_tensor, self.data.example)):
+            index = self.indices(nodes, number)
+            x, y = (part.to(self.device).unflatten(0, index.shape) for part in source.take(index.ravel()))
         else:
-            batches = list(self._read(nodes, range(number, number + 1)))
+            plan = self._plan(nodes, range(number, number + 1))
+            batches = [source.take_planned(plan, row) for row in range(len(nodes))]
             if self._shapes_vary or len(set(map(_shapes, batches))) > 1:
                 raise SpecError(
                     "engine: batched needs samples of one shape, and those of this dataset differ",
                     "use engine: sequential, or pad all samples to one length",
                 )
             x, y = to_device(tree_map(lambda *each: torch.stack(each), *batches), self.device)
-        return self._transform(x, y, nodes, number)
+        x, y = self._augment(x, self._attack_labels(nodes, y), nodes, number)
+        return self._attack_inputs(nodes, x, number), y
 
     def walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """Iterate over nodes, and for each over its batches of consecutive numbers: inputs and targets (b, ...)."""
-        at_once = max(1, _INDICES // (len(numbers) * self.batch_size))
-        plain = not (self.data.augment or self.data.masked or self.adversary.acts_on in ("labels", "inputs"))
+        data, at_once = self.data, max(1, _INDICES // (len(numbers) * self.batch_size))
+        plain = not (data.augment or data.masked or self.adversary.acts_on == "inputs")
+        read = self._tensor_walks if data.in_memory else self._source_walks
         for start in range(0, len(nodes), at_once):
             block = nodes[start : start + at_once]
-            for node, walk in zip(block.tolist(), self._walks(block, numbers), strict=True):
-                yield walk if plain else self._transform_walk(walk, node, numbers)
+            for node, walk in zip(block.tolist(), read(block, numbers), strict=True):
+                yield walk if plain else self._transformed(walk, node, numbers)
 
-    def _walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
-        if not self._in_bulk:
-            for node in nodes:
-                yield (to_device(batch, self.device) for batch in self._read(node[None], numbers))
-            return
-        index = self.indices(nodes, numbers[0], len(numbers)).reshape(len(nodes), len(numbers), -1)
-        for own in index:
-            yield self._bulk_walk(own)
+    def _tensor_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
+        """The fast path for tensors in memory: samples are copied for many batches at once."""
+        inputs, size = self.data.train_x, self.batch_size
+        index = torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))).to(inputs.device)
+        labels = self.data.train_y.index_select(0, index.flatten()).unflatten(0, index.shape)
+        labels = self._attack_labels(nodes, labels.to(self.device))
+        at_once = size * max(1, _VALUES // (size * inputs[0].numel()))
 
-    def _bulk_walk(self, index: np.ndarray) -> Iterator[Batch]:
-        """Iterate over the batches (m, b) of a node; samples are copied for many batches at once, which is cheaper."""
-        for start in range(0, len(index), self._batches_at_once):
-            x, y = self._take(index[start : start + self._batches_at_once])
-            yield from zip(x.unbind(), y.unbind(), strict=True)
+        def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
+            if len(numbers) == 1:
+                yield inputs.index_select(0, index).to(self.device), labels
+                return
+            for part, y in zip(index.split(at_once), labels.split(at_once), strict=True):
+                yield from zip(inputs.index_select(0, part).to(self.device).split(size), y.split(size), strict=True)
 
-    def _take(self, index: np.ndarray) -> Batch:
-        """Read batches (m, b) in one call: inputs and targets (m, b, ...) on the device."""
-        x, y = self.data.train.take(index.ravel())
-        return x.to(self.device).unflatten(0, index.shape), y.to(self.device).unflatten(0, index.shape)
+        return map(walk, index, labels)
 
-    def _read(self, nodes: np.ndarray, numbers: range) -> Iterator[Batch]:
+    def _source_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
+        source, plan = self.data.train, self._plan(nodes, numbers)
+
+        def walk(row: int) -> Iterator[Batch]:
+            for position in range(row * len(numbers), (row + 1) * len(numbers)):
+                x, y = (to_device(part, self.device) for part in source.take_planned(plan, position))
+                if self.adversary.acts_on == "labels":
+                    y = self._attack_labels(nodes[row, None], y[None])[0]
+                yield x, y
+
+        return map(walk, range(len(nodes)))
+
+    def _plan(self, nodes: np.ndarray, numbers: range) -> list[tuple[np.ndarray, int]]:
+        """Return indices and key of each batch, node by node.
+
+        If the same nodes continue where they stopped, the batches of their next calls follow, for prefetching.
+        """
+        plan = self._requests(nodes, numbers)
+        continues = self._last_plan == (nodes.tobytes(), numbers.start)
+        self._last_plan = (nodes.tobytes(), numbers.stop)
+        wanted = len(plan) + self.data.train.lookahead
+        while continues and len(plan) < wanted:
+            numbers = range(numbers.stop, numbers.stop + len(numbers))
+            plan += self._requests(nodes[: wanted - len(plan)], numbers)
+        return plan
+
+    def _requests(self, nodes: np.ndarray, numbers: range) -> list[tuple[np.ndarray, int]]:
         index = self.indices(nodes, numbers[0], len(numbers)).reshape(-1, self.batch_size)
-        keys = random.keys(self.seed, "transforms", nodes[:, None], np.array(numbers)).ravel().tolist()
-        return map(self.data.train.take, index, keys)
+        keys = random.keys(self.seed, "transforms", nodes[:, None], np.array(numbers))
+        return list(zip(index, keys.ravel().tolist(), strict=True))
 
-    def _transform_walk(self, walk: Iterator[Batch], node: int, numbers: range) -> Iterator[Batch]:
+    def _transformed(self, walk: Iterator[Batch], node: int, numbers: range) -> Iterator[Batch]:
+        attacked = self.adversary.acts_on == "inputs" and node in self.adversary.byzantine
         for number, batch in zip(numbers, walk, strict=True):
-            x, y = tree_map_only(torch.Tensor, lambda tensor: tensor[None], batch)
-            yield tree_map_only(torch.Tensor, lambda tensor: tensor[0], self._transform(x, y, np.array([node]), number))
+            x, y = self._augment(*batch, node, number)
+            if attacked:
+                x = self._attack_inputs(np.array([node]), tree_map_only(torch.Tensor, itemgetter(None), x), number)
+                x = tree_map_only(torch.Tensor, itemgetter(0), x)
+            yield x, y
 
-    def _transform(self, x: Any, y: Any, nodes: np.ndarray, number: int) -> Batch:
-        """Apply augmentation, masking and attacks on data to one batch of each node, (k, b, ...)."""
-        data, adversary = self.data, self.adversary
+    def _augment(self, x: Any, y: Any, nodes: int | np.ndarray, number: int) -> Batch:
+        data = self.data
         if data.augment:
             x = augment(x, data.augment, self.seed, nodes, number)
-        if adversary.acts_on == "labels":
-            ignored = y == IGNORED
-            y = adversary.labels(nodes, y.masked_fill(ignored, 0), data.classes).masked_fill(ignored, IGNORED)
-        if data.masked:
-            x, y = hide(x, y, data.masked, data.vocabulary, self.seed, nodes, number)
-        if adversary.acts_on == "inputs":
-            x = tree_map_only(
-                torch.Tensor,
-                lambda part: adversary.inputs(nodes, part, number) if part.is_floating_point() else part,
-                x,
-            )
-        return x, y
+        return hide(x, y, data.masked, data.vocabulary, self.seed, nodes, number) if data.masked else (x, y)
 
-    @cached_property
-    def _in_bulk(self) -> bool:
-        source = self.data.train
-        return source.independent and not source.threaded and all(map(torch.is_tensor, self.data.example))
+    def _attack_labels(self, nodes: np.ndarray, y: Any) -> Any:
+        """Return targets (k, b, ...) as the nodes see them; padding stays ignored."""
+        if self.adversary.acts_on != "labels" or (self.data.in_memory and y.ndim == 2):
+            return self.adversary.labels(nodes, y, self.data.classes)
+        ignored = y == IGNORED
+        return self.adversary.labels(nodes, y.masked_fill(ignored, 0), self.data.classes).masked_fill(ignored, IGNORED)
 
-    @cached_property
-    def _batches_at_once(self) -> int:
-        return max(1, _VALUES // (self.batch_size * self.data.sample_values))
+    def _attack_inputs(self, nodes: np.ndarray, x: Any, number: int) -> Any:
+        """Return inputs (k, b, ...) as the nodes see them; token ids and lengths are left alone."""
+
+        def attack(part: torch.Tensor) -> torch.Tensor:
+            return self.adversary.inputs(nodes, part, number) if part.is_floating_point() else part
+
+        return tree_map_only(torch.Tensor, attack, x) if self.adversary.acts_on == "inputs" else x
 
     @cached_property
     def _shapes_vary(self) -> bool:

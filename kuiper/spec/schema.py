@@ -403,6 +403,14 @@ VALUES: dict[str, Key] = {
         choices=("auto", "cpu", "cuda"),
     ),
     "threads": Key("int", "torch threads per process", low=1, high=1024),
+    "loader_workers": Key(
+        "int",
+        "threads (image and audio files) or processes (torch Datasets) that prefetch batches; "
+        "empty: up to 4 threads, no processes",
+        low=0,
+        high=256,
+        null=True,
+    ),
     "pool": Key(
         "int", "local processes that share the work of one simulation; empty: no pool", low=1, high=1024, null=True
     ),

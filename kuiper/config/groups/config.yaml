@@ -48,6 +48,7 @@ row_dtype: float32
 security: tls
 device: auto
 threads: 1
+loader_workers: null
 pool: null
 join_timeout: 60
 silence: 30

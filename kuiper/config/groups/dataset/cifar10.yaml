@@ -1,6 +1,6 @@
 _target_: kuiper.data.cifar.cifar10
-_doc_: 60,000 colour photographs of 32x32 pixels in 10 classes, read from root; 740 MB in memory
-_choices_: {augment: [random_crop, random_flip]}
+_doc_: 60,000 colour photographs of 32x32 pixels in 10 classes, read from root
+_choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
 _samples_: {plus: 50000}
 _shape_: [3, 32, 32]
 _classes_: 10
@@ -20,3 +20,7 @@ root: null
 download: false
 # any of random_crop, random_flip, applied in this order
 augment: []
+# {mean, std} of pixels in [0, 1], one number or one per channel; null: those of the training set
+normalize: null
+# memory: load all samples; mmap: memory-map them; auto: choose by size
+storage: auto

@@ -1,6 +1,6 @@
 _target_: kuiper.data.image_folder.image_folder
 _doc_: images in root/train/<class>/ and root/test/<class>/, cropped and resized to size x size
-_choices_: {augment: [random_crop, random_flip]}
+_choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}
 _shape_: [3, size, size]
 _files_: {root: [["train/*", "test/*"]]}
 _suffixes_: [.jpg, .jpeg, .jfif, .png, .ppm, .pgm, .pbm, .pnm, .bmp, .gif, .tif, .tiff, .webp]
@@ -11,3 +11,9 @@ root: ???
 size: 32
 # any of random_crop, random_flip, applied in this order
 augment: []
+# crop: the central square; stretch: the whole picture
+resize: crop
+# {mean, std} of pixels in [0, 1], one number or one per channel; null: those of the training set
+normalize: null
+# memory: load all samples; mmap: memory-map them; files: decode each batch; auto: choose by size
+storage: auto

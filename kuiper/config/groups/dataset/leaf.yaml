@@ -1,7 +1,7 @@
 _target_: kuiper.data.leaf.leaf
 _doc_: femnist, shakespeare, sent140 or synthetic, from LEAF's JSON files in root/{train,test}; users are clients
 _source_: Caldas et al. 2018
-_choices_: {name: [femnist, shakespeare, sent140, synthetic]}
+_choices_: {name: [femnist, shakespeare, sent140, synthetic], storage: [auto, memory, mmap]}
 _files_: {root: [[train, test]]}
 _suffixes_: [.json]
 _types_: {root: str}
@@ -13,3 +13,5 @@ name: femnist
 length: 25
 # of the vocabulary of tweets
 words: 10000
+# memory: load all samples; mmap: memory-map them; auto: choose by size
+storage: auto

@@ -16,3 +16,5 @@ root: null
 download: false
 # any of random_crop, random_flip, applied in this order
 augment: []
+# {mean, std} of pixels in [0, 1], one number or one per channel; null: those of the training set
+normalize: null

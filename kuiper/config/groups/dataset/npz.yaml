@@ -1,9 +1,9 @@
 _target_: kuiper.data.npz.npz
 _doc_: arrays x_train, y_train, x_test, y_test of a .npz file
-_choices_: {augment: [random_crop, random_flip]}
+_choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
 _files_: {path: [.]}
 _types_: {path: str}
-# of the file, in full
+# of the .npz file, or of a folder with the four .npy files, in full
 path: ???
 # each feature or channel to mean 0 and deviation 1 over the training set
 standardise: true
@@ -11,3 +11,7 @@ standardise: true
 channels_last: false
 # any of random_crop, random_flip, applied in this order
 augment: []
+# {mean, std} in the units of x, one number or one per channel; null: those of the training set
+normalize: null
+# memory: load all samples; mmap: memory-map them; auto: choose by size
+storage: auto

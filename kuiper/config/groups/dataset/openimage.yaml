@@ -1,7 +1,7 @@
 _target_: kuiper.data.client_images.openimage
-_doc_: photographs in root/{train,test}, named ID__TAG.jpg or listed in CSV files; 110 kB of memory each
+_doc_: photographs in root/{train,test}, named ID__TAG.jpg or listed in CSV files
 _source_: Lai et al. 2021
-_choices_: {augment: [random_crop, random_flip]}
+_choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}
 _shape_: [3, size, size]
 _files_: {root: [[train, test, classTags], [train, test, client_data_mapping]]}
 _clients_: [client_data_mapping/train.csv, train.csv]
@@ -13,3 +13,9 @@ root: ???
 size: 96
 # any of random_crop, random_flip, applied in this order
 augment: [random_flip]
+# crop: the central square; stretch: the whole picture
+resize: crop
+# {mean, std} of pixels in [0, 1], one number or one per channel; null: those of CIFAR-10
+normalize: null
+# memory: load all samples; mmap: memory-map them; files: decode each batch; auto: choose by size
+storage: auto

@@ -3,6 +3,7 @@ _doc_: tags of StackOverflow's questions, from TensorFlow Federated's HDF5 files
 _source_: Lai et al. 2021
 _task_: tagging
 _inputs_: tokens
+_choices_: {storage: [auto, memory, mmap]}
 _shape_: [length]
 _classes_: tags
 _files_: {root: [[stackoverflow_train.h5, stackoverflow_test.h5]]}
@@ -16,3 +17,5 @@ words: 10000
 tags: 500
 # words of a question, of which longer ones are cut
 length: 256
+# memory: load all samples; mmap: memory-map them; auto: choose by size
+storage: auto

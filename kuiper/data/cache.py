@@ -1,0 +1,203 @@
+"""A disk cache for the results of passes over a dataset: statistics, and decoded samples that are memory-mapped."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from logging.handlers import BufferingHandler
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from kuiper.data.progress import Progress
+from kuiper.data.source import digest_of
+from kuiper.errors import SpecError
+
+log = logging.getLogger(__name__)
+
+FORMAT = 1
+"""Part of every entry's name. Raise it when the files of an entry, or the way that they are computed, change."""
+_INDEX = "entry.json"
+_REMEDY = "set the environment variable KUIPER_CACHE to a writable folder with enough space"
+
+
+class Entry:
+    """Named arrays that grow block by block, and JSON values.
+
+    Args:
+        folder: holds the arrays; None keeps them in memory.
+    """
+
+    def __init__(self, folder: Path | None = None) -> None:
+        self.values: dict[str, Any] = {}
+        self._folder = folder
+        self._blocks: dict[str, list[np.ndarray]] = {}
+        self._layouts: dict[str, tuple[str, list[int]]] = {}  # dtype and shape
+
+    def append(self, name: str, block: np.ndarray) -> None:
+        """Extend an array along its first axis. Types are promoted as by `numpy.concatenate`."""
+        dtype, shape = self._layouts.get(name, (block.dtype.str, [0, *block.shape[1:]]))
+        if list(block.shape[1:]) != shape[1:]:
+            raise ValueError(f"samples have the shapes {shape[1:]} and {list(block.shape[1:])}")
+        common = np.promote_types(dtype, block.dtype)
+        if self._folder is None:
+            self._blocks.setdefault(name, []).append(block)
+        else:
+            parts = [block]
+            if shape[0] and common != dtype:
+                parts[:0] = np.array_split(self[name], 1 + (self[name].nbytes >> 24))
+                (self._folder / name).unlink()
+            with (self._folder / name).open("ab") as file:
+                file.writelines(part.astype(common, copy=False).tobytes() for part in parts)
+            self._blocks.pop(name, None)
+        self._layouts[name] = common.str, [shape[0] + len(block), *shape[1:]]
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._layouts
+
+    def __getitem__(self, name: str) -> np.ndarray:
+        """Return an array. Those on disk are mapped read-only, so that all processes share their pages."""
+        dtype, shape = self._layouts[name]
+        if 0 in shape:
+            return np.empty(shape, dtype)
+        if name not in self._blocks and self._folder is not None:
+            self._blocks[name] = [np.asarray(np.memmap(self._folder / name, dtype, "r", shape=tuple(shape)))]
+        if len(self._blocks[name]) > 1:
+            self._blocks[name] = [np.concatenate(self._blocks[name])]
+        return self._blocks[name][0]
+
+    def digest(self, name: str) -> str:
+        """Return the digest of an array's whole contents."""
+        digests = self.values.setdefault("digests", {})
+        if name not in digests:
+            digests[name] = array_digest(self[name])
+        return str(digests[name])
+
+    def save(self, folder: Path) -> None:
+        """Flush the arrays and write the index that makes the folder a complete entry."""
+        for name in self._layouts:
+            self.digest(name)
+            with (folder / name).open("ab") as file:
+                os.fsync(file.fileno())
+        (folder / _INDEX).write_text(json.dumps({"values": self.values, "layouts": self._layouts}))
+
+    @classmethod
+    def load(cls, folder: Path) -> Entry:
+        """Map all arrays of a saved entry; they stay readable if the folder is removed later."""
+        entry, index = cls(folder), json.loads((folder / _INDEX).read_text())
+        entry.values, entry._layouts = index["values"], index["layouts"]
+        entry._blocks = {name: [entry[name]] for name in entry._layouts}
+        return entry
+
+
+def cache_folder() -> Path:
+    """Return $KUIPER_CACHE, or `kuiper/datasets` in the user's cache folder."""
+    default = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache", "kuiper", "datasets")
+    return Path(os.environ.get("KUIPER_CACHE") or default).expanduser()
+
+
+def cached(settings: Sequence[object], state: str, build: Callable[[Entry], None]) -> Entry:
+    """Return a cache entry. One process builds it while the others wait; its warnings are repeated on each use.
+
+    Args:
+        settings: the dataset's path and all parameters that the entry depends on.
+        state: digest of the input files, from `file_state`. A new state replaces the entry of an old one.
+        build: fills an empty entry.
+
+    Raises:
+        SpecError: the entry cannot be written.
+    """
+    home = cache_folder() / f"v{FORMAT}-{digest_of(*map(str, settings))}"
+    if entry := _reuse(home / state):
+        return entry
+    try:
+        with _locked(home) as folder:
+            return _reuse(folder / state) or _build(folder / state, build)
+    except OSError as error:
+        raise SpecError(f"dataset: cannot write the cache in {home.parent}: {error}", _REMEDY) from error
+
+
+def file_state(files: Sequence[str | Path]) -> tuple[str, str]:
+    """Return two digests of files: of their sizes, and of their paths, sizes and modification times.
+
+    Raises:
+        SpecError: a file is missing.
+    """
+    sizes, state = hashlib.blake2b(digest_size=16), hashlib.blake2b(digest_size=16)
+    progress = Progress("checking files", len(files))
+    for file in files:
+        try:
+            found = os.stat(file)
+        except OSError as error:
+            raise SpecError(f"dataset: {file} cannot be read: {error.strerror}", "restore the file") from error
+        sizes.update(b"%d " % found.st_size)
+        state.update(b"%b %d %d\0" % (os.fsencode(file), found.st_size, found.st_mtime_ns))
+        progress.advance(1)
+    return sizes.hexdigest(), state.hexdigest()
+
+
+def array_digest(array: np.ndarray) -> str:
+    """Return the digest of an array, which is read in blocks."""
+    return digest_of(*np.array_split(array, 1 + (array.nbytes >> 24)))
+
+
+def _reuse(folder: Path) -> Entry | None:
+    try:
+        entry = Entry.load(folder)
+    except (OSError, ValueError, KeyError):  # missing or damaged
+        return None
+    for warning in entry.values["warnings"]:
+        log.warning("%s", warning)
+    return entry
+
+
+def _build(folder: Path, build: Callable[[Entry], None]) -> Entry:
+    warnings, package = BufferingHandler(1000), logging.getLogger("kuiper")
+    warnings.setLevel(logging.WARNING)
+    with tempfile.TemporaryDirectory(prefix=_partial_prefix(), dir=folder.parent) as partial:
+        entry = Entry(Path(partial))
+        package.addHandler(warnings)
+        try:
+            build(entry)
+        finally:
+            package.removeHandler(warnings)
+        entry.values["warnings"] = [record.getMessage() for record in warnings.buffer]
+        entry.save(Path(partial))
+        entry = Entry.load(Path(partial))
+        for outdated in folder.parent.glob("[0-9a-f]*"):
+            shutil.rmtree(outdated, ignore_errors=True)
+        with suppress(OSError):  # without locks, another process may have been first
+            os.rename(partial, folder)
+    return entry
+
+
+@contextmanager
+def _locked(home: Path) -> Iterator[Path]:
+    """Lock and yield a folder of the cache, or a temporary one if the cache is not writable."""
+    try:
+        home.mkdir(parents=True, exist_ok=True)
+        lock = (home / "lock").open("a")
+    except OSError as error:
+        log.warning("dataset: nothing is cached in %s (%s); %s", home.parent, error.strerror, _REMEDY)
+        with tempfile.TemporaryDirectory(prefix="kuiper-", ignore_cleanup_errors=True) as temporary:
+            yield Path(temporary)
+        return
+    with lock:
+        with suppress(OSError):  # on a file system without locks, each process builds the entry
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            # Left by killed processes. Locks of some network file systems do not reach other hosts.
+            for abandoned in home.glob(_partial_prefix() + "*"):
+                shutil.rmtree(abandoned, ignore_errors=True)
+        yield home
+
+
+def _partial_prefix() -> str:
+    return f"partial-{os.uname().nodename}+"

@@ -1,0 +1,132 @@
+"""Read batches ahead of their use, in threads or worker processes. Results do not depend on it."""
+
+from __future__ import annotations
+
+import multiprocessing
+import multiprocessing.util
+import os
+import shutil
+import signal
+import threading
+from collections.abc import Sequence
+from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper.data.dataset import Dataset
+from kuiper.data.source import Batch, Source
+from kuiper.errors import JobFailed
+
+_DEFAULT_THREADS = 4
+_worker_sources: Sequence[Source] = ()
+
+
+def usable_cores() -> int:
+    """Return the number of cores that this process may run on."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
+    """Return the dataset with sources that read ahead.
+
+    Args:
+        workers: threads for `threaded` sources, processes for the others, whose transforms use the global random
+            generators. None starts up to 4 threads and no processes; 0 reads each batch when it is needed.
+    """
+    if workers is None:
+        workers = min(_DEFAULT_THREADS, usable_cores()) if data.train.threaded else 0
+    if data.in_memory or not workers:
+        return data
+    sources = [source for source in (data.train, data.test, data.validation) if source is not None]
+    pool, names = _Workers(sources, workers), ("train_x", "test_x", "validation_x")
+    wrapped: dict[str, Any] = {names[number]: _Prefetched(pool, number) for number in range(len(sources))}
+    return replace(data, **wrapped)
+
+
+class _Workers:
+    """One executor for all sources of a dataset, started on first use."""
+
+    def __init__(self, sources: Sequence[Source], count: int) -> None:
+        self.sources, self.count = sources, count
+        self._threaded = all(source.threaded for source in sources)
+
+    def submit(self, number: int, indices: np.ndarray, key: int) -> Future[Batch]:
+        if self._threaded:
+            return self._executor.submit(self.sources[number].take, indices, key)
+        return self._executor.submit(_take, number, indices, key)
+
+    @cached_property
+    def _executor(self) -> Executor:
+        if self._threaded:
+            return ThreadPoolExecutor(self.count, "loader", torch.set_num_threads, (torch.get_num_threads(),))
+        # Forked like the workers of a DataLoader, so that datasets and transforms need not be picklable.
+        return ProcessPoolExecutor(
+            self.count, multiprocessing.get_context("fork"), _start_worker, (self.sources, os.getpid())
+        )
+
+
+class _Prefetched(Source):
+    def __init__(self, workers: _Workers, number: int) -> None:
+        self._workers, self._number = workers, number
+        self.source = source = workers.sources[number]
+        self.labels, self.independent, self.threaded = source.labels, source.independent, source.threaded
+        self.lookahead = workers.count + 1
+        self._pending: dict[tuple[bytes, int], Future[Batch]] = {}
+
+    def __len__(self) -> int:
+        return len(self.source)
+
+    def digest(self) -> str:
+        return self.source.digest()
+
+    def prefetch(self, indices: np.ndarray, key: int) -> None:
+        request = indices.tobytes(), key
+        try:
+            future = self._pending.pop(request, None) or self._workers.submit(self._number, indices, key)
+        except BrokenExecutor as error:
+            raise _worker_died() from error
+        self._pending[request] = future
+        if len(self._pending) > 2 * self.lookahead:  # the oldest was a wrong guess
+            self._pending.pop(next(iter(self._pending))).cancel()
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        future = self._pending.pop((indices.tobytes(), key), None)
+        try:
+            return self.source.take(indices, key) if future is None else future.result()
+        except BrokenExecutor as error:
+            raise _worker_died() from error
+
+
+def _worker_died() -> JobFailed:
+    return JobFailed(
+        "dataset: a loader process has died",
+        "if the machine is short of memory or of space in /dev/shm, lower `loader_workers`; 0 uses no processes",
+    )
+
+
+def _start_worker(sources: Sequence[Source], parent: int) -> None:
+    global _worker_sources
+    _worker_sources = sources
+    torch.set_num_threads(1)
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    threading.Thread(target=_exit_with_parent, args=(parent,), daemon=True).start()
+
+
+def _exit_with_parent(parent: int) -> None:
+    """Ignore a SIGTERM to the whole process group: the job still needs batches to reach its checkpoint."""
+    while os.getppid() == parent:
+        received = signal.sigtimedwait([signal.SIGTERM], 0.2)
+        if received is not None and received.si_pid == parent:
+            break
+    shutil.rmtree(multiprocessing.util.get_temp_dir(), ignore_errors=True)
+    os._exit(0)
+
+
+def _take(number: int, indices: np.ndarray, key: int) -> Batch:
+    return _worker_sources[number].take(indices, key)
