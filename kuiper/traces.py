@@ -1,25 +1,35 @@
 """Traces of devices and of their availability, in the forms of Oort and FedScale.
 
-A file is JSON (.json), CSV (.csv) or else a pickle, which is read without running anything in it. Nothing here imports
+A trace is a table, a JSON document or a pickle, which is read without running anything in it. Nothing here imports
 numpy: the submitter reads traces too, so that a malformed one is found before anything starts.
 """
 
 from __future__ import annotations
 
-import csv
-import json
 import math
-import pickle
-from collections.abc import Callable, Mapping
-from itertools import groupby
+import re
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kuiper import plain_pickle
-from kuiper.errors import SpecError
+from kuiper.files.cells import label, warn_of_similar
+from kuiper.files.messages import FileError, for_key, quote, warn
+from kuiper.files.pickles import is_pickle, read_pickle
+from kuiper.files.records import read_json
+from kuiper.files.table import Columns, Table, read_table
+from kuiper.files.text import open_text, suffix
 
 _SCANNED = 4 << 20
 """Bytes of a pickle up to which it is checked that it asks for no more memory than it needs; that takes 0.5 s a MB."""
+_FORMATS = "docs/files.md shows the formats of traces"
+_ALIASES = {
+    "client": ("client_id", "device", "device_id", "id"),
+    "computation": ("ms_per_sample",),
+    "communication": ("kbit_per_s",),
+}
+_SPEEDS = ("computation", "communication")
+_INTERVALS = ("client", "active", "inactive", "finish_time")
 
 
 class Capacity(NamedTuple):
@@ -40,36 +50,55 @@ class Timeline(NamedTuple):
 def capacities(path: Path) -> dict[Any, Capacity]:
     """Return the devices of a trace in their order.
 
-    An entry is [ms, kbit/s] (Oort) or {computation: ms, communication: kbit/s} (FedScale), by the id of a device. A CSV
-    has the columns `computation` and `communication`, and a line for each device.
+    An entry is [ms, kbit/s] (Oort) or {computation: ms, communication: kbit/s} (FedScale), by the id of a device. A
+    table has the columns `computation` and `communication`, and a line for each device.
 
     Raises:
         SpecError: the file is missing or malformed, with the entry.
     """
-    return _parsed("devices", path, _capacity, lambda rows: enumerate(rows))
+    with for_key("devices.path"):
+        return _parsed(path, _capacity, _capacity_rows(path) if _is_table(path) else _entries(path))
+
+
+def capacities_by_client(path: Path) -> dict[str, Capacity]:
+    """Return the device of each client from a table with the columns client_id, ms_per_sample and kbit_per_s."""
+    names = ("client_id", "ms_per_sample", "kbit_per_s")
+    aliases = {name: (other, *_ALIASES[other]) for name, other in zip(names, ("client", *_SPEEDS), strict=True)}
+    table = read_table(path, Columns(names, aliases=aliases, layouts=[names]))
+    found: dict[str, Capacity] = {}
+    for row, (client, device) in enumerate(zip(table.labels("client_id"), _devices(table, names[1:]), strict=True)):
+        if found.setdefault(client, device) != device:
+            raise table.error(row, "client_id", "which has another device above", "keep one row per client")
+    return found
 
 
 def timelines(path: Path) -> dict[Any, Timeline]:
     """Return the availability of the devices of a trace in their order.
 
-    An entry is {active: [], inactive: [], finish_time: seconds}, by the id of a device. A CSV has the columns `client`,
-    `active`, `inactive` and `finish_time`, and a line for each interval, those of one client together.
+    An entry is {active: [], inactive: [], finish_time: seconds}, by the id of a device. A table has the columns
+    `client`, `active`, `inactive` and `finish_time`, and a line for each interval. An interval that ends before it
+    begins continues into the next period.
 
     Raises:
         SpecError: the file is missing or malformed, with the entry; or no device in it is ever available.
     """
-    found = _parsed("availability", path, _timeline, _joined)
-    if not any(
-        begin <= end and begin < one.finish_time
-        for one in found.values() for begin, end in zip(one.active, one.inactive, strict=True)
-    ):  # fmt: skip
-        raise _refused("availability", f"{path}: no device in it is ever available", "give a trace in which some are")
+    with for_key("availability.path"):
+        is_table = _is_table(path)
+        found = _parsed(path, _timeline, _timeline_rows(path) if is_table else _entries(path))
+        _wrap_overnight(found, path, always=is_table)
+        if not any(
+            begin <= end and begin < one.finish_time
+            for one in found.values() for begin, end in zip(one.active, one.inactive, strict=True)
+        ):  # fmt: skip
+            raise FileError(path, "no device in it is ever available", "give a trace in which some are")
     return found
 
 
 def _capacity(entry: Any) -> Capacity:
     if isinstance(entry, Mapping):
-        entry = [entry["computation"], entry["communication"]]
+        entry = _fields(entry, _SPEEDS)
+    if isinstance(entry, str):
+        raise TypeError
     found = Capacity(*map(_number, entry))
     if min(found) <= 0:
         raise ValueError(f"has {found.computation:g} ms a sample and {found.communication:g} kbit/s; both are above 0")
@@ -77,7 +106,10 @@ def _capacity(entry: Any) -> Capacity:
 
 
 def _timeline(entry: Mapping[str, Any]) -> Timeline:
-    period, active, inactive = _number(entry["finish_time"]), entry["active"], entry["inactive"]
+    period, active, inactive = _fields(entry, ("finish_time", "active", "inactive"))
+    period = _number(period)
+    if isinstance(active, str) or isinstance(inactive, str):
+        raise TypeError
     found = Timeline(period, [_number(one) for one in active], [_number(one) for one in inactive])
     if len(found.active) == len(found.inactive) + 1:
         found.inactive.append(period)  # it ends with the trace
@@ -93,57 +125,134 @@ def _timeline(entry: Mapping[str, Any]) -> Timeline:
 def _number(value: Any) -> float:
     try:
         number = float(value)
-    except ValueError:
+    except (ValueError, TypeError, OverflowError):
         number = math.nan
     if not math.isfinite(number):
         raise ValueError(f"has {value!r}, and needs numbers")
     return number
 
 
-def _joined(rows: list[dict[str, str]]) -> Any:
-    """Make an entry of the lines of each client."""
-    for client, lines in groupby(rows, lambda row: row["client"]):
-        intervals = list(lines)
-        entry: dict[str, Any] = {key: [row[key] for row in intervals] for key in ("active", "inactive")}
-        yield client, entry | {"finish_time": intervals[0]["finish_time"]}
-
-
-def _parsed(group: str, path: Path, parse: Callable[[Any], Any], of_csv: Callable[[Any], Any]) -> dict[Any, Any]:
-    """Read a file and parse each entry."""
+def _fields(entry: Mapping[str, Any], names: Sequence[str]) -> list[Any]:
+    """Return fields of an entry, whose keys may be spelled as the columns of a table may."""
     try:
-        entries = dict(of_csv(_rows(path))) if path.suffix == ".csv" else _content(path)
-    except OSError as error:
-        raise _refused(group, f"{path} cannot be read: {error.strerror or error}", "correct the path") from error
-    except (ValueError, KeyError, pickle.UnpicklingError) as error:
-        raise _refused(group, f"{path} is no trace: {_reason(error)}") from error
+        return [entry[name] for name in names]
+    except KeyError:
+        found, values = Columns(names, aliases=_ALIASES).matches(list(map(str, entry))), list(entry.values())
+        return [values[found[name][0]] for name in names]
+
+
+def _wrap_overnight(found: Mapping[Any, Timeline], path: Path, always: bool) -> None:
+    """Split each interval that ends before it begins, such as 22:00 to 06:00, at the end of the period.
+
+    Args:
+        always: False to leave an interval empty if it would overlap others, as when two lists are out of step.
+    """
+    affected: dict[bool, list[Any]] = {}
+    for key, (period, active, inactive) in found.items():
+        for at in [at for at, begin in enumerate(active) if begin > inactive[at]]:
+            begin, end = active[at], inactive[at]
+            wraps = begin <= period and (always or all(end <= time <= begin for time in chain(active, inactive)))
+            affected.setdefault(wraps, []).append(key)
+            if wraps:
+                inactive[at] = period
+                active.append(0.0)
+                inactive.append(end)
+    for wraps, keys in affected.items():
+        effect = "continue into the next period" if wraps else "are ignored"
+        warn(path, f"intervals that end before they begin {effect} ({len(keys)}, the first of client {quote(keys[0])})")
+
+
+def _devices(table: Table, names: Sequence[str]) -> list[Capacity]:
+    columns = [table.numbers(name) for name in names]
+    for name, values in zip(names, columns, strict=True):
+        if min(values) <= 0:
+            raise table.error(values.index(min(values)), name, "but must be above 0")
+    return list(map(Capacity, *columns))
+
+
+def _capacity_rows(path: Path) -> dict[Any, Any]:
+    table = read_table(path, Columns(_SPEEDS, ["client"], _ALIASES, layouts=[_SPEEDS]))
+    devices = _devices(table, _SPEEDS)
+    if "client" in table:
+        by_client = dict(zip((label(str(cell)) for cell in table.columns["client"]), devices, strict=True))
+        if len(by_client) == len(devices):
+            devices = list(_in_client_order(by_client, path).values())
+    return dict(enumerate(devices))
+
+
+def _timeline_rows(path: Path) -> dict[Any, Any]:
+    """Make an entry of the rows of each client, wherever they are in the table."""
+    table = read_table(path, Columns(_INTERVALS, aliases=_ALIASES, layouts=[_INTERVALS]))
+    clients, periods = table.labels("client"), table.numbers("finish_time", missing=math.inf)
+    entries: dict[str, Any] = {}
+    for row, (begin, end) in enumerate(zip(table.numbers("active"), table.numbers("inactive"), strict=True)):
+        entry = entries.setdefault(clients[row], {"active": [], "inactive": [], "finish_time": periods[row]})
+        if not 1 <= entry["finish_time"] < math.inf:
+            raise table.error(row, "finish_time", "but must be at least 1 second")
+        if periods[row] not in (entry["finish_time"], math.inf):
+            raise table.error(row, "finish_time", f"but is {entry['finish_time']:g} in the first row of this client")
+        if min(begin, end) < 0:
+            raise table.error(row, "active" if begin < 0 else "inactive", "but must be at least 0")
+        entry["active"].append(begin)
+        entry["inactive"].append(end)
+    warn_of_similar(entries, path, "client")
+    if sum(1 for _ in groupby(clients)) > len(entries):  # sorted by something else, so their order means nothing
+        return {key: entries[key] for key in sorted(entries, key=int if _are_integers(entries) else str)}
+    return _in_client_order(entries, path)
+
+
+def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
+    """Sort rows by id if the ids number the clients from 0 or 1, or were sorted as text. Others keep their order."""
+    if not _are_integers(entries):
+        return entries
+    ids = sorted(entries, key=int)
+    if int(ids[-1]) <= len(ids) or list(entries) == sorted(entries):
+        return {key: entries[key] for key in ids}
+    if ids != list(entries):
+        warn(path, "its ids are not sorted and do not count from 0 or 1, so clients take its entries in file order")
+    return entries
+
+
+def _are_integers(keys: Mapping[Any, Any]) -> bool:
+    """Return True if all keys are strings of digits with different values."""
+    digits = all(isinstance(key, str) and re.fullmatch(r"\s*\d{1,18}\s*", key) for key in keys)
+    return digits and len(set(map(int, keys))) == len(keys)
+
+
+def _is_table(path: Path) -> bool:
+    """Return True for a row per device or interval, which in JSON is a list of objects with an id and no lists."""
+    if is_pickle(path):
+        return False
+    if suffix(path) != ".json":
+        return True
+    with open_text(path) as stream:
+        first = re.match(r"\s*\[\s*\{[^][{}]*\}", stream.read(4096))
+    return bool(first and Columns(["client"], aliases=_ALIASES).matches(re.findall(r'"([^"]*)"\s*:', first[0])))
+
+
+def _entries(path: Path) -> dict[Any, Any]:
+    """Return the entries of a pickle or a JSON document. Keys that JSON has made text become numbers again."""
+    entries = read_pickle(path, "trace", _SCANNED) if is_pickle(path) else read_json(path)
     if isinstance(entries, list):
         entries = dict(enumerate(entries))
     if not isinstance(entries, dict) or not entries:
-        raise _refused(group, f"{path} is no trace: it holds no entries by device")
+        raise FileError(path, "is no trace: it holds no entries by device", _FORMATS)
+    if _are_integers(entries):
+        return {int(key): entry for key, entry in _in_client_order(entries, path).items()}
+    return entries
+
+
+def _parsed(path: Path, parse: Callable[[Any], Any], entries: Mapping[Any, Any]) -> dict[Any, Any]:
     parsed = {}
     for key, entry in entries.items():
         try:
             parsed[key] = parse(entry)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
-            raise _refused(group, f"{path}: entry {key!r} {_reason(error)}") from error
+            raise FileError(path, f"entry {key!r} {_reason(error)}", _FORMATS) from error
     return parsed
-
-
-def _rows(path: Path) -> list[dict[str, str]]:
-    with path.open(newline="") as file:
-        return list(csv.DictReader(file, skipinitialspace=True))
-
-
-def _content(path: Path) -> Any:
-    data = path.read_bytes()
-    return json.loads(data) if path.suffix == ".json" else plain_pickle.loads(data, scan=len(data) < _SCANNED)
 
 
 def _reason(error: Exception) -> str:
     if isinstance(error, KeyError):
         return f"has no {error.args[0]!r}"
-    return str(error) if isinstance(error, ValueError | pickle.UnpicklingError) else "has another form"
-
-
-def _refused(group: str, message: str, remedy: str = "") -> SpecError:
-    return SpecError(f"{group}.path: {message}", remedy or "docs/families.md shows the forms of traces")
+    return str(error) if isinstance(error, ValueError) else "has another form"

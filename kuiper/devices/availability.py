@@ -114,7 +114,7 @@ def always(nodes: int, seed: int) -> None:
 
 
 def trace(nodes: int, seed: int, *, path: str) -> Availability:
-    """Read the availability of a trace, see `kuiper.traces.timelines`; node i follows entry i mod n, in file order.
+    """Read the availability of a trace, see `kuiper.traces.timelines`; node i follows entry i mod n.
 
     Args:
         path: of the file, absolute or from `~`.

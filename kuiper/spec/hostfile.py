@@ -3,6 +3,7 @@
     # comments and empty lines are skipped
     node1                 one process
     node2:4               four
+    node2 slots=4         four, as in a host file of Open MPI or DeepSpeed
     node3:[2,2]           two on each of two GPUs
     [node4]:2222          the port of its sshd, written as in known_hosts
     [node4]:2222:4        and four processes
@@ -17,11 +18,14 @@ import re
 from pathlib import Path
 from typing import Any
 
+from kuiper.files.messages import FileError
+from kuiper.files.text import decode, open_bytes
 from kuiper.spec.hostnames import BadHost, is_ipv6, split
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 from kuiper.spec.source import MAX_BYTES
 
 PORT = re.compile(r"\[([^][]+)\]:(\d{1,5})(?::(.*))?")
+SLOTS = re.compile(r"([\w.-]+)(?:\s+slots\s*=|\s*:)\s*(\d+)")
 MIN_USER_PORT = 1024
 
 
@@ -32,17 +36,20 @@ def read(path: Path) -> tuple[list[tuple[Any, str]], bytes]:
         InvalidSpec: it cannot be read, has no host, or has lines that name none.
     """
     try:
-        with open(path, "rb") as file:
-            content = file.read(MAX_BYTES)
-        text = content.decode("utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        said = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
-        raise InvalidSpec([Problem(str(path), "", f"cannot be read: {said}", "one host a line")]) from None
+        with open_bytes(path) as file:
+            content = file.read(MAX_BYTES + 1)
+        if len(content) > MAX_BYTES:
+            raise FileError(path, f"has more than {MAX_BYTES} bytes", "write one host per line")
+        text = decode(content, path)
+    except FileError as error:
+        raise InvalidSpec([Problem(error.location, "", error.cause, error.remedy)]) from None
     entries, problems = [], []
     for number, line in enumerate(text.splitlines(), start=1):
         words = line.partition("#")[0].strip().rstrip(",;").rstrip()
-        if not words:
+        if not words or words.startswith("```"):
             continue
+        if slots := SLOTS.fullmatch(words):
+            words = f"{slots[1]}:{slots[2]}"
         location = f"{path}:{number}"
         message, remedy = _wrong(words)
         if message:

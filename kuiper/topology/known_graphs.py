@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from kuiper.errors import SpecError
+from kuiper.files.graphs import read_graph
+from kuiper.files.messages import for_key
 from kuiper.topology.exchange import Exchange
 from kuiper.topology.mixing import Mixing
 
@@ -38,8 +39,8 @@ def file(nodes: int, path: str, directed: bool | None = None, edges: Edges | Non
     """A graph from a file, see `read`.
 
     Args:
-        directed: True if rows travel from the first node of an edge to the second only; None as a GraphML file says,
-            and False for text.
+        directed: True if rows travel from the first node of an edge to the second only; None as the file says,
+            and False for an edge list.
         edges: what `read` has returned for the file; None to read it now.
 
     Raises:
@@ -49,7 +50,7 @@ def file(nodes: int, path: str, directed: bool | None = None, edges: Edges | Non
 
 
 def read(path: Path, directed: bool | None = None) -> Edges:
-    """Return the edges of a file: GraphML (`.graphml`), or a line `sender receiver` for each, perhaps with a weight.
+    """Return the edges of a file in any format that `kuiper.files.graphs.read_graph` reads.
 
     Nodes are numbered in the order of their names: as numbers, if all are. An edge without a weight has weight 1;
     weights count with `weights: given` only.
@@ -57,45 +58,17 @@ def read(path: Path, directed: bool | None = None) -> Edges:
     Raises:
         SpecError: the file is missing or malformed.
     """
-    import networkx
-
-    try:
-        if path.suffix == ".graphml":
-            graph = networkx.read_graphml(path)
-        else:
-            graph = networkx.DiGraph() if directed else networkx.Graph()
-            graph.add_edges_from(_lines(path.read_text()))
-        if directed is not None:
-            graph = networkx.DiGraph(graph) if directed else networkx.Graph(graph)
-        return _edges(graph)
-    except (OSError, ValueError, TypeError, SyntaxError, networkx.NetworkXError) as error:
-        raise SpecError(
-            f"topology: {path} cannot be read: {error}",
-            "give a .graphml file, or text with a line `sender receiver` or `sender receiver weight` for each edge",
-        ) from error
-
-
-def _lines(text: str) -> Iterator[tuple[str, str, dict[str, str]]]:
-    """Yield sender, receiver and attributes of the edge in each line; what follows a # is left out."""
-    for number, line in enumerate(text.splitlines(), 1):
-        words = line.partition("#")[0].split()
-        if len(words) not in (0, 2, 3):
-            raise ValueError(f"line {number} has {len(words)} words, {line.strip()!r}")
-        if words:
-            yield words[0], words[1], {"weight": words[2]} if len(words) == 3 else {}
+    with for_key("topology"):
+        return _edges(read_graph(path, directed))
 
 
 def _edges(graph: Graph) -> Edges:
     """Return the edges of a graph whose nodes are numbered in the order of their names, without loops."""
     names = sorted(graph, key=lambda node: (0, int(node), "") if str(node).isdecimal() else (1, 0, str(node)))
     number = {node: index for index, node in enumerate(names)}
-    edges = []
-    for by, to, data in graph.edges(data=True):
-        weight = float(data.get("weight", 1))
-        if not 0 <= weight < math.inf:
-            raise ValueError(f"the edge {by} - {to} has weight {weight:g}, which must be a number of at least 0")
-        edges.append([number[by], number[to], weight])
-    edges = [edge for edge in edges if edge[0] != edge[1]]
+    edges = [
+        [number[by], number[to], float(weight)] for by, to, weight in graph.edges(data="weight", default=1) if by != to
+    ]
     return edges if graph.is_directed() else edges + [[to, by, weight] for by, to, weight in edges]
 
 
