@@ -206,11 +206,12 @@ def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
     if not _are_integers(entries):
         return entries
     ids = sorted(entries, key=int)
-    if int(ids[-1]) <= len(ids) or list(entries) == sorted(entries):
-        return {key: entries[key] for key in ids}
-    if ids != list(entries):
-        warn(path, "its ids are not sorted and do not count from 0 or 1, so clients take its entries in file order")
-    return entries
+    if list(entries) not in (ids, sorted(entries)):
+        if int(ids[-1]) > len(ids):
+            warn(path, "its ids are not sorted and do not count from 0 or 1; the entries stay in file order")
+            return entries
+        warn(path, "its entries are not sorted by id; they are assigned to clients by id, not in file order")
+    return {key: entries[key] for key in ids}
 
 
 def _are_integers(keys: Mapping[Any, Any]) -> bool:

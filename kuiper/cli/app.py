@@ -41,8 +41,9 @@ from kuiper.cli import (
 from kuiper.cli import list as list_verb
 from kuiper.cli.called import as_called, program
 from kuiper.cli.options import AsJson, Override, Quiet, Servers, Simulate, SpecFile, Verbose, Workers
-from kuiper.cli.output import error_json, print_json
+from kuiper.cli.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
+from kuiper.files.messages import warnings_to
 
 CommandLineError: type[Exception] = typer.BadParameter.__mro__[2]
 """Click's base of what is wrong with a command line; newer versions of Typer have a Click of their own."""
@@ -151,7 +152,8 @@ def run() -> None:
         if isinstance(stream, TextIOWrapper):  # names of files need not be text, nor a terminal's encoding UTF-8
             stream.reconfigure(errors="backslashreplace")
     try:
-        code = command()(prog_name=completion.PROGRAM if completing else program(), standalone_mode=False)
+        with warnings_to(note):
+            code = command()(prog_name=completion.PROGRAM if completing else program(), standalone_mode=False)
     except KuiperError as error:
         code = _show_error(error)
     except CommandLineError as error:

@@ -11,6 +11,7 @@ from kuiper import registry
 from kuiper.cli.called import as_called
 from kuiper.cli.output import error_json, note, print_json
 from kuiper.errors import KuiperError
+from kuiper.files.messages import warnings_to
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -47,15 +48,16 @@ def check(
 
     notes: list[str] = []
     try:
-        spec = load(path, overrides, simulate, servers, workers)
-        notes += spec.notes
-        specs = spec.each()
-        configs = [config for _, config in composed(spec, simulate)]
+        with warnings_to(notes.append):
+            spec = load(path, overrides, simulate, servers, workers)
+            notes += spec.notes
+            specs = spec.each()
+            configs = [config for _, config in composed(spec, simulate)]
         notes += oversubscription(configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         check_ports(configs[0], len(configs))
         built = build_once(specs[0], configs[0]) if build else {}
-        notes += [f"warning: {line}" for line in built.pop("warnings", [])]
+        notes += [f"warning: {line}" for line in built.pop("warnings", []) if f"warning: {line}" not in notes]
     except KuiperError as error:
         if isinstance(error, BuildFailed):
             notes += [f"warning: {line}" for line in error.warnings]

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import csv
 from collections import Counter
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -12,7 +10,11 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.errors import SpecError, UsageError
+from kuiper.files.cells import label
+from kuiper.files.client_maps import class_counts
+from kuiper.files.pickles import is_pickle
 from kuiper.spec.client_count import samples_by_client
+from kuiper.traces import capacities_by_client
 
 Counts = dict[str, Counter[str]]
 
@@ -60,7 +62,7 @@ def testers(
     if (deviation is None) == (not want):
         raise UsageError("give either --deviation or --want", "see `kuiper testers --help`")
     wanted = dict(_wanted(text) for text in want)
-    counts = _counts(path) if path.suffix.lower() == ".csv" else _pickled(path, bool(want))
+    counts = _pickled(path, bool(want)) if is_pickle(path) else class_counts(path)
     known = {name for of in counts.values() for name in of}
     if unknown := wanted.keys() - known:
         raise SpecError(
@@ -89,19 +91,7 @@ def _wanted(text: str) -> tuple[str, int]:
     name, _, number = text.rpartition("=")
     if not name or not number.isdecimal():
         raise UsageError(f"--want is {text!r}, and must be CLASS=SAMPLES", "write `--want dog=100`")
-    return name, int(number)
-
-
-def _counts(path: Path) -> Counts:
-    """Read how many samples of each class each client has."""
-    counts: Counts = {}
-    for line, row in _rows(path, (3, 4)):
-        name = row[1] if len(row) == 3 else row[2]
-        samples = _number(row[2], f"{path}:{line}: samples") if len(row) == 3 else 1
-        counts.setdefault(row[0], Counter())[name] += int(samples)
-    if not counts:
-        raise SpecError(f"{path}: has no clients", "write a line for each client and class below the header")
-    return counts
+    return label(name), int(number)
 
 
 def _pickled(path: Path, with_classes: bool) -> Counts:
@@ -117,33 +107,7 @@ def _pickled(path: Path, with_classes: bool) -> Counts:
 
 def _devices(path: Path, counts: Counts) -> dict[str, tuple[float, float]]:
     """Read the milliseconds per sample and the bandwidth of each client."""
-    found = {}
-    for line, (client, ms, kbit) in _rows(path, (3,)):
-        found[client] = _number(ms, f"{path}:{line}: ms_per_sample"), _number(kbit, f"{path}:{line}: kbit_per_s")
+    found = capacities_by_client(path)
     if missing := counts.keys() - found.keys():
         raise SpecError(f"{path}: client {min(missing)} is missing", "add a line for it")
-    return found
-
-
-def _rows(path: Path, columns: Sequence[int]) -> Iterator[tuple[int, list[str]]]:
-    """Yield line number and cells of each row below the header."""
-    with path.open(newline="", encoding="utf-8") as file:
-        reader = csv.reader(file)
-        next(reader, None)
-        for row in filter(None, reader):
-            if len(row) not in columns:
-                allowed = " or ".join(map(str, columns))
-                raise SpecError(
-                    f"{path}:{reader.line_num}: has {len(row)} columns", f"write {allowed}, as in its header"
-                )
-            yield reader.line_num, row
-
-
-def _number(text: str, name: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = -1.0
-    if not 0 < value < float("inf"):
-        raise SpecError(f"{name} is {text!r}, and must be a number above 0", "correct it")
-    return value
+    return dict(found)

@@ -147,7 +147,7 @@ def _from_edges(found: EdgeList, directed: bool | None, path: Path) -> Graph:
             hint = "" if directed else "; for a weight in each direction, set `directed: true`"
             warn(
                 path,
-                f"the edge {quote(source)} - {quote(target)} has weights {weight:g} and {last:g}; the last counts{hint}",
+                f"the edge {quote(source)} - {quote(target)} has weights {weight:g} and {last:g}; using the last{hint}",
             )
             break
     return graph

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import cache
 
 from kuiper.errors import SpecError
 
 log = logging.getLogger("kuiper.files")
-_collected: ContextVar[list[str] | None] = ContextVar("file_warnings", default=None)
+_listener: ContextVar[Callable[[str], None] | None] = ContextVar("file_warnings", default=None)
 
 
 class FileError(SpecError):
@@ -36,23 +37,18 @@ def for_key(key: str) -> Iterator[None]:
 
 
 def warn(location: object, message: str) -> None:
-    """Report an assumption made about a file: to `collect_warnings` if it is active, otherwise to the log."""
-    line, lines = f"{location}: {message}", _collected.get()
-    if lines is None:
-        log.warning("%s", line)
-    elif line not in lines:
-        lines.append(line)
+    """Report an assumption made about a file: to `warnings_to` if it is active, otherwise to the log."""
+    (_listener.get() or log.warning)(f"{location}: {message}")
 
 
 @contextmanager
-def collect_warnings() -> Iterator[list[str]]:
-    """Collect the distinct warnings about files in a list instead of logging them."""
-    lines: list[str] = []
-    token = _collected.set(lines)
+def warnings_to(show: Callable[[str], None]) -> Iterator[None]:
+    """Pass each distinct warning about a file to `show`, as "warning: ...", instead of logging it."""
+    token = _listener.set(cache(lambda line: show(f"warning: {line}")))
     try:
-        yield lines
+        yield
     finally:
-        _collected.reset(token)
+        _listener.reset(token)
 
 
 def quote(value: object, limit: int = 60) -> str:

@@ -28,10 +28,11 @@ _BYTE_ORDER_MARKS = {
 }
 _COMPRESSION = {".gz": "gzip", ".bz2": "bz2", ".xz": "lzma"}
 _OFFICE_FILES = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
-_SYSTEM_FILES = {"thumbs.db", "desktop.ini", "__macosx", "icon\r"}
+_SYSTEM_FILES = {"thumbs.db", "desktop.ini", "__macosx", "@eadir", "icon\r"}
 # Bytes that Windows-1252 text does not have, a run of non-ASCII bytes as in other scripts, or a UTF-8 character.
 _NOT_WESTERN = re.compile(
-    rb"[\x00-\x08\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{4}|[\x80-\xff]{5}|[\xc2-\xc5][\x80-\xbf]|[\xe2\xef][\x80-\xbf]{2}"
+    rb"[\x00-\x08\x81\x8d\x8f\x90\x9d]|\xff\xfe|\xfe\xff|"
+    rb"[\xc0-\xff]{4}|[\x80-\xff]{5}|[\xc2-\xc5][\x80-\xbf]|[\xe2\xef][\x80-\xbf]{2}"
 )
 
 

@@ -16,6 +16,8 @@ from typing import Any, ClassVar
 
 import yaml
 
+from kuiper.files.messages import FileError
+from kuiper.files.text import decode
 from kuiper.spec import slips
 from kuiper.spec.schema import InvalidSpec, Problem
 
@@ -126,10 +128,9 @@ def load(path: str | Path) -> Document:
     if len(raw) > MAX_BYTES:
         raise _invalid(name, f"has {len(raw)} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
     try:
-        text = raw.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = raw[: error.start].count(b"\n") + 1
-        raise _invalid(f"{name}:{line}", "is not UTF-8 text", "save the file as UTF-8") from None
+        text = decode(raw, name)
+    except FileError as error:
+        raise _invalid(error.location, error.cause, error.remedy) from None
     document = parse(text, name)
     if document.data is None:
         raise _invalid(name, "is empty", "`kuiper init --local 2 other.yml` writes a first one")

@@ -211,7 +211,7 @@ def test_a_bad_option_is_refused(what: str, call: Call, tmp_path: Path) -> None:
 HOST_FILES = {
     "a user": (b"# mine\n\nann@node1\n", ("hosts:3: is 'ann@node1', which names a user", "auth: {ssh_user")),
     "the port of a process": (b"node1:7000\n", ("hosts:1: is 'node1:7000'", "finds its ports itself")),
-    "slots": (b"node1 slots=4\n", ("which is more than one word", "host:n")),
+    "two words": (b"node1 cpus=4\n", ("which is more than one word", "host:n")),
     "IPv6 and a number": (b"fd00::5:4\n", ("IPv6 address, or one with a number", "write [fd00::5:4], or [fd00::5]:4")),
     "processes or a port": (b"[fd00::5]:4\n", ("is the port of sshd", "for processes, write [fd00::5]:22:4")),
     "two in a line": (b"\xef\xbb\xbfnode1,node2\r\n", ("hosts:1: is 'node1,node2', which is more than one word",)),
@@ -219,7 +219,7 @@ HOST_FILES = {
     "an option": (b"-oProxyCommand=x\n", ("hosts:1: worker_ips.0.host is '-oProxyCommand=x'",)),
     "no such port": (b"[node1]:99999\n", ("hosts:1: worker_ips.0.port is 99999",)),
     "only comments": (b"# node1\n", ("hosts: names no host",)),
-    "binary": (bytes(range(256)), ("hosts: cannot be read: it is not UTF-8 text",)),
+    "binary": (bytes(range(256)), ("hosts:2: is not UTF-8 text",)),
     "nothing": (None, ("hosts: cannot be read: No such file",)),
 }
 

@@ -93,8 +93,8 @@ def test_a_graph_that_lacks_something_is_refused_by_name(name: Any, nodes: int, 
 
 
 @pytest.mark.parametrize(("text", "says"), [
-    ("0 1\n0,2\n", "line 2 has 1 words, '0,2'"), ("0 1 1 1", "line 1 has 4 words"), ("0 1 nan", "0 - 1 has weight nan"),
-    ("0 1 -0.5", "has weight -0.5, which must be a number of at least 0"), ("0 1 one", "could not convert"), ("# none", "no edge"),
+    ("0 1\n0,2\n", "edges.txt:2: has 1 values, '0,2'"), ("0 1 1 1", "edges.txt:1: has 4 values"), ("0 1 nan", "edges.txt:1: weight is 'nan'"),
+    ("0 1 -0.5", "weight is '-0.5', but must be at least 0"), ("0 1 one", "weight is 'one'"), ("# none", "no edge"),
 ])  # fmt: skip
 def test_a_file_that_holds_no_graph_is_refused(text: str, says: str, tmp_path: Path) -> None:
     (tmp_path / "edges.txt").write_text(text)

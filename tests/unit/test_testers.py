@@ -84,7 +84,7 @@ def test_the_verb_reads_client_maps_and_counts(tmp_path: Path) -> None:
     [
         ("client_id,label_name,samples\n1,cat,3\n1,dog,many\n", ["--want", "cat=1"], "counts.csv:3: samples is 'many'"),
         ("client_id,label_name,samples\n1,cat\n", ["--want", "cat=1"], "counts.csv:2: has 2 columns"),
-        ("client_id,label_name,samples\n", ["--want", "cat=1"], "counts.csv: has no clients"),
+        ("client_id,label_name,samples\n", ["--want", "cat=1"], "counts.csv: has no rows of data"),
         ("client_id,label_name,samples\n1,cat,3\n", ["--want", "cat"], "--want is 'cat'"),
         ("client_id,label_name,samples\n1,cat,3\n", [], "--deviation or --want"),
     ],

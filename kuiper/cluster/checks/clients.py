@@ -21,13 +21,17 @@ if TYPE_CHECKING:
 def client_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     """Yield a problem if fewer clients than `num_workers` hold as many samples as `partition` asks for.
 
-    A file that is missing or cannot be read is none: others look for it, and the job's processes read it.
+    A malformed file is a problem too. A missing file is reported by another check.
     """
     conf = config["conf"]
     file = _client_file(conf["dataset"], conf["partition"])
     try:
         sizes = _sizes(file, os.path.getmtime(file)) if file else []
-    except (OSError, SpecError):
+    except OSError:
+        return
+    except SpecError as error:
+        key = "partition.path" if "_client_map_" in conf["partition"] else "dataset.root"
+        yield Problem(location_of(spec, config, key), "", f"job_conf.{key}: {error.message}", error.remedy)
         return
     nodes, partition = conf["num_workers"], conf["partition"]
     least, most = partition.get("min_samples", 1), partition.get("max_samples")
