@@ -82,6 +82,10 @@ class RecordError(JobFailed):
     """A record cannot be written, or a file is not a record of kuiper."""
 
 
+class NewerFormat(RecordError):
+    """A stored file was written by a newer kuiper, in a format that this one does not know."""
+
+
 class UnknownJob(KuiperError):
     """No job of that name or run id."""
 

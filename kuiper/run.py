@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from kuiper.compat import formats
 from kuiper.errors import KuiperError, RecordError
 from kuiper.pool import Pool
 from kuiper.record.atomic import write_json, write_reserved_json
@@ -29,6 +30,7 @@ LOCAL = "127.0.0.1"
 def read_config(run_dir: Path) -> dict[str, Any]:
     """Read the resolved configuration of a run."""
     config: dict[str, Any] = parse((run_dir / "config.yaml").read_bytes())
+    formats.require_known(run_dir / "config.yaml", config)
     return config
 
 

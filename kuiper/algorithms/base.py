@@ -21,6 +21,7 @@ from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.budgets import Budgets
 from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
+from kuiper.compat.configs import NEW_STATE
 from kuiper.compression import ERROR, Compressor
 from kuiper.errors import JobFailed, RecordError
 from kuiper.learner import Learner
@@ -216,6 +217,7 @@ class Algorithm(ABC):
             for prefix, attack_state in self._attack_states(link.nodes):
                 attack_state.update(self._with_prefix(state, prefix))
         state = {name: each for name, each in state.items() if name not in kept}
+        state |= {name: fresh[name] for name in NEW_STATE if name in fresh and name not in state}
         shapes = [{name: each.shape for name, each in one.items()} for one in (state, fresh)]
         if shapes[0] != shapes[1] or values["nodes"] != link.nodes.tolist():
             raise RecordError(

@@ -15,12 +15,14 @@ from scipy.special import stdtrit
 
 from kuiper.analysis.labels import labels
 from kuiper.analysis.runs import Run, X, load_runs
+from kuiper.compat.names import keeps_old_names
 from kuiper.errors import UsageError
 from kuiper.score import Score
 
 CONFIDENCE = 0.95
 
 
+@keeps_old_names
 @dataclass(frozen=True)
 class Curve:
     """One configuration, over its seeds. Sequences have one entry per evaluation, or step, in order.

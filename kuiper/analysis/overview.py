@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.code_digest import changes
+from kuiper.compat import formats
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.score import Score
 
@@ -51,7 +52,7 @@ def _read(path: Path) -> dict[str, Any] | None:
         value = json.loads(path.read_bytes())
     except (OSError, ValueError):
         return None
-    return value if isinstance(value, dict) else None
+    return formats.unstamped(path, value) if isinstance(value, dict) else None
 
 
 def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from kuiper.analysis.runs import Run
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kuiper.analysis.runs import Run
 
 
 def time_to_accuracy(run: Run, target: float) -> float | None:

@@ -32,12 +32,12 @@ def list_jobs(
         score_text,
     )
     from kuiper.cluster.resume import unit_of
-    from kuiper.cluster.runs.ledger import damaged, jobs, observe
+    from kuiper.cluster.runs.ledger import damage_of, damaged, jobs, observe
 
     known = jobs()
     seen = (known if every else known[-limit:])[::-1]
     for path in damaged():
-        note(f"{path} is damaged: that run is not listed")
+        note(f"{damage_of(path)}: that run is not listed")
     if len(seen) < len(known) and not quiet:
         note(f"the newest {len(seen)} of {len(known)} runs: `kuiper list --all` shows all, -n N another number")
     statuses = observe(seen)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.cluster.remote import files
+from kuiper.compat import formats
 from kuiper.errors import ConflictError, KuiperError
 
 _REMEDY = "free space there, or choose a folder that this user may write to"
@@ -45,7 +46,7 @@ def write_bytes(path: Path, data: bytes, mode: int = 0o644) -> None:
 
 def write_json(path: Path, value: Any) -> None:
     """Write indented JSON atomically."""
-    write_bytes(path, (json.dumps(value, indent=2) + "\n").encode())
+    write_bytes(path, (json.dumps(formats.stamped(path, value), indent=2) + "\n").encode())
 
 
 def read_json(path: Path) -> dict[str, Any] | None:
@@ -54,7 +55,7 @@ def read_json(path: Path) -> dict[str, Any] | None:
         value = json.loads(path.read_bytes())
     except (OSError, ValueError):
         return None
-    return value if isinstance(value, dict) else None
+    return formats.unstamped(path, value) if isinstance(value, dict) else None
 
 
 def make_folder(path: Path) -> Path:

@@ -22,9 +22,11 @@ from kuiper.cluster.runs.identity import myself
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.locks import names_locked, records_locked
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.staging.earlier_run import prepare_again
 from kuiper.cluster.staging.lease import Lease
-from kuiper.cluster.staging.recorded_code import code_folders, report_changes
-from kuiper.cluster.staging.run_files import process_files, series_files, write_files
+from kuiper.cluster.staging.recorded_code import report_changes
+from kuiper.cluster.staging.run_files import process_files, run_files, series_files, write_files
+from kuiper.compat import formats
 from kuiper.errors import ConflictError, HostError, JobFailed, KuiperError, SpecError, Unreachable
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
@@ -78,14 +80,18 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
             for job in unfinished:
                 if wrong := folder_problem(job.run_dir, len(job.processes)):
                     raise JobFailed(f"{job.job_name} {job.run_id} cannot go on: {wrong}", REMEDY)
-            for job in unfinished:
-                code_folders(job, orders[job.run_id], lease)
-            report_changes(unfinished[0], configs[unfinished[0].run_id]["job"]["allow"], progress)
+            earlier = {
+                job.run_id: prepare_again(job, configs[job.run_id], orders[job.run_id], lease, progress)
+                for job in unfinished
+            }
+            if not earlier[unfinished[0].run_id].restaged:
+                report_changes(unfinished[0], configs[unfinished[0].run_id]["job"]["allow"], progress)
             check_ports(configs[unfinished[0].run_id], len(unfinished))
             _renew(unfinished)
             for job in unfinished:
                 job.final, job.failure, job.submitter = None, None, myself()
                 job.resumes += 1
+                job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
             taken += unfinished
             with records_locked():
                 ledger.save(taken)
@@ -97,13 +103,17 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
         }
         files = series_files(taken, paths) if len(taken) > 1 else []
         for position, job in enumerate(taken):
+            run = earlier[job.run_id]
+            if run.restaged:
+                files += run_files(job, {}, run.config, run.record, run.hosts)
             for process in job.processes:
-                order = orders[job.run_id][process.name]
+                order = run.orders[process.name]
+                order |= run.overrides
                 words = [word for word in order["argv"] if word != RESUME]
                 order["argv"] = words if job.run_id in again else [*words, RESUME]
                 if len(taken) > 1:
                     order["series"] = {"file": paths[process.host], "position": position}
-            files += process_files(job, configs[job.run_id], orders[job.run_id], secrets)
+            files += process_files(job, run.config, run.orders, secrets)
         write_files(files, progress)
         for beginning in beginnings[:SHOWN]:
             progress(beginning)
@@ -192,6 +202,7 @@ def config_of(job: Job) -> dict[str, Any]:
         config: dict[str, Any] = parse(read_kept(job.paths.config))
     except yaml.YAMLError as error:
         raise SpecError(f"{job.paths.config} is not YAML: {error}", "submit the job again") from error
+    formats.require_known(job.paths.config, config)
     return config
 
 
@@ -223,7 +234,7 @@ def read_orders(job: Job) -> dict[str, dict[str, Any]]:
         except (HostError, ValueError) as error:
             said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
             raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
-        return order
+        return formats.unstamped(job.at(process).agent, order)
 
     return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
 

@@ -13,9 +13,10 @@ from kuiper.cluster.resume import RESUME, config_of, read_kept, read_orders
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.identity import myself
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.staging.earlier_run import EarlierRun, prepare_again
 from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.prepared_hosts import PreparedHost
-from kuiper.cluster.staging.recorded_code import Orders, code_folders, record_of, report_changes
+from kuiper.cluster.staging.recorded_code import report_changes
 from kuiper.cluster.staging.run_files import File, process_files, run_files, turn
 
 HOST_FILES = "servers", "workers"
@@ -35,13 +36,11 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
     orders = [read_orders(job) for job in jobs]
     secrets = secret_values(orders[0][jobs[0].processes[0].name]["secrets"])
     with Lease() as lease:
-        folders = [code_folders(job, order, lease) for job, order in zip(jobs, orders, strict=True)]
-        prepared_hosts = {
-            process.host: PreparedHost.of_run(job.host_run(process), own[process.host])
-            for job, own in zip(jobs, folders, strict=True)
-            for process in job.processes
-        }
-        report_changes(jobs[0], configs[0]["job"]["allow"], progress)
+        earlier = [prepare_again(*each, lease, progress) for each in zip(jobs, configs, orders, strict=True)]
+        configs = [run.config for run in earlier]
+        prepared_hosts = {name: host for run in earlier for name, host in run.hosts.items()}
+        if not earlier[0].restaged:
+            report_changes(jobs[0], configs[0]["job"]["allow"], progress)
         new: list[Job] = []
         for job, config, run_id in zip(jobs, configs, new_run_ids(len(jobs)), strict=True):
             config["job"]["run_id"] = run_id
@@ -49,9 +48,9 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
 
         def files() -> list[File]:
             made = []
-            for job, again, config, order in zip(jobs, new, configs, orders, strict=True):
-                made += run_files(again, _written(job, again), config, record_of(job), prepared_hosts)
-                made += process_files(again, config, _renamed_orders(job, again, order, prepared_hosts), secrets)
+            for job, again, run in zip(jobs, new, earlier, strict=True):
+                made += run_files(again, _written(job, again), run.config, run.record, run.hosts)
+                made += process_files(again, run.config, _renamed_orders(job, again, run), secrets)
             return [*made, *order_files(new, prepared_hosts)]
 
         start_jobs(new, configs, files, progress)
@@ -92,21 +91,19 @@ def _new_run(
     )
 
 
-def _renamed_orders(
-    job: Job, again: Job, orders: Orders, prepared_hosts: Mapping[str, PreparedHost]
-) -> dict[str, dict[str, Any]]:
+def _renamed_orders(job: Job, again: Job, run: EarlierRun) -> dict[str, dict[str, Any]]:
     """Return agent.json of each process for the new run: its run id and run directories, without "resume"."""
     renamed = {}
     for process in job.processes:
-        order = orders[process.name]
+        order = run.orders[process.name]
         old, folder = job.host_run(process).run_dir, again.host_run(process).run_dir
 
         def moved(text: str, old: str = old, folder: str = folder) -> str:
             return folder + text[len(old) :] if text == old or text.startswith(f"{old}/") else text
 
         renamed[process.name] = {
-            **order, **turn(again, prepared_hosts[process.host], order["env"]), "run_id": again.run_id,
+            **order, **turn(again, run.hosts[process.host], order["env"]), "run_id": again.run_id,
             "argv": [moved(word) for word in order["argv"] if word != RESUME],
-            "server": order["server"] and moved(order["server"]),
+            "server": order["server"] and moved(order["server"]), **run.overrides,
         }  # fmt: skip
     return renamed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import yaml
 from hydra import compose, initialize_config_dir
@@ -14,6 +15,7 @@ from hydra.plugins.search_path_plugin import SearchPathPlugin
 from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
+from kuiper.compat.configs import upgraded_group
 from kuiper.errors import SpecError
 
 
@@ -49,4 +51,8 @@ def composed(package: Path, user: Path | None, choices: Mapping[str, str]) -> Di
     finally:
         UserGroups.folder = None
     OmegaConf.set_struct(tree, False)
+    plain: Any = OmegaConf.to_container(tree, resolve=False)
+    for group in choices:
+        if isinstance(plain.get(group), dict) and (upgraded := upgraded_group(plain[group])) != plain[group]:
+            tree[group] = upgraded
     return tree

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from kuiper import registry
+from kuiper.compat import formats
 from kuiper.config import advice, choices, inline, metadata, nested, plain_tree, targets, uses
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
@@ -35,7 +36,7 @@ from kuiper.spec.weights import weights_record
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-FORMAT = 1
+FORMAT = formats.VERSIONS["config.yaml"]
 
 
 def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> dict[str, Any]:

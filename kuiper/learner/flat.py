@@ -12,6 +12,7 @@ from torch.nn.parameter import is_lazy
 from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 
 from kuiper import random
+from kuiper.compat.names import keeps_old_names
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import to_device
 from kuiper.errors import JobFailed, SpecError
@@ -30,6 +31,7 @@ from kuiper.optim.layout import shaped_views
 from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
 from kuiper.tasks.calling import Substituted
+from kuiper.tasks.classification import Classification
 from kuiper.tasks.task import Gradients
 
 HAS_GRADIENT = 2.0**-14
@@ -41,7 +43,7 @@ class FlatModel:
 
     Args:
         module: its parameters are replaced, and trained in place.
-        task: that its outputs are for.
+        task: that its outputs are for, or the name of a classification loss.
         buffers: True to append the running means and variances of BatchNorm to the parameters, so that
             every row holds them. Otherwise no row holds them, and they are re-estimated at evaluation. Other buffers
             that `forward` updates are always appended, because training may read them.
@@ -75,10 +77,11 @@ class FlatModel:
     parameters: int
     slices: dict[str, tuple[int, torch.Size]]
 
+    @keeps_old_names
     def __init__(
         self,
         module: nn.Module,
-        task: Task,
+        task: Task | str,
         device: torch.device | str = "cpu",
         *,
         buffers: bool = False,
@@ -91,7 +94,8 @@ class FlatModel:
         eval_batch_size: int | None = None,
     ) -> None:
         self.module = module.to(device)
-        self.task = task
+        task = Classification(task) if isinstance(task, str) else task
+        self.task: Task = task
         self.precision = precision
         self.accumulation = accumulation
         self.eval_batch_size = eval_batch_size
@@ -215,6 +219,7 @@ class FlatModel:
             outputs = self.task.forward(module, inputs)
         return tree_map_only(Tensor, lambda each: each.float() if each.is_floating_point() else each, outputs)
 
+    @keeps_old_names
     def gradients(self, inputs: Any, targets: Any, each: list[Tensor] | None = None) -> tuple[Tensor, Gradients]:
         """Return the loss () of a batch at theta, and its gradients by trainable parameter.
 

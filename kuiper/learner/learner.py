@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from kuiper.aggregation.sums import partial_sum
+from kuiper.compat.names import keeps_old_names
 from kuiper.data import Dataset
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines import ENGINES
@@ -22,6 +23,7 @@ from kuiper.optim import Optimizer
 _Values = TypeVar("_Values")
 
 
+@keeps_old_names
 class Learner:
     """A model with its data, which computes rows.
 

@@ -13,6 +13,7 @@ from typing import Any
 import torch
 from safetensors.torch import load_file, save
 
+from kuiper.compat import formats
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import RecordError
 from kuiper.record.atomic import write_bytes, write_json
@@ -20,7 +21,7 @@ from kuiper.record.plain import finite, plain
 from kuiper.score import ACCURACY, Score
 
 WEIGHTS, ABOUT = "model.safetensors", "model.json"
-FORMAT = 1
+FORMAT = formats.VERSIONS[ABOUT]
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
 
@@ -139,6 +140,7 @@ def _read(path: Path) -> dict[str, Any]:
         raise _damaged(path, str(error)) from error
     if not isinstance(about, dict):
         raise _damaged(path, "it holds no object")
+    formats.require_known(path, about)
     return about
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 import torch
 
+from kuiper.compat.names import keeps_old_names
 from kuiper.link.channel import Channel
 from kuiper.topology import Exchange
 
@@ -42,6 +43,7 @@ class Request:
         return Exchange.complete(self.nodes, np.array([self.asker]))
 
 
+@keeps_old_names
 @dataclass(frozen=True)
 class Gathered:
     """Rows in node order, whatever the order of arrival.

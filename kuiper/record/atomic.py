@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper.compat import formats
 from kuiper.errors import RecordError
 
 REMEDY = "free space on that disk, or choose a log_path that this user may write to"
@@ -50,7 +51,7 @@ def write_json(path: Path, value: Any, mode: int = 0o644) -> None:
     Raises:
         RecordError: as `write_bytes`.
     """
-    write_bytes(path, (json.dumps(value, indent=2, ensure_ascii=False) + "\n").encode(), mode)
+    write_bytes(path, (json.dumps(formats.stamped(path, value), indent=2, ensure_ascii=False) + "\n").encode(), mode)
 
 
 def write_reserved_json(path: Path, value: Any) -> None:

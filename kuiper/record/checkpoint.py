@@ -21,10 +21,12 @@ from typing import Any
 
 import torch
 
+from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import write_parts
 
-_MAGIC = b"kuiper\x02\x01"
+_PREFIX = b"kuiper\x02"
+_MAGIC = _PREFIX + bytes([formats.VERSIONS["checkpoint"]])
 _LENGTH = struct.Struct("<Q")
 _START = len(_MAGIC) + hashlib.sha256().digest_size
 _DTYPES = {
@@ -68,6 +70,8 @@ def load(path: Path) -> tuple[dict[str, Any], dict[str, torch.Tensor]]:
         data = bytearray(path.read_bytes())
     except OSError as error:
         raise RecordError(f"cannot read {path}: {error.strerror or error}", "is it there?") from error
+    if data.startswith(_PREFIX) and len(data) > len(_PREFIX):
+        formats.require_known(path, {formats.KEY: data[len(_PREFIX)]}, "checkpoint")
     if data[: len(_MAGIC)] != _MAGIC or len(data) < _START + _LENGTH.size:
         raise RecordError(f"{path} is no checkpoint of this version", _REMEDY)
     if hashlib.sha256(memoryview(data)[_START:]).digest() != data[len(_MAGIC) : _START]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import torch
 
-from kuiper.errors import RecordError
+from kuiper.errors import NewerFormat, RecordError
 from kuiper.record.atomic import REMEDY
 from kuiper.record.checkpoint import load, save
 
@@ -111,6 +111,8 @@ class CheckpointManager:
         """Values by role and tensors of one checkpoint; None for a damaged one, which the log names once."""
         try:
             return load(self._path(step))
+        except NewerFormat:
+            raise  # it is not damaged: going back to an older one would delete it
         except RecordError as error:
             if step not in self._damaged:
                 self._say(f"checkpoint of {self._unit} {step}: {error.message}")

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
+from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import write_json
 
@@ -36,10 +37,10 @@ def read_data(path: Path) -> dict[str, Digests]:
         RecordError: the record is damaged.
     """
     try:
-        held: dict[str, Digests] = json.loads(path.read_bytes())["held"]
+        held: dict[str, Digests] = formats.unstamped(path, json.loads(path.read_bytes()))["held"]
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, LookupError, TypeError) as error:
+    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise RecordError(f"cannot read {path}: {error}", "submit the job again") from error
     return held
 

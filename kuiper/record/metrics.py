@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import REMEDY
 from kuiper.record.plain import finite, plain
@@ -41,8 +42,10 @@ class MetricsLog:
             RecordError: the line cannot be written.
         """
         content = finite(plain({"event": event, "time": time.time(), **values}))
-        line = json.dumps(content, allow_nan=False).encode() + b"\n"
         before = os.fstat(self._file.fileno()).st_size
+        if not before:
+            content[formats.KEY] = formats.VERSIONS["metrics.jsonl"]
+        line = json.dumps(content, allow_nan=False).encode() + b"\n"
         try:
             written = self._file.write(line)
             if written != len(line):
@@ -98,4 +101,7 @@ def _parse(path: Path, number: int, line: bytes) -> dict[str, Any]:
         raise RecordError(f"{path}:{number} is not JSON: {error}", "delete or repair that line") from error
     if not isinstance(content, dict):
         raise RecordError(f"{path}:{number} is not a JSON object", "delete or repair that line")
+    if number == 1:
+        formats.require_known(path, content, "metrics.jsonl")
+        content.pop(formats.KEY, None)
     return content

@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import plain_pickle
+from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import write_bytes
 from kuiper.record.plain import find_foreign, plain
 from kuiper.score import ACCURACY, PERPLEXITY, perplexity
 
-FORMAT = 2
+FORMAT = formats.VERSIONS["training_perf"]
 PROTOCOL = 4  # Python 3.4 and later read it
 KEYS = {"top_1": "top_1: ", "top_5": "top_5: "}
 """Scores by name, and their keys in an evaluation: the colon and the space belong to Kuiper's."""
@@ -114,6 +115,7 @@ def load_perf(path: Path) -> dict[str, Any]:
         content = plain_pickle.loads(data)
     except pickle.UnpicklingError as error:
         raise _not_ours(path, str(error)) from error
+    formats.require_known(path, content, "training_perf")
     foreign = find_foreign(content)
     if foreign is not None:
         raise _not_ours(path, foreign)

@@ -13,6 +13,7 @@ import inspect
 import json
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -74,14 +75,14 @@ def python_surface(names: list[str]) -> dict[str, Any]:
 
 
 def _members(cls: type) -> list[str]:
-    """List the public methods, properties and fields of a class, and the attributes that its methods assign."""
+    """List the public methods, properties and fields of a class, and the attributes that its constructor assigns."""
     names: set[str] = set()
     for base in cls.__mro__:
         if base.__module__.startswith("kuiper"):
             names |= {*vars(base), *inspect.get_annotations(base)}
-            for method in filter(inspect.isfunction, vars(base).values()):
-                names |= {one.argval for one in dis.get_instructions(method) if one.opname == "STORE_ATTR"
-                          and method.__name__ in ("__init__", "__post_init__")}
+            for method in filter(inspect.isfunction, map(vars(base).get, ("__init__", "__post_init__"))):
+                names |= {store.argval for load, store in pairwise(dis.get_instructions(inspect.unwrap(method)))
+                          if store.opname == "STORE_ATTR" and load.argrepr.endswith("self")}
     return sorted(name for name in names if not name.startswith("_") or name in PROTOCOLS)
 
 
@@ -92,6 +93,8 @@ def facts(value: Any) -> dict[str, Any]:
     if not inspect.isroutine(value) or inspect.ismethoddescriptor(value):
         return {}
     parameters = [one for one in inspect.signature(value).parameters.values() if one.name != "self"]
+    if hasattr(value, "weigh"):  # the wrapper of an aggregator takes a tensor where the wrapped function takes a view
+        parameters[0] = parameters[0].replace(name="rows_nd")
     named = [one for one in parameters if one.kind not in (one.VAR_KEYWORD, one.VAR_POSITIONAL)]
     return {
         "positional": [one.name for one in named if one.kind is not one.KEYWORD_ONLY],

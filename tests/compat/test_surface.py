@@ -4,25 +4,47 @@ from __future__ import annotations
 
 import json
 import pkgutil
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from kuiper.compat.configs import OLD_METADATA
+from kuiper.compat.names import ARGUMENTS, current_target
 from tests.compat import surface
+from tests.compat.stored import RELEASES, VERSIONS
 
-RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.2.0"]
+SUPERSEDED = {
+    # other defaults
+    "kuiper.aggregation:Rule.__init__", "kuiper.aggregation:make", "kuiper.attacks:optimal_alie",
+    "kuiper.attacks:optimal_ipm", "attack/optimal_alie", "attack/optimal_ipm", "algorithm/parameter_server",
+    # other positional arguments
+    "kuiper.data:Dataset.__init__", "kuiper.record:Recorder.evaluation", "kuiper.analysis:Run.__init__",
+    "kuiper.analysis:Curve.__init__",
+    # losses belong to the task
+    "kuiper.learner:FlatModel.loss", "kuiper.learner:FlatModel.vmapped_loss",
+    # a link sends along the edges of an exchange
+    "kuiper.link:Link", "kuiper.link:Channel.__init__", "kuiper.link:Gathered.__init__", "kuiper.link:Request.__init__",
+    *(f"kuiper.link:Link.{name}" for name in ("expect", "gather", "neighbours", "publish", "requests", "send")),
+}
+"""What 0.2.0 defines differently from 0.1.0; there 0.2.0 holds. Nothing of 0.2.0 is exempt."""
 
 
 def released(version: str, *kinds: str) -> dict[str, Any]:
-    described = json.loads((RELEASES / version / "surface.json").read_text())
-    return {name: facts for name, facts in described.items() if name.split()[0] in kinds}
+    """Read a release's surface, with renamed arguments under today's names. test_old_names.py runs the old ones."""
+    exempt = {*SUPERSEDED, *OLD_METADATA} if version == "0.1.0" else set()
+    found = {}
+    for name, facts in json.loads((RELEASES / version / "surface.json").read_text()).items():
+        kind, what = name.split()
+        for old, new in ARGUMENTS.get(what.partition(":")[2], {}).items():
+            facts = json.loads(json.dumps(facts).replace(f'"{old}"', f'"{new}"'))
+        if kind in kinds and what not in exempt:
+            found[name] = facts
+    return found
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_functions_and_classes_take_the_released_arguments(version: str) -> None:
-    today = surface.python_surface([name.split()[1] for name in released(version, "python")])
+    today = surface.python_surface([name.split()[1] for each in VERSIONS for name in released(each, "python")])
     assert list(surface.breaks(released(version, "python", "member"), today)) == []
 
 
@@ -35,7 +57,7 @@ def test_commands_flags_keys_and_choices_remain(version: str) -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_the_targets_of_released_group_files_resolve(version: str) -> None:
     for name in released(version, "target"):
-        assert callable(pkgutil.resolve_name(":".join(name.split()[1].rsplit(".", 1)))), name
+        assert callable(pkgutil.resolve_name(":".join(current_target(name.split()[1]).rsplit(".", 1)))), name
 
 
 @pytest.mark.parametrize(("function", "found"), [

@@ -35,6 +35,8 @@ LAYERS: dict[str, str] = {
     "score": "",
     "registry": "errors yaml_text",
     "arguments": "errors",
+    "compat": "errors registry",
+    "compat.retired": "environment topology link.gathered cluster.staging.checkout",  # reached by old names only
     "user_paths": "errors",
     # pure packages: maths on tensors, no I/O but the files of a dataset
     "aggregation": f"{_MATHS} registry arguments",
@@ -76,6 +78,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
     "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
 }
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
 NEVER = {"cluster": {"config.build", "config.instantiate", "config.torch_objects"}, "cli": {"config.build", "config.instantiate", "config.torch_objects"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
@@ -121,7 +124,7 @@ def _row(name: str) -> str:
 @pytest.mark.parametrize("name", sorted(name for name in MODULES if name))
 def test_imports_go_down_the_layers(name: str) -> None:
     row = _row(name)
-    allowed = [row, *LAYERS[row].split()]
+    allowed = [row, *EVERYWHERE, *LAYERS[row].split()]
     for imported in _imports(name):
         assert imported not in NEVER.get(row, ()), f"kuiper.{name} imports kuiper.{imported}, which brings torch"
         assert any(imported == one or imported.startswith(f"{one}.") for one in allowed), (

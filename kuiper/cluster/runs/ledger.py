@@ -26,7 +26,7 @@ from kuiper.cluster.runs.identity import Identity, is_alive
 from kuiper.cluster.runs.locks import records_locked
 from kuiper.cluster.runs.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, job_status, process_status, stopped_together
-from kuiper.errors import HostError, KuiperError, UnknownJob
+from kuiper.errors import HostError, KuiperError, NewerFormat, UnknownJob
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 
@@ -172,8 +172,9 @@ def _registered() -> list[str]:
 def jobs(name: str = "*") -> list[Job]:
     """List the jobs on record, or those of one name, series or run id, oldest first."""
     patterns = [f"{name}/*", f"*/{name}", f"{name}/*=*/*", f"*/*=*/{name}"] if name != "*" else ["*/*", "*/*=*/*"]
+    patterns += [f"{name}-seed*/*"] if name != "*" else []  # the seeds of a job of release 0.1.0
     paths = [path for folder in log_paths() for one in patterns for path in folder.glob(f"{one}/job.json")]
-    found = [load(path.parent) for path in paths]
+    found = [(_readable if name == "*" else load)(path.parent) for path in paths]
     unique = {job.run_dir: job for job in found if job is not None}
     named = [job for job in unique.values() if name in ("*", job.job_name, job.series, job.run_id)]
     return sorted(named, key=lambda job: (job.created, job.run_id))
@@ -191,7 +192,24 @@ def of_names(names: Iterable[str]) -> list[Job]:
 def damaged() -> list[Path]:
     """List the job.json files that cannot be read."""
     paths = [path for folder in log_paths() for job in ("*", "*/*=*") for path in folder.glob(f"{job}/*/job.json")]
-    return [path for path in dict.fromkeys(paths) if load(path.parent) is None]
+    return [path for path in dict.fromkeys(paths) if _readable(path.parent) is None]
+
+
+def damage_of(path: Path) -> str:
+    """Say why a job.json of `damaged` cannot be read."""
+    try:
+        read_json(path)
+    except NewerFormat as error:
+        return error.message
+    return f"{path} is damaged"
+
+
+def _readable(run_dir: Path) -> Job | None:
+    """Load a job for a list of all jobs, which one record of a newer kuiper must not prevent."""
+    try:
+        return load(run_dir)
+    except NewerFormat:
+        return None
 
 
 def study_of(jobs: Sequence[Job]) -> str:

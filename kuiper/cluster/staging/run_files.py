@@ -22,6 +22,7 @@ from kuiper.cluster.runs.paths import RunPaths
 from kuiper.cluster.staging.own_environment import guarded
 from kuiper.cluster.staging.prepared_hosts import PreparedHost
 from kuiper.cluster.staging.snapshot import SPEC
+from kuiper.compat import formats
 from kuiper.errors import FINAL
 from kuiper.roles import WORKER
 from kuiper.spec.address import Address
@@ -89,7 +90,7 @@ def run_files(
     here, paths = Address(LOCAL), job.paths
     made = [
         *(File(here, path, data) for path, data in written.items()),
-        File(here, paths.code, json.dumps(code).encode()),
+        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode()),
     ]
     about = {**config["job"], "code": code.get("digest"), "git": code.get("git")}
     configs = {
@@ -126,7 +127,8 @@ def process_files(
         ]
         if secrets:
             made.append(File(address, own.secrets, json.dumps(secrets).encode(), PRIVATE))
-        made.append(File(address, own.agent, json.dumps(orders[process.name], indent=2).encode()))
+        order = formats.stamped(own.agent, orders[process.name])
+        made.append(File(address, own.agent, json.dumps(order, indent=2).encode()))
     for host_run in job.host_runs:
         address, folders = host_run.address, job.folders(host_run)
         needed = launcher_of(address).prepare(config, address.python, agent_folder(address), folders)

@@ -1,0 +1,116 @@
+"""Prepare an earlier run for `resume` or `retry`, whichever release started it.
+
+Release 0.1.0 copied its code to other hosts only. On the submitter's machine it ran the installed package, which an
+upgrade replaces. Such a run gets a snapshot now: of its own code if that is still in place, and else of today's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.progress import Progress
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.staging.lease import Lease
+from kuiper.cluster.staging.prepared_hosts import PreparedHost
+from kuiper.cluster.staging.recorded_code import code_folders, record_of
+from kuiper.cluster.staging.snapshot import Snapshot, pack
+from kuiper.compat import tokenizers_shim
+from kuiper.compat.configs import upgraded_config
+from kuiper.errors import SpecError
+from kuiper.spec.hostnames import LOCAL
+
+ONLY_IN_0_1 = "kuiper/cluster/agent.py"
+NEEDS_TOKENIZERS_1 = ("kuiper/data/tokens.py", "fa37c810b5316cff62b6")
+"""Name and digest of the file of release 0.2.0 that needs `tokenizers_shim`."""
+
+
+@dataclass(frozen=True)
+class EarlierRun:
+    """Everything needed to start the processes of an earlier run again.
+
+    Attributes:
+        config: its resolved configuration.
+        orders: contents of agent.json by the name of the process.
+        record: of the code that will run; see `Snapshot.record`.
+        hosts: by name, each with the folder of that code.
+        restaged: True if the run has a new snapshot, which its stored files do not name yet.
+    """
+
+    config: dict[str, Any]
+    orders: dict[str, dict[str, Any]]
+    record: Mapping[str, Any]
+    hosts: dict[str, PreparedHost]
+    restaged: bool = False
+
+    @property
+    def overrides(self) -> dict[str, Any]:
+        """Entries of agent.json that turn off what the code lacks: warm starts, and reporting a failure."""
+        return {"warm": None, "server": None} if ONLY_IN_0_1 in self.record.get("files", ()) else {}
+
+
+def prepare_again(
+    job: Job, config: dict[str, Any], orders: dict[str, dict[str, Any]], lease: Lease, progress: Progress
+) -> EarlierRun:
+    """Make sure that every host has the code for a run, and lease it. The run directory is not changed.
+
+    Raises:
+        SpecError: the code is missing or changed on a host.
+        HostError: a host cannot be reached.
+    """
+    for process in job.processes:
+        if process.host == LOCAL and "after" in orders[process.name]:  # a key that only 0.1.0 wrote
+            snapshot = _snapshot_in_place(job, config, Path(orders[process.name]["cwd"]), progress)
+            return _restaged(job, config, orders, snapshot, lease)
+    folders, record = code_folders(job, orders, lease), record_of(job)
+    hosts = {one.host: PreparedHost.of_run(job.host_run(one), folders[one.host]) for one in job.processes}
+    if NEEDS_TOKENIZERS_1 in record.get("files", {}).items() and config["conf"]["dataset"].get("tokenizer"):
+        shim = Path(tokenizers_shim.__file__).read_bytes()
+        in_parallel(lambda host: connect(host.address).put(shim, host.code / "tokenizers.py"), hosts.values())
+    return EarlierRun(config, orders, record, hosts)
+
+
+def _snapshot_in_place(job: Job, config: Mapping[str, Any], checkout: Path, progress: Progress) -> Snapshot:
+    """Pack the user's modules, and the package of a run of 0.1.0 if `checkout` still has it, or else today's."""
+    allow, beside = config["job"]["allow"], Path(config["job"]["spec_folder"])
+    if allow and not beside.is_dir():
+        raise SpecError(f"the modules of {job.run_id} were in {beside}, which is gone", "restore that folder")
+    today = pack(beside if allow else None, allow, [job.paths.log_path])
+    recorded = record_of(job).get("files", {})
+    own = {name: data for name, data in today.contents.items() if not name.startswith("kuiper/")}
+    if edited := [name for name in own if name in recorded and recorded[name] != today.record["files"][name]]:
+        progress(f"{job.job_name} has no copy of its modules, and uses the edited {', '.join(edited)}")
+    package = {name: digest for name, digest in recorded.items() if name.startswith("kuiper/")}
+    found = Snapshot({name: (checkout / name).read_bytes() for name in package if (checkout / name).is_file()})
+    if package and found.record["files"] == package:
+        return replace(today, contents=dict(sorted((found.contents | own).items())), git=None)
+    progress(f"{job.job_name} was started by kuiper 0.1.0, which kept no copy of its code: it uses the current code")
+    return today
+
+
+def _restaged(
+    job: Job, config: dict[str, Any], orders: Mapping[str, Mapping[str, Any]], snapshot: Snapshot, lease: Lease
+) -> EarlierRun:
+    """Install a snapshot on all hosts of a run, and point its processes at it."""
+    log_path = str(job.paths.log_path)
+    hosts = {run.address.host: PreparedHost.at(run.address, snapshot.digest, log_path) for run in job.host_runs}
+
+    def install(host: PreparedHost) -> None:
+        there = lease.acquire(host.address, host.code)
+        if host.address.host == LOCAL:
+            snapshot.install_here(host.code)
+        elif not there:
+            snapshot.install(connect(host.address), PurePosixPath(host.code))
+
+    in_parallel(install, hosts.values())
+    moved = {}
+    for process in job.processes:
+        order = {key: value for key, value in orders[process.name].items() if key != "after"}
+        code = str(hosts[process.host].code)
+        moved[process.name] = order | {"cwd": code, "env": order["env"] | {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"}}
+    config = config if ONLY_IN_0_1 in snapshot.contents else upgraded_config(config)
+    return EarlierRun(config, moved, snapshot.record, hosts, restaged=True)

@@ -1,0 +1,38 @@
+"""The home folder of a user of each release, and today's command line in it."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kuiper.cli.app import run
+from tests.compat import stored
+
+
+@pytest.fixture
+def home(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    stored.unpack(version, tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return tmp_path
+
+
+@pytest.fixture
+def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., Any]:
+    """Run a command in this process and return its first JSON answer; `command.stderr` has its messages."""
+
+    def call(line: str, fails: bool = False) -> Any:
+        monkeypatch.setattr(sys, "argv", ["kuiper", *line.split(), "--json"])
+        with pytest.raises(SystemExit) as end:
+            run()
+        out, call.stderr = capsys.readouterr()
+        assert bool(end.value.code) == fails, (line, out, call.stderr)
+        return json.JSONDecoder().raw_decode(out)[0]
+
+    return call

@@ -1,0 +1,143 @@
+"""Write the stored runs of a release with that release's own code.
+
+    mkdir RELEASE && git archive COMMIT | tar -x -C RELEASE
+    python -m tests.compat.make_runs RELEASE VERSION
+
+0.1.0 is commit 8274e95 and 0.2.0 is commit 391aecc. The latter needs tokenizers 1.0.0: install it with
+`pip install --target FOLDER`, and give FOLDER as a third argument.
+
+Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
+runs name. expected.json has the key paths of each `--json` answer and the evaluations of each run, for stopped runs
+after the release itself has resumed them. Paths and the names of this machine are replaced by placeholders.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import pickle
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tests.compat.stored import HOME, PYTHON, QUERIES, RELEASES, key_paths
+
+WORDS = ["the", "cat", "sat", "on", "a", "mat", "and", "dog", "ran", "home"]
+FILES = {
+    "specs/pausing.py": '''"""A constant schedule that holds a run after its fifth step, so that it is stopped at a known place."""
+import os, pathlib, time
+
+def pausing(step, steps):
+    if step >= 5 and "PAUSED" in os.environ:
+        pathlib.Path(os.environ["PAUSED"]).touch()
+        time.sleep(600)
+    return 1.0
+''',
+    "specs/groups/schedule/pausing.yaml": "_target_: pausing.pausing\n",
+    "texts/tokenizer.json": json.dumps({
+        "version": "1.0", "added_tokens": [], "pre_tokenizer": {"type": "Whitespace"},
+        "model": {"type": "WordPiece", "unk_token": "?", "continuing_subword_prefix": "##",
+                  "max_input_chars_per_word": 100, "vocab": {word: n for n, word in enumerate(["?", "##s", *WORDS])}},
+    }),
+    **{f"texts/{part}/{user}.txt": " ".join(WORDS[n * n * user % 10] + "s" * (n % 7 == 0) for n in range(80))
+       for part, user in [("train", 1), ("train", 3), ("test", 7)]},
+}
+BASE = {
+    "algorithm": "parameter_server", "num_workers": 4, "model": "softmax", "eval_interval": 2, "batch_size": 8,
+    "dataset": {"synthetic": {"samples": 200, "test_samples": 50, "features": 4, "classes": 3}},
+    "optimizer": {"sgd": {"lr": 0.05, "momentum": 0.9}},
+}
+STOPPED = {**BASE, "schedule": "pausing", "checkpoint_interval": 4}
+JOBS: dict[str, dict[str, Any]] = {
+    "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
+    "study": {**BASE, "steps": 4, "seed": [1, 2]},
+    "byzantine": {**STOPPED, "steps": 8, "algorithm": {"parameter_server": {"worker_momentum": 0.9}},
+                  "num_byzantine": 1, "attack": "mimic", "aggregator": "centered_clipping", "pre_aggregator": ["nnm"]},
+    "synchronous": {**STOPPED, "steps": 8, "algorithm": "all_reduce", "optimizer": "adam"},
+    "federated": {**STOPPED, "rounds": 8, "algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2}},
+                  "devices": "lognormal", "partition": "dirichlet"},
+    "gossip": {**STOPPED, "steps": 8, "algorithm": "elastic_gossip"},
+    "tokenizer": {**STOPPED, "steps": 8, "num_workers": 2, "model": "bigram", "dataset": {"user_texts": {
+        "root": "~/texts", "tokenizer": "~/texts/tokenizer.json", "predict": "next", "length": 4}}},
+}
+PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
+
+
+def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
+    shutil.copytree(release / "kuiper", home / "checkout" / "kuiper")
+    for name, text in FILES.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text(text)
+    env = {"PATH": os.environ["PATH"], "HOME": str(home), "PYTHONPATH": str(home / "checkout"), "LIBRARIES": ":".join(libraries)}
+
+    def kuiper(command: str, **more: str) -> Any:
+        done = subprocess.run([sys.executable, "-m", "kuiper.cli", *command.split(), "--json"],
+                              cwd=home, env=env | more, capture_output=True, text=True)
+        assert done.returncode == 0 or "nothing" in command, (command, done.stdout, done.stderr)
+        return json.JSONDecoder().raw_decode(done.stdout)[0]
+
+    jobs = {name: conf for name, conf in JOBS.items() if (name, version) != ("tokenizer", "0.1.0")}
+    stopped = [name for name, conf in jobs.items() if "schedule" in conf]
+    answers = {}
+    for name, conf in jobs.items():
+        spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
+                **(PROCESSES if name == "gossip" else {"mode": "simulate"}), "job_conf": conf}
+        if name == "tokenizer":
+            spec["setup_commands"] = ['export PYTHONPATH="$PYTHONPATH${LIBRARIES:+:$LIBRARIES}"']
+        (home / "specs" / f"{name}.yml").write_text(yaml.safe_dump(spec, sort_keys=False))
+        answers["submit"] = kuiper(f"submit specs/{name}.yml", PAUSED=str(home / f"{name}.paused"))
+        if name in stopped:
+            deadline = time.monotonic() + 180
+            while not (home / f"{name}.paused").exists():
+                assert time.monotonic() < deadline, kuiper(f"status {name}")
+                time.sleep(0.2)
+        kuiper(f"{'stop' if name in stopped else 'wait'} {name}")
+    pack(home, ["specs", "logs", "checkout" if version == "0.1.0" else "texts"], RELEASES / version / "home.tar.xz")
+    answers |= {command: kuiper(command) for command in QUERIES[version]}
+    for name in stopped:
+        answers["resume"] = kuiper(f"resume {name}")
+        kuiper(f"wait {name}")
+    evaluations = {}
+    for path in sorted(home.glob("logs/**/training_perf")):
+        perf = pickle.loads(path.read_bytes())
+        evaluations[perf["job_name"]] = {
+            key: [entry[key] for entry in perf["perf"].values()] for key in ("round", "clock", "loss", "top_1: ")}
+    answers["retry"] = kuiper("retry finished")
+    kuiper("wait finished")
+    expected = {"evaluations": evaluations, "json": {name: " | ".join(sorted(key_paths(one))) for name, one in answers.items()}}
+    (RELEASES / version / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
+
+
+def pack(home: Path, folders: list[str], archive: Path) -> None:
+    """Archive some folders without keys, caches, owners, times and anything that names this machine."""
+    placeholders = {str(home): HOME, sys.executable: PYTHON, platform.platform(): "Linux", platform.node(): "host",
+                    Path("/proc/sys/kernel/random/boot_id").read_text().strip(): "boot",
+                    Path("/etc/machine-id").read_text().strip(): "machine"}
+    with tarfile.open(archive, "w:xz", preset=9) as tar:
+        for path in sorted(path for folder in folders for path in (home / folder).rglob("*")):
+            if not path.is_file() or {"tls", "__pycache__", ".kernels"} & set(path.parts):
+                continue
+            data = path.read_bytes()
+            is_code = {".code", "checkout"} & set(path.parts)
+            if not is_code and path.suffix not in (".checkpoint", ".safetensors") and path.name != "training_perf":
+                for text, placeholder in placeholders.items():
+                    data = re.sub(rf"(?<!\w){re.escape(text)}(?!\w)".encode(), placeholder.encode(), data)
+            assert not any(text.encode() in data for text in (str(home), sys.prefix, "PRIVATE KEY-----\n")), path
+            entry = tarfile.TarInfo(str(path.relative_to(home)))
+            entry.size = len(data)
+            tar.addfile(entry, io.BytesIO(data))
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as folder:
+        main(Path(sys.argv[1]), sys.argv[2], Path(folder), sys.argv[3:])

@@ -1,0 +1,57 @@
+"""Unpack the runs that the releases stored; make_runs.py writes them."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import tarfile
+import zlib
+from pathlib import Path
+from typing import Any
+
+RELEASES = Path(__file__).parent / "releases"
+VERSIONS = ["0.1.0", "0.2.0"]
+HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
+DATE_OF_RUN = re.compile(rb"\d{8}(?=-\d{6}-[0-9a-f]{4})")
+QUERIES = {
+    "0.1.0": ["rules", "attacks"],  # the answers of its other commands are superseded by those of 0.2.0
+    "0.2.0": [
+        "check specs/finished.yml", "check nothing.yml", "plan specs/finished.yml", "plan specs/study.yml", "list --all",
+        "status finished", "status study", "status nothing", "logs finished", "wait finished", "stop finished",
+        "collect finished", "show finished", "show finished federated", "plot study -o study.svg",
+        "report study --format csv -o study.csv", "clean --dry-run", "init new.yml", "completion bash", "choices",
+        "choices aggregator", "topology ring", "doctor specs/gossip.yml",
+    ],
+}
+"""Commands whose `--json` answers are pinned."""
+
+
+def unpack(version: str, home: Path) -> None:
+    """Restore the home folder of a user of that release.
+
+    Processes are found by their run id, so each copy gets ids of its own: tests may run at the same time.
+    """
+    unique = b"%08d" % (zlib.crc32(bytes(home)) % 10**8)
+    with tarfile.open(RELEASES / version / "home.tar.xz") as tar:
+        for entry in tar:
+            data = tar.extractfile(entry).read()
+            path = home / DATE_OF_RUN.sub(unique, entry.name.encode()).decode()
+            if "/kuiper/" not in entry.name:
+                data = DATE_OF_RUN.sub(unique, data)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(data.replace(HOME.encode(), bytes(home)).replace(PYTHON.encode(), sys.executable.encode()))
+
+
+def expected(version: str) -> dict[str, Any]:
+    return json.loads((RELEASES / version / "expected.json").read_text())
+
+
+def key_paths(value: Any, path: str = "") -> set[str]:
+    """Return the path of every key in a JSON value, such as `.jobs[].state`. Keys that are file names are data."""
+    if isinstance(value, list):
+        return {found for item in value for found in key_paths(item, f"{path}[]")}
+    if isinstance(value, dict):
+        keys = [key for key in value if "/" not in key]
+        return {found for key in keys for found in (f"{path}.{key}", *key_paths(value[key], f"{path}.{key}"))}
+    return set()

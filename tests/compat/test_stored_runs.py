@@ -1,0 +1,128 @@
+"""Runs that a release stored open whole, and continue to the result that the release itself reached."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+
+import kuiper
+from kuiper.compat.configs import upgraded_config
+from kuiper.data.synthetic import synthetic
+from kuiper.process import Process
+from kuiper.record import load_perf
+from kuiper.run import read_config
+from tests.compat.stored import QUERIES, VERSIONS, expected, key_paths
+
+each_release = pytest.mark.parametrize("version", VERSIONS)
+SIMULATED = ["byzantine", "synchronous", "federated"]
+
+
+def assert_released_result(version: str, run_dir: Path) -> None:
+    """Compare with a tolerance, as the fixtures may come from another kind of processor."""
+    perf = load_perf(run_dir / "ps" / "training_perf")
+    released = expected(version)["evaluations"][perf["job_name"]]
+    for key in ("round", "loss", "top_1: "):
+        assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
+
+
+def lost_keys(version: str, name: str, answer: Any) -> set[str]:
+    lost = set(expected(version)["json"][name].split(" | ")) - key_paths(answer) - {""}
+    # A job that was just started may have no evaluation yet, and one variable is set on x86 only.
+    optional = (".evaluation.",) if name in ("submit", "resume", "retry") else (".env.ATEN_CPU_CAPABILITY",)
+    return {path for path in lost if not any(part in path for part in optional)}
+
+
+@each_release
+def test_runs_and_studies_are_found_by_name_with_their_results(version: str, command: Any) -> None:
+    released = expected(version)["evaluations"]
+    states = {job["job_name"]: job["state"] for job in command("list --all")}
+    assert states == {name: "SUCCEEDED" if name.startswith(("finished", "study")) else "STOPPED" for name in released}
+    for name, state in states.items():
+        [run] = kuiper.load(name)
+        end = None if state == "SUCCEEDED" else 3
+        assert list(run.loss) == released[name]["loss"][:end]
+        assert [one["top_1"] for one in run.evaluations] == released[name]["top_1: "][:end]
+    assert kuiper.load("study").axes == {"seed": ["1", "2"]}
+    assert list(kuiper.load("finished").steps()["step"]) == list(range(1, 9))
+    for line in ("status study", "logs gossip", "show finished federated", "report study --format csv -o study.csv"):
+        assert command(line)
+
+
+@pytest.mark.parametrize(("version", "asks_hosts"), [
+    ("0.1.0", False), ("0.2.0", False), pytest.param("0.2.0", True, marks=pytest.mark.cluster)])
+def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any) -> None:
+    lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]
+    lost = {line: lost_keys(version, line, command(line, fails="nothing" in line)) for line in lines}
+    assert {line: keys for line, keys in lost.items() if keys} == {}
+
+
+@pytest.mark.parametrize("version", ["0.2.0"])
+def test_a_saved_model_has_the_loss_that_its_run_recorded(version: str, home: Path) -> None:
+    data = synthetic(1, samples=200, test_samples=50, features=4, classes=3)
+    loss = torch.nn.functional.cross_entropy(kuiper.load("finished").model()(data.test_x), data.test_y)
+    assert loss.item() == pytest.approx(expected(version)["evaluations"]["finished"]["loss"][-1], rel=1e-5)
+
+
+@each_release
+def test_the_current_code_continues_a_released_checkpoint(version: str, home: Path, monkeypatch: Any) -> None:
+    monkeypatch.syspath_prepend(home / "specs")
+    for name in SIMULATED + (["tokenizer"] if version != "0.1.0" else []):
+        [run_dir] = (home / "logs" / name).iterdir()
+        config = upgraded_config(read_config(run_dir)) if version == "0.1.0" else read_config(run_dir)
+        process = Process(config, run_dir, 0, resume=True)
+        with process.recorder:
+            process.run()
+        assert process.checkpoints.step == 4
+        assert_released_result(version, run_dir)
+
+
+def ran_code_of(run_dir: Path) -> str:
+    """Tell the release of the code that a run names, by files that only that release has."""
+    package = Path(read_config(run_dir)["job"]["spec_folder"]).parent / "kuiper"
+    return "today" if (package / "compat").exists() else "0.2.0" if (package / "warm.py").exists() else "0.1.0"
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(("version", "code", "name"), [
+    ("0.1.0", "0.1.0", "gossip"), ("0.1.0", "today", "gossip"), ("0.2.0", "0.2.0", "gossip"),
+    ("0.2.0", "0.2.0", "tokenizer"),
+])
+def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
+    if code == "today":
+        (home / "checkout" / "kuiper" / "run.py").write_text("# upgraded in place")
+    assert not lost_keys("0.2.0", "resume", command(f"resume {name}"))
+    command(f"wait {name}")
+    [run_dir] = (home / "logs" / name).iterdir()
+    assert '"event": "resumed"' in (run_dir / "ps" / "metrics.jsonl").read_text()
+    assert ran_code_of(run_dir) == code
+    assert_released_result(version, run_dir)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(("version", "code"), [("0.1.0", "0.1.0"), ("0.1.0", "today"), ("0.2.0", "0.2.0")])
+def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
+    if code == "today":
+        shutil.rmtree(home / "checkout")
+    before = {run.folder: (run.folder / "config.yaml").read_bytes() for run in kuiper.load("study")}
+    command("retry study")
+    command("wait study")
+    new = {run.folder for run in kuiper.load("study")} - before.keys()
+    assert len(new) == 2 and before == {folder: (folder / "config.yaml").read_bytes() for folder in before}
+    for run_dir in new:
+        assert ran_code_of(run_dir) == code
+        assert_released_result(version, run_dir)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("version", ["0.2.0"])
+def test_a_released_spec_gives_the_released_result(version: str, command: Any) -> None:
+    for verb, argument in (("submit", "specs/finished.yml"), ("retry", "finished")):
+        assert not lost_keys(version, verb, command(f"{verb} {argument}"))
+        command("wait finished")
+        [run] = kuiper.load("finished")
+        assert ran_code_of(run.folder) == "today"
+        assert_released_result(version, run.folder)
