@@ -128,8 +128,11 @@ class Table:
             raise self.error(row, name, f"but other numbers have the decimal mark {mark!r}", "use one decimal mark")
         if value is None or not math.isfinite(value):
             raise self.error(row, name, "but must be a finite number")
-        if not mark and ("," in cell or self.origin.separator == ";"):
-            other = numerals.parse(cell, ",")
+        semicolons = self.origin.separator == ";"
+        # A value such as "1,2" in another column may be a list, which is too little evidence to read 1.234 as 1234.
+        weak = mark == "," and "." in cell and not semicolons and not self.origin.marks[name]
+        if weak or (not mark and ("," in cell or semicolons)):
+            other = numerals.parse(cell, "." if weak else ",")
             if other is not None and other != value:
                 low, high = sorted((value, other), key=abs)
                 raise self.error(row, name, f"which can mean {low:g} or {high:g}", f"write {low:.4f} or {high:g}")

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TextIO
 
 from kuiper.files.columns import Columns
-from kuiper.files.messages import FileError
+from kuiper.files.messages import FileError, warn
 from kuiper.files.numerals import is_number
 
 SEPARATORS = "\t;,| "
@@ -87,7 +87,7 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
     (named, *_), start = starts[separator]
     rows = samples[separator][start:]
     dialect = Dialect(separator, padded=separator == " " or f"{separator} " in lines[rows[0][0] - 1])
-    if separator == "\t" and _has_literal_quotes(stream, dialect):
+    if separator == "\t" and _has_literal_quotes(stream, dialect, path):
         dialect = replace(dialect, quoted=False)
     stream.seek(0)
     return dialect, rows, bool(named) or not columns.layouts or _is_header([cells for _, cells in rows], columns)
@@ -150,16 +150,22 @@ def _is_header(rows: Sequence[Sequence[str]], columns: Columns) -> bool:
     )
 
 
-def _has_literal_quotes(stream: TextIO, dialect: Dialect) -> bool:
+def _has_literal_quotes(stream: TextIO, dialect: Dialect, path: object) -> bool:
     """Return True for tab-separated text that was written without quoting, so that a quote is part of a value."""
     stream.seek(0)
     if not any('"' in chunk for chunk in iter(lambda: stream.read(1 << 20), "")):
         return False
     stream.seek(0)
-    tabs = {line.count("\t") for line in stream if line.strip()}
-    one_row_per_line = len(tabs) == 1 and 0 not in tabs
-    stream.seek(0)
     try:
-        return any(one_row_per_line and "\n" in "".join(cells) for _, cells in dialect.rows(stream, "", strict=True))
+        rows = dialect.rows(stream, path, strict=True)
+        multiline = min((line for line, cells in rows if "\n" in "".join(cells)), default=0)
     except FileError:
         return True
+    stream.seek(0)
+    if not multiline or len({line.count("\t") or -at for at, line in enumerate(stream) if line.strip()}) > 1:
+        return False
+    stream.seek(0)  # every line has the same number of tabs, so both readings give a regular table
+    if any(re.search(r'[^\t"]"[^\t"\n]', line) for line in stream):  # a writer that quotes would have doubled it
+        return True
+    warn(f"{path}:{multiline}", "a quote joins several lines into one row; if it is plain text, save the file as CSV")
+    return False

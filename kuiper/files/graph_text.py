@@ -27,7 +27,7 @@ _COMMAS_IN_WORDS = re.compile(r"[^\s,]+\s+[^\s,]+\s+\d+,\d+|\S+,[^\s,]+\s+[^\s,]
 def parse(text: str, path: Path) -> EdgeList:
     """Return the graph in a text, whose form is detected from its content."""
     lines, weights = _without_comments(text)
-    separator = _separator([line.strip() for line in lines if line.strip()], path)
+    separator = _separator([line for line in lines if line.strip()], path)
     if separator == " ":
         lines = [" ".join(_WORD.findall(line)) for line in lines]
     rows = [(line, cells[: width(cells)]) for line, cells in Dialect(separator).rows(lines, path)]
@@ -52,7 +52,10 @@ def parse(text: str, path: Path) -> EdgeList:
         count = int(rows.pop(0)[1][0])
         if found := _neighbours_by_line(rows, count):
             return found
-    found = _labelled_matrix(rows, origin) or _unlabelled(_without_title(rows, path), weights, origin)
+    found = _labelled_matrix(rows, origin)
+    if found is None:
+        rows = _without_title(_without_index(rows, path), path)
+        found = _labelled_matrix(rows, origin) or _unlabelled(rows, weights, origin)
     nodes = len({node for edge in found.edges for node in edge[:2]})
     if count not in (None, nodes, len(rows)):
         raise FileError(path, f"declares {count} nodes, but its edges connect {nodes}", "correct its first line")
@@ -82,13 +85,18 @@ def _is_reordering_header(line: str) -> bool:
 
 
 def _separator(lines: Sequence[str], path: Path) -> str:
-    sample = [re.sub(r'"[^"]*"', "x", line) for line in lines[-SAMPLE_ROWS:]]
+    sample = [re.sub(r'"[^"]*"', "x", line.strip()) for line in lines[-SAMPLE_ROWS:]]
     words = [line.split() for line in sample]
+    indexed = lines[0].startswith("\t") and not lines[-1].startswith("\t") if lines else False
     for separator in "\t;,|":
         having = [line for line in sample if separator in line]
         if 2 * len(having) <= len(sample):
             continue
-        if separator == "\t" and all(len(one) < 3 or all(map(numerals.is_number, one[2:])) for one in words):
+        if (
+            separator == "\t"
+            and not indexed
+            and all(len(one) < 3 or all(map(numerals.is_number, one[2:])) for one in words)
+        ):
             break  # tabs and spaces may be mixed
         if separator == "," and suffix(path) != ".csv" and all(map(_COMMAS_IN_WORDS.fullmatch, having)):
             break
@@ -106,6 +114,14 @@ def _has_header(rows: Sequence[Row]) -> bool:
     return False
 
 
+def _without_index(rows: list[Row], path: Path) -> list[Row]:
+    """Drop the header and the first column if that column has no name, as the index of pandas has none."""
+    if len(rows) < 2 or rows[0][1][0] or len(rows[0][1]) not in (3, 4) or len(rows[0][1]) != len(rows[1][1]):
+        return rows
+    warn(f"{path}:{rows[0][0]}", "skipped a header and an index column; the other columns are read by position")
+    return [(line, cells[1:] or cells) for line, cells in rows[1:]]
+
+
 def _without_title(rows: list[Row], path: Path) -> list[Row]:
     """Drop the first rows if they are words that name no node of the other rows: a title, or an unknown header."""
     seen = Counter(cell.strip() for _, cells in rows for cell in cells[:2])
@@ -115,8 +131,10 @@ def _without_title(rows: list[Row], path: Path) -> list[Row]:
             break
     else:
         at = max(len(rows) - 1, 0)
-    if at > 1 and not numerals.is_number(rows[at][1][0]) and len(rows[0][1]) == len(rows[at][1]):
-        return rows  # pairs of named nodes
+    if at and not numerals.is_number(rows[at][1][0]):
+        first, edge = rows[0][1], rows[at][1]
+        if len(first) == len(edge) and all(map(numerals.is_number, first[2:])) and (at > 1 or len(rows) == 2):
+            return rows  # pairs of named nodes
     for line, cells in rows[:at]:
         if len(cells) == len(rows[at][1]) and any(
             positions != [("source", "target", "weight").index(name)]
@@ -131,6 +149,8 @@ def _unlabelled(rows: Sequence[Row], weights: dict[int, str], origin: Origin) ->
     """Read rows without a header: a matrix, a row of senders above a row of receivers, or an edge per row."""
     sizes = {len(cells) for _, cells in rows}
     shaped = sizes == {len(rows)} or (len(rows) == 2 and len(sizes) == 1 and min(sizes) > 3)
+    if sizes == {2} and len(rows) == 2:  # a matrix of two nodes is symmetric
+        shaped = rows[0][1] == rows[1][1][::-1]
     if shaped and not weights and all(numerals.is_number(cell) for _, cells in rows[:3] for cell in cells):
         return from_array(_numbers(rows, origin), origin.path)
     for line, cells in rows:

@@ -26,6 +26,7 @@ from kuiper.spec.source import MAX_BYTES
 
 PORT = re.compile(r"\[([^][]+)\]:(\d{1,5})(?::(.*))?")
 SLOTS = re.compile(r"([\w.-]+)(?:\s+slots\s*=|\s*:)\s*(\d+)")
+COUNT = re.compile(r"\d{1,18}")
 MIN_USER_PORT = 1024
 
 
@@ -76,7 +77,7 @@ def _wrong(words: str) -> tuple[str, str]:
         split(words)
     except BadHost as error:
         return str(error), error.remedy
-    if count.isdigit() and int(count) >= MIN_USER_PORT and not words.startswith("["):
+    if COUNT.fullmatch(count) and int(count) >= MIN_USER_PORT and not words.startswith("["):
         return (
             "and what stands behind the colon is a number of processes",
             f"write {words.partition(':')[0]}; kuiper finds its ports itself. [host]:port is sshd's",
@@ -91,5 +92,5 @@ def _entry(words: str) -> Any:
     host, port, count = found.groups()
     entry: dict[str, Any] = {"host": host, "port": int(port)}
     if count is not None:
-        entry["processes"] = int(count) if count.isdigit() else count
+        entry["processes"] = int(count) if COUNT.fullmatch(count) else count
     return entry

@@ -31,7 +31,7 @@ LAYERS: dict[str, str] = {
     "plain_pickle": "",
     "yaml_text": "",
     "files": "errors plain_pickle",
-    "traces": "errors files plain_pickle",
+    "traces": "errors files",
     "score": "",
     "registry": "errors yaml_text",
     "arguments": "errors",
@@ -76,7 +76,7 @@ LAYERS: dict[str, str] = {
     "cluster": "errors files phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
     "analysis": "errors files yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
     "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
-    "cli": "errors files phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
+    "cli": "errors files traces phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
 }
 EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
 NEVER = {"cluster": {"config.build", "config.instantiate", "config.torch_objects"}, "cli": {"config.build", "config.instantiate", "config.torch_objects"}}

@@ -27,6 +27,8 @@ from kuiper.cluster.runs.locks import records_locked
 from kuiper.cluster.runs.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, job_status, process_status, stopped_together
 from kuiper.errors import HostError, KuiperError, NewerFormat, UnknownJob
+from kuiper.files.messages import FileError
+from kuiper.files.text import read_text
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 
@@ -283,8 +285,8 @@ def _job_of(path: Path) -> str:
     if path.suffix not in (".yml", ".yaml"):
         return ""
     try:
-        found = re.search(r"^job_name:\s*['\"]?([\w.-]+)", path.read_text(errors="replace"), re.MULTILINE)
-    except OSError:
+        found = re.search(r"^job_name:\s*['\"]?([\w.-]+)", read_text(path, replace=True), re.MULTILINE)
+    except FileError:
         return ""
     return found[1] if found else ""
 

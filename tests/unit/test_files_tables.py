@@ -1,0 +1,119 @@
+"""The text decoder and the table reader."""
+
+from __future__ import annotations
+
+import tracemalloc
+import unicodedata
+from pathlib import Path
+
+import pandas
+import pytest
+
+from kuiper.errors import SpecError
+from kuiper.files.table import Columns, read_batches, read_table
+from kuiper.files.text import read_text
+
+COLUMNS = Columns(["name", "size"], layouts=[["name", "size"]])
+
+
+def read(folder: Path, text: str, name: str = "t.csv") -> list[tuple[str, float]]:
+    (folder / name).write_bytes(text.encode())
+    table = read_table(folder / name, COLUMNS)
+    return list(zip(table.labels("name"), table.numbers("size"), strict=True))
+
+
+@pytest.mark.parametrize(("text", "warning"), [
+    ('name, size\n"a" , 1234.5\n b, "2"\n', ""),
+    ("sep=;\nname;size\na;1.234,5\nb;2\n;\n", ""),
+    ('name,size\na,"1,234.5"\nb,2,\n', ""),
+    ("name\tsize\ra\t1\u202f234,5\rb\t2", ""),
+    ("# size name\n1.2345e3   a\n2 b\n", ""),
+    ("name,size\na,1234.5\nname,size\nb,2\n", ""),
+    ("```csv\nname,size\na,1234.5\nb,2\n```\n", ""),
+    ("name,size\na,1234.5\nb,2\nTotal,1236.5\n", "t.csv:4: skipped a row of totals"),
+    ("name,size\n,(kg)\na,1234.5\nb,2\n", "t.csv:2: skipped a row of units"),
+    ("a,1234.5\nb,2\n", "has no header; reading by position"),
+    ("a;1234,5\nb;2,0\n", "has no header; reading by position"),
+    (",wer,wieviel\n0,a,1234.5\n1,b,2\n", "column 2 ('wer') as name, column 3 ('wieviel') as size"),
+    ("0,1\na,1234.5\nb,2\n", "unknown names"),
+])  # fmt: skip
+def test_variants_give_the_clean_result(text: str, warning: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    assert read(tmp_path, text) == [("a", 1234.5), ("b", 2)]
+    assert warning in caplog.text and bool(warning) == bool(caplog.text)
+
+
+@pytest.mark.parametrize(("text", "says"), [
+    ("name;size\na;1.234\n", ":2: size is '1.234', which can mean 1.234 or 1234"),
+    ('name,size\na,"1,234"\n', ":2: size is '1,234', which can mean 1.234 or 1234"),
+    ('name,size\n"1,2",1.234\n', ":2: size is '1.234', which can mean"),
+    ("name;size\na;1,5\nb;2.5\n", ":3: size is '2.5', but other numbers have the decimal mark ','"),
+    ("name,size\na,1\nb,2,5\n", ":3: has 3 columns, but line 1 has 2"),
+    ("name,size\na,1,5\nb,2,5\n", ":2: has 3 columns, but line 1 has 2"),
+    ('name,size\n"a,1\nb,2\n', ":2: has a quote that is not closed"),
+    ("name,size\na,nan\n", ":2: size is 'nan', but must be a finite number"),
+    ("name,size\n,1\n", ":2: name is empty"),
+    ("name,size,size\na,1,2\n", ":1: has 2 columns named 'size'"),
+    ("size,who\n1,a\n", ":1: has no 'name' column"),
+    ("name,size\n", ": has no rows"),
+    ("\n", ": is empty"),
+    ("PK\x03\x04", ": is an Office document"),
+])  # fmt: skip
+def test_ambiguous_and_malformed_tables_are_refused(text: str, says: str, tmp_path: Path) -> None:
+    with pytest.raises(SpecError, match=f"t.csv{says}"):
+        read(tmp_path, text)
+
+
+@pytest.mark.parametrize("names", [('"a 5" nail', 'b"'), ('"a', "b"), ('"a" he said', "b")])
+def test_quotes_in_unquoted_tsv_are_text(names: tuple[str, str], tmp_path: Path) -> None:
+    assert read(tmp_path, "name\tsize\n{}\t1\n{}\t2\n".format(*names)) == [(names[0], 1), (names[1], 2)]
+
+
+def test_tsv_with_two_valid_readings(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    text = 'name\tsize\n"a\t1\nb"\t2\n'
+    assert read(tmp_path, text + 'a 5" nail\t3\n') == [('"a', 1), ('b"', 2), ('a 5" nail', 3)] and not caplog.text
+    assert read(tmp_path, text) == [("a\t1\nb", 2)] and "t.csv:2: a quote joins several lines" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["t.CSV", "t.csv.gz", "t.parquet", "t.jsonl", "t.json"])
+def test_formats_that_pandas_writes(name: str, tmp_path: Path) -> None:
+    texts, path = ['say "hi",\n\nplease', None, " NA"], tmp_path / name
+    frame = pandas.DataFrame({"text": texts, "y": [1.0, 0.0, 2.0], "x": [0.5, -1, 3]}, index=[7, 3, 4])
+    if "json" in name:
+        frame.to_json(path, orient="records", lines=name.endswith("l"))
+    else:
+        (frame.to_parquet if "parquet" in name else frame.to_csv)(path)
+    table = read_table(path)
+    assert list(table.columns) == ["text", "y", "x"] and table.texts("text") == [texts[0], "", " NA"]
+    assert (table.labels("y"), table.integers("y"), table.numbers("x")) == (["1", "0", "2"], [1, 0, 2], [0.5, -1, 3])
+    assert [len(batch) for batch in read_batches(path, ["Y"], rows=2)] == [2, 1]
+
+
+def test_batches_do_not_hold_the_file(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text("text,y\n" + f"{'x' * 5000},1\n" * 4000)
+    tracemalloc.start()
+    try:
+        assert sum(map(len, read_batches(tmp_path / "t.csv", ["text"], rows=50))) == 4000
+        assert tracemalloc.get_traced_memory()[1] < (tmp_path / "t.csv").stat().st_size / 3
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("encoding", "form"), [("utf-8", "NFD"), ("utf-16", "NFC"), ("utf-16-be", "NFC"), ("cp1252", "NFC")])
+def test_encodings(encoding: str, form: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "t").write_bytes(unicodedata.normalize(form, "the\r\ncafé, Größe").encode(encoding))
+    assert read_text(tmp_path / "t") == "the\ncafé, Größe"
+    assert ("t:2: is not UTF-8 and was read as Windows-1252; if 'café'" in caplog.text) == (encoding == "cp1252")
+
+
+@pytest.mark.parametrize(("text", "encoding"), [("привет", "cp1251"), ("训练数据", "gbk"), ("こんにちは", "shift_jis")])
+def test_other_legacy_encodings_are_refused(text: str, encoding: str, tmp_path: Path) -> None:
+    (tmp_path / "t").write_bytes(f"a\n{text}".encode(encoding))
+    with pytest.raises(SpecError, match="t:2: is not UTF-8"):
+        read_text(tmp_path / "t", replace=True)
+
+
+def test_damaged_utf8_is_not_taken_for_another_encoding(tmp_path: Path) -> None:
+    (tmp_path / "t").write_bytes("café é".encode()[:-1])
+    assert read_text(tmp_path / "t", replace=True) == "café \ufffd"
+    with pytest.raises(SpecError, match="t:1: is not UTF-8"):
+        read_text(tmp_path / "t")
