@@ -341,7 +341,7 @@ VALUES: dict[str, Key] = {
     "allow_different_data": Key("bool", "allow each process to load a different dataset"),
     "loss": Key(
         "text",
-        "loss of the task; empty: the first that it has; nll: of log-probabilities",
+        "loss by name (nll takes log-probabilities), or your own as {_target_: ...}; empty: the task's default",
         null=True,
         choices=("cross_entropy", "nll", "mse", "bce"),
         also=LOSSES_ELSEWHERE,

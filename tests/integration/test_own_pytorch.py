@@ -11,6 +11,7 @@ from kuiper.errors import DifferentData
 from tests.emulated_gpu import emulated_gpu
 from tests.integration import forked
 from tests.integration.jobs import events, manager, trajectory
+from tests.integration.test_emulated_gpu import slow_but
 from tests.integration.test_parity import FAMILIES as EVERY_ALGORITHM
 from tests.integration.test_resume import simulate
 from tests.laws import plain_pytorch
@@ -77,9 +78,10 @@ def test_check_shows_the_kind_of_each_tensor(tmp_path):
     assert "torch.nn.CrossEntropyLoss(weight=[1, 2, 1, 2])" in lines["model"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", EVERY_ALGORITHM)
+@pytest.mark.parametrize("name", slow_but(EVERY_ALGORITHM, ["power_gossip", "choco_top_k"]))
 def test_every_algorithm_trains_such_a_model(name, tmp_path):
     conf = {"steps": None} | EVERY_ALGORITHM[name] | {"model": own("Everything"), "dataset": own("data"), "partition": "iid", "engine": "sequential"}
+    if name == "choco_top_k":  # its attacker would flip the sign of the counter that the model divides by
+        conf["attack"] = "none"
     first, *_, last = events(simulate(spec(tmp_path, **conf), tmp_path / "run"), "evaluation")
     assert first["digest"] != last["digest"] and last["loss"] < 100

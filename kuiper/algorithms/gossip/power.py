@@ -33,8 +33,8 @@ class PowerGossip(GossipMethod):
     @cached_property
     def layers(self) -> list[tuple[slice, int, int]]:
         """Of each layer its columns of a row, and the rows and columns of its matrix."""
-        found = []
-        for offset, shape in self.job.learner.model.slices.values():
+        found, model = [], self.job.learner.model
+        for offset, shape in (*model.slices.values(), (model.size - model.flags, torch.Size([model.flags]))):
             size = math.prod(shape)
             rows = shape[0] if len(shape) > 1 else size
             if offset < self.mixed.stop and size:
