@@ -1,0 +1,116 @@
+"""References of the federated algorithms. Who takes part in a round, 3 of 7 clients, is read from the record."""
+
+import numpy as np
+
+from tests.reference.cases import ATTACKED, LIAR, case
+from tests.reference.simulation import BATCH, LR, STEPS, UNEQUAL_DEVICES, N, lr
+
+ROUNDS = {"rounds": STEPS, "devices": UNEQUAL_DEVICES}
+K = 3
+PARTIAL = {"clients_per_round": 3, "local_steps": K}
+
+
+def rounds(run):
+    for line in run.events("step"):
+        assert len(line["clients"]) == 3
+        yield line["step"], line["clients"]
+
+
+def train(run, x, client, t, steps=K, extra=lambda y: 0, momentum=0.0):
+    """Return the update and the mean loss of local SGD, with `extra(y)` added to each gradient."""
+    y, velocity, losses = x, 0, []
+    for k in range(1, steps + 1):
+        loss, gradient = run.loss_and_gradient(y, client, (t - 1) * steps + k)
+        velocity = momentum * velocity + gradient + extra(y)
+        y = y - lr(t) * velocity
+        losses.append(loss)
+    return y - x, np.mean(losses)
+
+
+@case(ROUNDS, **PARTIAL, weighting="samples")
+@case(ROUNDS, **PARTIAL, weighting="uniform")
+def fedavg(run, weighting, **_):
+    x = run.start
+    for t, clients in rounds(run):
+        weights = run.samples[clients] if weighting == "samples" else None
+        x = x + np.average([train(run, x, i, t)[0] for i in clients], 0, weights)
+        yield x
+
+
+@case(ROUNDS | ATTACKED | {"f": 2, "server_optimizer": {"fedavgm": {"lr": 0.7, "momentum": 0.5}}}, **PARTIAL)
+def fedavg__robust_with_server_momentum(run, **_):
+    """f = 2 of 7 scales to 1 of 3, so the trimmed mean is the median."""
+    x, velocity = run.start, 0
+    for t, clients in rounds(run):
+        velocity = 0.5 * velocity + np.median([train(run, x, i, t)[0] * (-1 if i == LIAR else 1) for i in clients], 0)
+        x = x + 0.7 * velocity
+        yield x
+
+
+@case(ROUNDS, **PARTIAL, proximal_mu=0.7)
+def fedprox(run, proximal_mu, **_):
+    x = run.start
+    for t, clients in rounds(run):
+        updates = [train(run, x, i, t, extra=lambda y, x=x: proximal_mu * (y - x))[0] for i in clients]
+        x = x + np.average(updates, 0, run.samples[clients])
+        yield x
+
+
+@case(ROUNDS, **PARTIAL, q=0.6)
+def qfedavg(run, q, **_):
+    x = run.start
+    for t, clients in rounds(run):
+        updates, losses = map(np.array, zip(*(train(run, x, i, t) for i in clients), strict=True))
+        deltas = -updates / lr(t)
+        x = x - losses**q @ deltas / (q * losses ** (q - 1) * (deltas**2).sum(1) + losses**q / lr(t)).sum()
+        yield x
+
+
+@case(ROUNDS | {"optimizer": {"sgd": {"lr": LR, "momentum": 0.5}}}, clients_per_round=3, local_epochs=1.0)
+def fednova(run, **_):
+    x, rho = run.start, 0.5
+    for t, clients in rounds(run):
+        p, tau = run.samples[clients] / run.samples[clients].sum(), np.ceil(run.samples[clients] / BATCH).astype(int)
+        a = (tau - rho * (1 - rho**tau) / (1 - rho)) / (1 - rho)
+        updates = np.stack([train(run, x, i, t, int(steps), momentum=rho)[0] for i, steps in zip(clients, tau, strict=True)])
+        x = x + (p @ a) * (p / a) @ updates
+        yield x
+
+
+@case(ROUNDS, **PARTIAL)
+def scaffold(run, momentum=0.0, effective_steps=K, **_):
+    x, variates = run.start, 0 * run.starts
+    for t, clients in rounds(run):
+        c = variates.mean(0)
+        updates = np.stack([train(run, x, i, t, extra=lambda y, shift=c - variates[i]: shift, momentum=momentum)[0] for i in clients])
+        variates[clients] += -c - updates / (effective_steps * lr(t))
+        x = x + updates.mean(0)
+        yield x
+
+
+@case(ROUNDS | {"optimizer": {"sgd": {"lr": LR, "momentum": 0.5}}}, **PARTIAL)
+def scaffold__momentum(run, **_):
+    return scaffold(run, 0.5, 1 + 1.5 + 1.75)
+
+
+@case(ROUNDS, **PARTIAL, alpha=0.4)
+def feddyn(run, alpha, **_):
+    x, h, last = run.start, 0, 0 * run.starts
+    for t, clients in rounds(run):
+        updates = np.stack([train(run, x, i, t, extra=lambda y, x=x, i=i: alpha * (y - x) - last[i])[0] for i in clients])
+        last[clients] -= alpha * updates
+        h = h - alpha * updates.sum(0) / N
+        x = x + updates.mean(0) - h / alpha
+        yield x
+
+
+@case(ROUNDS, buffer=2, concurrency=5, local_steps=K, weighting="samples")
+def fedbuff(run, **_):
+    """The staleness weights are normalised to sum to 1."""
+    models, lines = {1: run.start}, run.events("step")
+    assert any(len(set(line["staleness"])) > 1 for line in lines)
+    for t, line in enumerate(lines, 1):
+        clients, staleness = line["clients"], np.array(line["staleness"], int)
+        updates = [train(run, models[t - s], i, int(t - s))[0] for i, s in zip(clients, staleness, strict=True)]
+        models[t + 1] = models[t] + np.average(updates, 0, run.samples[clients] / np.sqrt(1 + staleness))
+        yield models[t + 1]

@@ -1,0 +1,50 @@
+"""Intervals, tests and the marks of a table agree with SciPy and with their definitions."""
+
+from itertools import combinations
+
+import numpy as np
+import pytest
+from scipy import stats
+
+from kuiper.analysis.curves import half_width
+from kuiper.analysis.entries import Entry, mark_best
+from kuiper.analysis.statistics import holm, paired_p
+from kuiper.score import ACCURACY, Score
+
+
+def closed_bonferroni(p: list[float]) -> list[float]:
+    """Holm's procedure as a closed test: the largest Bonferroni p-value of any family that holds the hypothesis."""
+    families = [family for size in range(len(p)) for family in combinations(range(len(p)), size + 1)]
+    return [max(min(1, len(f) * min(p[j] for j in f)) for f in families if i in f) for i in range(len(p))]
+
+
+@pytest.mark.parametrize("seeds", [2, 3, 8])
+def test_interval_and_p_values(seeds: int) -> None:
+    first, second = np.random.default_rng(seeds).normal(90, 1, (2, seeds))
+    low, high = stats.ttest_1samp(first, 0).confidence_interval(0.95)
+    assert half_width(first[:, None])[0] == pytest.approx((high - low) / 2)
+    assert paired_p(first, second) == pytest.approx(stats.ttest_rel(first, second).pvalue)
+    p = list(np.random.default_rng(seeds).random(6) ** 2)
+    assert holm(p) == pytest.approx(closed_bonferroni(p))
+
+
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+def test_differences_that_are_equal_up_to_rounding_get_the_sign_test(dtype: type) -> None:
+    for correct in np.random.default_rng(0).permutation(np.arange(200, 290)).reshape(-1, 3).astype(dtype):
+        assert paired_p(100 * (correct + 1) / 297, 100 * correct / 297) == stats.binomtest(3, 3).pvalue
+        assert paired_p(correct / 297 * 100, 100 * correct / 297) == 1
+
+
+@pytest.mark.parametrize("score", [ACCURACY, Score("loss", "loss", "", True)], ids=["higher", "lower"])
+def test_marks_of_several_comparisons(score: Score) -> None:
+    rng, correction_mattered = np.random.default_rng(0), 0
+    for _ in range(20):
+        values = rng.normal(50, 5, 4) + rng.normal(0, 0.6, (5, 4)) + np.arange(5)[:, None] * 0.6
+        column = [Entry(row.mean(), None, {int(seed): row[seed] for seed in rng.permutation(4)}) for row in values]
+        mark_best(column, score)
+        top = (np.argmin if score.lower_is_better else np.argmax)(values.mean(1))
+        p = stats.ttest_rel(np.delete(values, top, 0), np.tile(values[top], (4, 1)), axis=1).pvalue
+        alike = np.array(closed_bonferroni(list(p))) >= 0.05
+        assert [entry.best for entry in column] == np.insert(alike, top, True).tolist()
+        correction_mattered += (alike != (p >= 0.05)).any()
+    assert correction_mattered
