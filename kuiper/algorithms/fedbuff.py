@@ -28,6 +28,9 @@ class FedBuff(FedAvg):
     times its samples with `weighting: samples`. A client that ends is followed by another at once, which begins from
     the newest model. Where all clients are equally fast, and as many work as the buffer holds, it is `FedAvg`.
 
+    The weights are normalised to sum to 1 within each buffer. Staleness therefore changes the share of an update, not
+    the size of the step: a buffer of equally stale updates is not damped, as it would be if the sum were divided by K.
+
     Args:
         buffer: K, updates of a step.
         concurrency: M, clients at work at once.

@@ -26,6 +26,7 @@ from kuiper.errors import JobFailed
 from kuiper.link import EDGE, SHARED, SUM, Channel, Gathered, Link, Request
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
+from kuiper.record.privacy import EPSILON_COVERS
 from kuiper.roles import SERVER, WORKER
 from kuiper.selection import Selector
 from kuiper.topology import Exchange
@@ -223,6 +224,8 @@ class FedAvg(Algorithm):
     async def serve(self, link: Link) -> None:
         job, phase, optimizer = self.job, self.job.recorder.phase, self.server_optimizer
         self.register(link)
+        if self.local_dp.epsilon(1) is not None:
+            job.recorder.log.warning("local_dp: epsilon covers %s", EPSILON_COVERS)
         never = torch.zeros(len(job.nodes), dtype=torch.int64)
         fresh = {"theta": job.theta, "counted": never, "asked": never, **self.server_state()}
         state = self.begin("serve", link, fresh | optimizer.init(job.theta))
@@ -377,10 +380,10 @@ class FedAvg(Algorithm):
         moved = link.connected(self.job.nodes) & (link.losses(self.job.nodes) > 0)
         return {"taken_over": int(moved.sum())} if moved.any() and self.stateful else {}
 
-    def privacy(self, state: State) -> dict[str, float]:
+    def privacy(self, state: State) -> dict[str, Any]:
         """Return the epsilon of the client that was asked most often; {} where updates are not private."""
         epsilon = self.local_dp.epsilon(int(state["asked"].max()))
-        return {} if epsilon is None else {"epsilon": epsilon}
+        return {} if epsilon is None else {"epsilon": epsilon, "epsilon_covers": EPSILON_COVERS}
 
     def _declared(self, rows: int) -> int:
         return registry.cohort_f(self.job.f, len(self.job.nodes), rows)

@@ -32,12 +32,14 @@ LOWER_IS_BETTER = (
     "stragglers",
     "dropped",
     "offline",
+    "epsilon",
 )
 STEP_LABELS = {
     "deviation": "deviation from the honest mean",
     "honest_norm": "norm of the honest mean",
     "influence": "influence of the attackers",
     "consensus_distance": "consensus distance",
+    "epsilon": "epsilon (updates only; not losses, sample counts, utilities)",
 }
 SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate")
 

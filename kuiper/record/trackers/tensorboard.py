@@ -9,6 +9,8 @@ from typing import Any
 import yaml
 from torch.utils.tensorboard import SummaryWriter
 
+from kuiper.record.privacy import epsilon_note
+
 
 class TensorBoard:
     """See `kuiper.record.trackers.Tracker`."""
@@ -28,4 +30,6 @@ def start(folder: Path, config: Mapping[str, Any]) -> TensorBoard:
     writer = SummaryWriter(str(folder / "tensorboard"))
     text = yaml.safe_dump(dict(config), sort_keys=False)
     writer.add_text("config", "".join(f"    {line}\n" for line in text.splitlines()))  # Markdown for code
+    if note := epsilon_note(config):
+        writer.add_text("train/epsilon", note)
     return TensorBoard(writer)

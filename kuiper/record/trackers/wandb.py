@@ -18,6 +18,7 @@ from typing import Any
 
 import wandb
 
+from kuiper.record.privacy import epsilon_note
 from kuiper.score import Score
 
 _INIT_SECONDS = 30.0
@@ -60,6 +61,7 @@ def start(folder: Path, config: Mapping[str, Any]) -> Wandb:
             dir=str(folder),
             config={**{axis: _number(value) for axis, value in cell.items()}, **config},
             tags=list(dict.fromkeys(tag[:_TAG] for tag in tags)),
+            notes=epsilon_note(config),
             settings=settings,
         ),
         Score.of(config),

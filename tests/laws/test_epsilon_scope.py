@@ -1,0 +1,18 @@
+"""Where epsilon is shown, so is what it does not cover."""
+
+from pathlib import Path
+
+import pytest
+
+from kuiper.analysis.curves import load_curves
+from kuiper.record.privacy import epsilon_note
+from tests.reference.simulation import Simulation
+
+
+def test_record_log_and_plot_state_the_scope(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    conf = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 1}}, "rounds": 1, "local_dp": "gaussian"}
+    [line] = Simulation(tmp_path, conf).events("step")
+    [curve] = load_curves([tmp_path], measure="epsilon")
+    assert curve.values == (line["epsilon"],)
+    for text in (line["epsilon_covers"], curve.measured, epsilon_note(curve.config), capsys.readouterr().err):
+        assert all(words in text for words in ("updates only", "losses", "sample counts", "utilities"))
