@@ -18,7 +18,9 @@ PART, SOONER = 0.98, 1.5
 
 
 def row(name: str, runs: dict[str, Run], baseline: dict[str, Run]) -> tuple[str, float]:
-    """Return a line of the table, and how many times sooner than the baseline the target is reached, 0 for never.
+    """Return a line of the table, and how many times sooner than the baseline the target is reached.
+
+    Unless every seed reaches its target there are no means, and the speed-up is 0.
 
     Args:
         runs, baseline: seed -> run.
@@ -29,16 +31,17 @@ def row(name: str, runs: dict[str, Run], baseline: dict[str, Run]) -> tuple[str,
     ratios = [(first[seed] or 0) / time if time else 0.0 for seed, time in times.items()]
     reached = [time / 3600 for time in times.values() if time is not None]
     rounds = [runs[seed].rounds[runs[seed].clock.index(time)] for seed, time in times.items() if time is not None]
+    complete = len(reached) == len(runs)
     cells = [
         name,
         f"{mean(run.values[-1] for run in runs.values()):.1f}",
         f"{mean(run.clock[-1] for run in runs.values()) / 3600:.2f}",
-        f"{mean(rounds):.0f}" if rounds else "never",
-        f"{mean(reached):.2f}" if reached else "never",
+        f"{mean(rounds):.0f}" if complete else "–",
+        f"{mean(reached):.2f}" if complete else "–",
         f"{len(reached)} of {len(runs)}",
-        f"{mean(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
+        f"{mean(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if complete else "–",
     ]
-    return f"| {' | '.join(cells)} |", mean(ratios)
+    return f"| {' | '.join(cells)} |", mean(ratios) if complete else 0.0
 
 
 def main() -> None:

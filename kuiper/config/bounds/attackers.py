@@ -21,6 +21,19 @@ def counts(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             report(key, f"is {conf[key]}, and must be less than num_workers, {n}", f"write at most {n - 1}")
 
 
+def timing(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Refuse `byzantine_timing: first` for gossip, all-reduce and asynchronous servers, which would ignore it."""
+    algorithm = conf["algorithm"]
+    peers_take_all = registry.uses(algorithm, "topology") or not registry.uses(algorithm, "aggregator")
+    ignored = "concurrency" in algorithm if registry.has_server(algorithm) else peers_take_all
+    if conf["byzantine_timing"] == "first" and ignored:
+        report(
+            "byzantine_timing",
+            f"is first, but in {algorithm['_name_']} every message arrives at the time of its device",
+            "remove byzantine_timing, or write `byzantine_timing: device`",
+        )
+
+
 def byzantine(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check the list of Byzantine nodes."""
     nodes, n, count = conf["byzantine"], conf["num_workers"], conf["num_byzantine"]

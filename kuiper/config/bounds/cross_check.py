@@ -27,6 +27,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", *LENGTHS}, run.length),
         (COUNTS, attackers.counts),
         ({"num_workers", "num_byzantine", "byzantine"}, attackers.byzantine),
+        ({"algorithm", "byzantine_timing"}, attackers.timing),
         ({"algorithm", "attack", "num_byzantine", "num_workers"}, attackers.attack),
         ({*COUNTS, "algorithm", "aggregator", "pre_aggregator", "attack"}, attackers.own_batches),
         ({"algorithm", "num_workers"}, run.cohort),
