@@ -33,7 +33,7 @@ class Curve:
         left_out: runs of the same configuration that have not come as far, so that a mean over them
             would be over other seeds from one evaluation to the next.
         config: what the runs share; without a seed where there are several.
-        rounds: steps or rounds.
+        rounds: steps or rounds at which all of `runs` have a value.
         clock: seconds since the start, the mean over the runs at that step.
         score: the one that leads in the task, or the number that was asked for.
         values: of that score, the mean over the runs at that step.
@@ -71,7 +71,7 @@ class Curve:
         missing = next((run for run, one in zip(self.runs, found, strict=True) if not one), None)
         if missing is not None:
             raise UsageError(f"{missing.folder} has no record of {x}", "draw against steps with --x step")
-        return _mean(found)
+        return _mean([_at(self.rounds, run, one) for run, one in zip(self.runs, found, strict=True)])
 
     @property
     def state(self) -> str:
@@ -181,9 +181,10 @@ def _seedless(config: dict[str, Any]) -> dict[str, Any]:
 
 
 def _curve(group: Sequence[Run]) -> Curve:
-    longest = max(group, key=lambda run: run.rounds[-1])
-    runs = tuple(run for run in group if run.rounds == longest.rounds)
-    values = np.array([run.values for run in runs])
+    last = max(run.rounds[-1] for run in group)
+    runs = tuple(run for run in group if run.rounds[-1] == last)
+    rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
+    values = np.array([_at(rounds, run, run.values) for run in runs])
     config = copy.deepcopy(runs[0].config)
     if len(group) > 1:
         job = config["job"]
@@ -191,17 +192,23 @@ def _curve(group: Sequence[Run]) -> Curve:
     return Curve(
         label="",
         runs=runs,
-        left_out=tuple(run for run in group if run.rounds != longest.rounds),
+        left_out=tuple(run for run in group if run.rounds[-1] != last),
         config=config,
-        rounds=longest.rounds,
-        clock=_mean([run.clock for run in runs]),
+        rounds=rounds,
+        clock=_mean([_at(rounds, run, run.clock) for run in runs]),
         score=runs[0].score,
         values=_mean(values),
         values_ci=tuple(half_width(values).tolist()) if len(runs) > 1 else (),
-        worst=_mean([run.worst for run in runs]) if all(run.worst for run in runs) else (),
+        worst=_mean([_at(rounds, run, run.worst) for run in runs]) if all(run.worst for run in runs) else (),
         virtual=runs[0].virtual,
         unit=runs[0].unit,
     )
+
+
+def _at(rounds: Sequence[int], run: Run, values: Sequence[float]) -> list[float]:
+    """Select the entries at some rounds from a sequence of a run."""
+    by_round = dict(zip(run.rounds, values, strict=True))
+    return [by_round[step] for step in rounds]
 
 
 def _mean(values_rt: Any) -> tuple[float, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -19,7 +20,7 @@ from kuiper.errors import UsageError
 from kuiper.score import Score
 
 Key = TypeVar("Key", bound=Hashable)
-DIVERGED, FAILED, MISSING = REASONS = "diverged", "failed", "missing"
+DIVERGED, FAILED, MISSING, UNMEASURED = REASONS = "diverged", "failed", "missing", "not evaluated"
 """Reasons why a run has no score; the first counts where a seed has several."""
 UNITS = {"clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
@@ -39,6 +40,7 @@ class Entry:
         failed: seeds whose run failed or was stopped.
         diverged: seeds whose run diverged.
         worst_of: values of the axis along which the worst was taken; empty without one.
+        unmeasured: seeds whose run has no evaluation near the budget of the table.
     """
 
     mean: float | None
@@ -49,6 +51,7 @@ class Entry:
     failed: int = 0
     diverged: int = 0
     worst_of: tuple[str, ...] = ()
+    unmeasured: int = 0
 
     @property
     def count(self) -> int:
@@ -63,11 +66,17 @@ class Entry:
     @property
     def remark(self) -> str:
         """Seeds without a score: `diverged`, `1 of 3 failed`; "" where all have one."""
-        counts = {reason: getattr(self, reason) for reason in REASONS}
+        counts = {DIVERGED: self.diverged, FAILED: self.failed, MISSING: self.missing, UNMEASURED: self.unmeasured}
         total = self.count + sum(counts.values())
         return ", ".join(
             reason if count == total else f"{count} of {total} {reason}" for reason, count in counts.items() if count
         )
+
+    def mean_text(self, score: Score) -> str:
+        """Return the mean as text, with the seeds that it leaves out."""
+        if self.mean is None:
+            return self.remark
+        return score.text(self.mean) + (f" ({self.remark})" if self.remark else "")
 
 
 def score_named(name: str | None, leading: Score) -> Score:
@@ -125,7 +134,7 @@ def _outcome(run: Run, value: Any) -> float | str:
     if run.state not in ("SUCCEEDED", ""):
         return FAILED
     if not isinstance(value, int | float):
-        return MISSING
+        return UNMEASURED if value == UNMEASURED else MISSING
     return float(value) if np.isfinite(value) else DIVERGED
 
 
@@ -144,7 +153,9 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, float | str]], score: Score) 
     mean = float(np.mean(list(values.values()))) if values else None
     half = float(half_width(np.array(list(values.values()))[:, None])[0]) if len(values) > 1 else None
     worst_of = tuple(along for along in every if along is not None)
-    return Entry(mean, half, values, False, reasons[MISSING], reasons[FAILED], reasons[DIVERGED], worst_of)
+    return Entry(
+        mean, half, values, False, reasons[MISSING], reasons[FAILED], reasons[DIVERGED], worst_of, reasons[UNMEASURED]
+    )
 
 
 def mark_best(column: Sequence[Entry], score: Score) -> None:
@@ -152,17 +163,17 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
 
     The test is Student's paired one over the seeds that both have, at 5 % for all of the column together (Holm). With
     one seed in common there is no test, and only an equal mean is as good. A worst of fewer values than others have is
-    never best.
+    never best. Nothing is marked if an entry was not evaluated, because that entry might be the best.
     """
     most = max((len(entry.worst_of) for entry in column), default=0)
     able = [entry for entry in column if entry.may_win and len(entry.worst_of) == most]
-    if not able or len(column) == 1:
+    if not able or len(column) == 1 or any(entry.unmeasured for entry in column):
         return
     top = (min if score.lower_is_better else max)(able, key=lambda entry: entry.mean or 0.0)
     tested, p_values = [], []
     for entry in able:
         common = [seed for seed in top.values if seed in entry.values]
-        entry.best = entry.mean == top.mean
+        entry.best = math.isclose(entry.mean or 0.0, top.mean or 0.0)
         if entry is not top and len(common) > 1:
             tested.append(entry)
             p_values.append(paired_p(*([each.values[seed] for seed in common] for each in (top, entry))))

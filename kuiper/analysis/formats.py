@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+_GREEK = (
+    "alpha beta gamma delta varepsilon zeta eta theta iota kappa lambda mu nu xi pi rho sigma tau upsilon varphi chi "
+    "psi omega Gamma Delta Theta Lambda Xi Pi Sigma Phi Psi Omega"
+)
 _LATEX = {
+    **{letter: f"$\\{name}$" for letter, name in zip("αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ", _GREEK.split(), strict=True)},
+    "`": r"\textasciigrave{}", "\n": " ", "\r": " ",
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}",
     **{character: f"\\{character}" for character in "&%$#_{}"},
     **{character: f"${character}$" for character in "<>|"},  # as text they are other ones in LaTeX's first fonts
@@ -16,6 +23,11 @@ _LATEX = {
     '"': "''", "±": r"$\pm$", "–": "--", "−": "$-$", "×": r"$\times$", "·": r"$\cdot$", "…": r"\ldots{}",
 }  # fmt: skip
 """Characters that LaTeX would read as commands, and those that its older engines do not know."""
+
+_MARKDOWN = re.compile(r"\\(?! )|[`*\[\]|$~{]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])|^[#>]|^[-+](?=[ -])|#$")
+"""Characters that Markdown would read as markup. An underscore inside a word, as in multi_krum, is not."""
+_FORMULA = re.compile(r"(?![-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\Z)(\s*[-=+@]|[\t\r])")
+"""The start of a text that a spreadsheet would evaluate. A signed number is not."""
 
 COLUMN = 46
 """Letters of a row, with two between its entries, for which a column of 85 mm has room."""
@@ -35,14 +47,22 @@ Row = Sequence[tuple[str, bool]]
 
 def markdown(header: Sequence[str], body: Mapping[str, Row], caption: str, notes: Sequence[str]) -> str:
     """Return a pipe table: the caption above it, the notes below."""
-    rows = [[name, *(f"**{text}**" if bold else text for text, bold in row)] for name, row in body.items()]
-    cells = [[text.replace("|", r"\|").replace("\n", " ") for text in row] for row in [header, *rows]]
+    rows = [[markdown_text(name), *(markdown_text(*entry) for entry in row)] for name, row in body.items()]
+    cells = [[markdown_text(name) for name in header], *rows]
+    caption, notes = markdown_text(caption), [markdown_text(note) for note in notes]
     widths = [max(3, *(len(row[index]) for row in cells)) for index in range(len(header))]
     lines = [
         "| " + " | ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)) + " |" for row in cells
     ]
     lines.insert(1, "|" + "|".join("-" * (width + 2) for width in widths) + "|")
     return "\n".join([caption, "", *lines, *(["", *(f"- {note}" for note in notes)] if notes else [])]) + "\n"
+
+
+def markdown_text(text: str, bold: bool = False) -> str:
+    """Return a text on one line, escaped so that Markdown renders it literally."""
+    text = _MARKDOWN.sub(r"\\\g<0>", " ".join(text.split())).replace("<", "&lt;")
+    text = re.sub(r"^(\d+)([.)] )", r"\1\\\2", text)  # would start a numbered list
+    return f"**{text}**" if bold else text
 
 
 def latex(header: Sequence[str], body: Mapping[str, Row], caption: str, notes: Sequence[str]) -> str:
@@ -91,13 +111,21 @@ def _entry(text: str, bold: bool, side: str, room: int) -> str:
 
 def escaped(text: str) -> str:
     """Return a text for LaTeX, in which every character stands for itself."""
-    return "".join(_LATEX.get(character, character) for character in text)
+    parts = re.split(r"(?<=-)(?=-)", text)  # two hyphens would become a dash
+    return "{}".join("".join(_LATEX.get(character, character) for character in part) for part in parts)
 
 
 def comma_separated(records: Sequence[Mapping[str, Any]]) -> str:
-    """Return a line of names, then one for each record; None is empty."""
+    """Return a line of names, then one for each record; None is empty.
+
+    A text that a spreadsheet would evaluate as a formula gets a leading apostrophe.
+    """
     file = io.StringIO()
     writer = csv.DictWriter(file, list(records[0]), lineterminator="\n")
-    writer.writeheader()
-    writer.writerows(records)
+    for record in [{name: name for name in records[0]}, *records]:
+        writer.writerow({name: _inert(value) for name, value in record.items()})
     return file.getvalue()
+
+
+def _inert(value: Any) -> Any:
+    return f"'{value}" if isinstance(value, str) and _FORMULA.match(value) else value

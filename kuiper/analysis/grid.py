@@ -107,11 +107,14 @@ def _legend(figure: Figure, lines: Sequence[str], size: Size, wide: float) -> fl
     for text in probe:
         text.remove()
     legend = figure.legend(
-        [_handle(index, line_width(size, len(names)), size.marker) for index in range(len(names))], names,
+        [_handle(index, line_width(size, len(names)), size.marker) for index in range(len(names))],
+        ["-"] * len(names),  # Matplotlib before 3.10 drops a label that begins with an underscore
         loc="lower left", bbox_to_anchor=(0, 0), ncols=max(1, min(len(names), int((wide - 0.1) / (longest + 0.55)))),
         frameon=False, fontsize=size.font, handlelength=2.4, columnspacing=1.2, labelspacing=0.35, borderpad=0.2,
         labelcolor=INK,
     )  # fmt: skip
+    for text, name in zip(legend.get_texts(), names, strict=True):
+        text.set_text(name)
     legend.set_in_layout(False)
     return float(legend.get_window_extent().height / figure.dpi) + 0.04
 

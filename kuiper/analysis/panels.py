@@ -114,7 +114,8 @@ def _until(curve: Curve) -> int:
     """Return how many values of a curve its axis must show."""
     if curve.score.unit == "%":
         return len(curve.values)
-    return max(1, min(len(run.before_divergence) for run in curve.runs))
+    diverged = min((run.diverged for run in curve.runs if run.diverged is not None), default=math.inf)
+    return max(1, sum(step < diverged for step in curve.rounds))
 
 
 def line_width(size: Size, count: int) -> float:

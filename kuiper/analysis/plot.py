@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kuiper.analysis.curves import Curve, shared_score
+from kuiper.analysis.fonts import missing_glyphs
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.runs import X
@@ -64,7 +65,7 @@ def plot_panels(panels: Sequence[Panel], output: Path, width: Width | None = Non
 
     output = Path(output)
     check_output(output)
-    with matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(SIZES[width])}):
+    with missing_glyphs(), matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(SIZES[width])}):
         figure = grid(panels, width, opaque=output.suffix.lower() == ".eps")
     return save(figure, output, width)
 
@@ -74,7 +75,7 @@ def save(figure: Figure, output: Path, width: Width | None = None) -> Path:
     import matplotlib  # only those who draw pay for its import
 
     picture, size = io.BytesIO(), SIZES[width]
-    with matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(size)}):
+    with missing_glyphs(), matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(size)}):
         figure.savefig(picture, format=FORMATS[output.suffix.lower()], dpi=size.dpi)
     write_bytes(output, picture.getvalue())
     return output
@@ -118,7 +119,7 @@ def draw(curves: Sequence[Curve], x: X | None = None, width: Width | None = None
     import matplotlib
 
     shown = [x] if x else [X.TIME] if width is Width.COLUMN else [X.TIME, X.ROUND]
-    with matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(SIZES[width])}):
+    with missing_glyphs(), matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(SIZES[width])}):
         if width is None:
             return for_screen(curves, shown, opaque)
         return grid([Panel(curves, one) for one in shown], width, opaque)

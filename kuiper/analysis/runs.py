@@ -6,7 +6,7 @@ import json
 import math
 import reprlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -66,6 +66,7 @@ class Run:
         moved: bytes moved so far.
         epochs: passes of all nodes together over the training set so far.
         evaluations: all that training_perf has of each evaluation, scores under their names.
+        next_clock, next_moved: `clock` and `moved` one step later; nan where that step is not on record.
     """
 
     label: str
@@ -87,6 +88,8 @@ class Run:
     moved: tuple[float, ...] = ()
     epochs: tuple[float, ...] = ()
     evaluations: tuple[dict[str, Any], ...] = ()
+    next_clock: tuple[float, ...] = field(default=(), compare=False)
+    next_moved: tuple[float, ...] = field(default=(), compare=False)
 
     def along(self, x: X) -> tuple[float, ...]:
         """Return the positions on a horizontal axis; empty where they are not on record."""
@@ -218,6 +221,8 @@ def _run(
         moved=at(moved),
         epochs=tuple(passes * step for step in found.rounds) if passes else (),
         evaluations=tuple(evaluations),
+        next_clock=tuple(clock.get(step + 1, math.nan) for step in found.rounds),
+        next_moved=tuple(moved.get(step + 1, math.nan) for step in found.rounds),
     )
 
 

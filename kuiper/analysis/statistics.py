@@ -9,6 +9,8 @@ from scipy.special import stdtr
 
 LEVEL = 0.05
 """Family-wise: of the tests of one column of a table together."""
+ROUNDING = 2 * float(np.finfo(np.float32).eps)
+"""Relative error of a difference of two scores, which may have been computed in float32."""
 
 
 def paired_p(first: Sequence[float], second: Sequence[float]) -> float:
@@ -19,13 +21,16 @@ def paired_p(first: Sequence[float], second: Sequence[float]) -> float:
 
     Returns:
         1 where all pairs are equal. Where all differ by the same amount, 0 if a method's values do not vary, else
-        2^(1 - n), that of a test of signs: few test samples make equal differences likely.
+        2^(1 - n), that of a test of signs: few test samples make equal differences likely. Equal means equal up to
+        `ROUNDING`: a t-test would take rounding errors for a tiny variance.
     """
     difference = np.asarray(first, dtype=float) - np.asarray(second, dtype=float)
+    rounding = ROUNDING * np.abs([first, second]).max()
+    if np.ptp(difference) <= rounding:
+        if abs(difference.mean()) <= rounding:
+            return 1.0
+        return 0.5 ** (len(difference) - 1) if np.ptp(first) > rounding else 0.0
     error = difference.std(ddof=1) / np.sqrt(len(difference))
-    if error == 0:
-        varies = len(set(first)) > 1
-        return 1.0 if difference[0] == 0 else 0.5 ** (len(difference) - 1) if varies else 0.0
     return float(2 * stdtr(len(difference) - 1, -abs(difference.mean() / error)))
 
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from kuiper.analysis.fonts import families
+
 # Okabe & Ito's palette, which colour-blind readers can tell apart; without its yellow, too pale on white.
 COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#56B4E9", "#E69F00", "#000000")
 MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", ">")
@@ -50,7 +52,7 @@ def settings(size: Size) -> dict[Any, Any]:
     """Matplotlib's settings for a picture."""
     return {
         "backend": "agg",  # needs no display
-        "font.family": "DejaVu Sans",
+        "font.family": families(),
         "font.size": size.font,
         "axes.edgecolor": "#B0B0B0",
         "axes.labelcolor": GREY,

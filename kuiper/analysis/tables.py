@@ -63,7 +63,7 @@ class Table:
             return f"{said}, one seed." + (" Bold: the best of its column." if self._marked else "")
         seeds = str(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]}"
         marked = "" if not self._marked else (
-            " Bold: the best of its column, and all that do not differ from it"
+            " Bold: the best of its column, and those with no significant difference from it"
             " (paired t-test over the seeds, Holm-corrected, 5%)."
         )  # fmt: skip
         return f"{said}: mean ± 95% confidence interval over {seeds} seeds.{marked}"

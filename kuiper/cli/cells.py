@@ -71,13 +71,13 @@ def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
 def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], rows: int = ROWS) -> Group:
     """Return the headline and a table of the cells: where there is no room for all, those that failed or run."""
     from rich.console import Group
-    from rich.table import Table
     from rich.text import Text
 
+    from kuiper.cli.fitted_table import FittedTable
     from kuiper.cluster.resume import unit_of
 
     unit = unit_of(jobs[0])
-    table = Table(box=None, pad_edge=False)
+    table = FittedTable(box=None, pad_edge=False)
     for column in ("job", "run id", "state", unit, "score", ""):
         table.add_column(column, overflow="fold", no_wrap=column != "")
     each = list(zip(jobs, statuses, strict=True))

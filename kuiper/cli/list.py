@@ -50,10 +50,11 @@ def list_jobs(
     if not seen:
         note("nothing has been submitted yet: `kuiper submit conf.yml`")
         return
-    from rich.table import Table
     from rich.text import Text
 
-    table = Table(box=None, pad_edge=False)
+    from kuiper.cli.fitted_table import FittedTable
+
+    table = FittedTable(box=None, pad_edge=False)
     for column in ("job", "run id", "state", "submitted", "mode", "score"):
         table.add_column(column, overflow="fold", no_wrap=column != "job")
     for job, status in zip(seen, statuses, strict=True):

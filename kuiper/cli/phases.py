@@ -62,9 +62,9 @@ def phases_json(times: ProcessTimes) -> dict[str, Any]:
 
 def phases_table(times: Sequence[ProcessTimes], several: bool) -> Table:
     """Return a table with a row for each process that has times: mean of each phase in a step, and its share."""
-    from rich.table import Table
+    from kuiper.cli.fitted_table import FittedTable
 
-    table = Table(box=None, pad_edge=False)
+    table = FittedTable(box=None, pad_edge=False)
     table.add_column("process", overflow="fold")
     for column in ("steps", "per step", *ORDER):
         table.add_column(column, justify="right", no_wrap=True)

@@ -80,8 +80,7 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, A
 
 def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
     """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
-    from rich.table import Table
-
+    from kuiper.cli.fitted_table import FittedTable
     from kuiper.cli.output import console
     from kuiper.cluster.already_done import Need
     from kuiper.cluster.runs.paths import absolute
@@ -89,7 +88,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
 
     counts = Counter(job["need"] for job in jobs)
     print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))
-    table = Table(box=None, pad_edge=False)
+    table = FittedTable(box=None, pad_edge=False)
     for column in ("job", "", "because of"):
         table.add_column(column, overflow="fold")
     for job in jobs:

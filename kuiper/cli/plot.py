@@ -211,11 +211,10 @@ def _all_empty(missing: Sequence[KuiperError]) -> KuiperError:
 
 def print_table(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print the rows of `kuiper.analysis.compare` as a table."""
-    from rich.table import Table
-
+    from kuiper.cli.fitted_table import FittedTable
     from kuiper.cli.output import console
 
-    table = Table(box=None, pad_edge=False)
+    table = FittedTable(box=None, pad_edge=False)
     score = Score.of(rows[0])
     target = f"{rows[0]['target']:g} {score.unit}".rstrip()
     for column in ("configuration", "seeds", "state", score.label, "best", f"time to {target}"):
@@ -226,7 +225,7 @@ def print_table(rows: Sequence[Mapping[str, Any]]) -> None:
         table.add_row(
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             *(_with_interval(row, name, score.form, score.unit) for name in (score.name, f"best_{score.name}")),
-            _with_interval(row, "time_to_target", ".3g", unit) or _reached(row['reached'], count),
+            _with_interval(row, "time_to_target", ".3g", unit) or _reached(row['reached'], all_seeds),
         )  # fmt: skip
     console().print(table)
 

@@ -92,10 +92,10 @@ def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
 
 def _view(job: Job, seen: JobStatus) -> Group:
     from rich.console import Group
-    from rich.table import Table
     from rich.text import Text
 
     from kuiper.cli.called import as_called
+    from kuiper.cli.fitted_table import FittedTable
     from kuiper.cli.output import COLOURS, age, divergence_text, evaluation_text, mode, number, short
     from kuiper.cli.phases import times_text
     from kuiper.cluster.resume import unit_of
@@ -111,7 +111,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
         f"\n{first.name}: {times_text(first.step_time, unit)}" if first and first.step_time else "",
         f"\n{unit} {first.step}: {_clients(first.clients)}" if first and first.clients else "",
     )  # fmt: skip
-    table = Table(box=None, pad_edge=False)
+    table = FittedTable(box=None, pad_edge=False)
     for column in ("process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"):
         table.add_column(column, overflow="fold")
     for process in seen.processes:

@@ -13,11 +13,13 @@ from studies import study
 from test_analysis import HEADER
 from typer.testing import CliRunner
 
+from kuiper.analysis.curves import average
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.page import page
 from kuiper.analysis.study import Runs, load
+from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
 from kuiper.record import Recorder
@@ -65,14 +67,41 @@ def test_tables_say_who_is_best_what_failed_and_what_it_took(runs: Runs) -> None
 
 
 def test_scores_are_compared_when_all_have_moved_as_much(runs: Runs) -> None:
-    """The second rule moves twice the data of the first, so that half of its steps count."""
+    """The second rule moves three times the data of the first, so that a third of its steps count."""
     two = runs.where({"attack": "none_0", "aggregator": AXES["aggregator"][:2]})
-    factor = {run.folder: 1 + AXES["aggregator"].index(two.axis(run, "aggregator")) for run in two}
+    factor = {run.folder: 1 + 2 * AXES["aggregator"].index(two.axis(run, "aggregator")) for run in two}
     moving = [replace(run, moved=tuple(100.0 * factor[run.folder] * step for step in run.rounds)) for run in two]
     [equal] = grids(two.having(moving))["Scores at equal steps, time and data"]
     assert equal.caption.startswith("After 3 kB moved in each run. ")
-    assert [row[1][0].split()[0] for row in equal.rows] == ["68.25", "53.25"]
+    assert [row[1][0].split()[0] for row in equal.rows] == ["68.25", "45.75"]
     assert "Scores at equal steps, time and data" not in grids(runs)
+
+
+@pytest.mark.parametrize(("spent", "cell"), [(940, "not evaluated"), (960, "45.75"), (1000, "45.75"), (1001, "not evaluated")])
+def test_an_evaluation_counts_if_it_is_just_below_the_budget(runs: Runs, spent: int, cell: str) -> None:
+    two = runs.where({"attack": "none_0", "aggregator": AXES["aggregator"][:2]})
+    moved = {HOSTILE: (0, 300, 600, 1000), "rule_1": (0, spent, 2000, 3000)}
+    moving = [replace(run, moved=moved[two.axis(run, "aggregator")], next_moved=()) for run in two]
+    [equal] = grids(two.having(moving))["Scores at equal steps, time and data"]
+    assert equal.rows[1][1][0].startswith(cell)
+
+
+def test_no_mean_time_leaves_out_a_seed_that_missed_the_target(runs: Runs) -> None:
+    """The two seeds end at 68 and 68.5."""
+    [target] = grids(runs, target=68.2)["Time and data to a target"]
+    assert [text for text, _ in target.rows[0][2:]] == ["1 of 2", "–", "–", "–", "–"]
+    stopped = replace(runs[1], rounds=(0,), values=(1.0,), clock=(0.0,))
+    [row] = compare(average([runs[0], stopped]), 60.0)
+    assert (row["reached"], row["time_to_target"]) == (1, None)
+
+
+def test_curves_are_drawn_again_only_against_an_axis_that_changes_them(runs: Runs) -> None:
+    def figures(costs: dict[str, int]) -> list[str]:
+        moving = [replace(run, moved=tuple(costs.get(runs.axis(run, "aggregator"), 7) * step for step in run.rounds)) for run in runs]
+        return [picture.name for picture in compose(runs.having(moving), "study").pictures]
+
+    assert figures({}) == ["curves-1-round"]
+    assert figures({"rule_1": 9}) == ["curves-1-round", "curves-1-bytes"]
 
 
 def test_axes_can_be_chosen_and_what_is_left_takes_a_table_each(runs: Runs) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from dataclasses import replace
 
-import numpy as np
-
+from kuiper.analysis.entries import UNMEASURED
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.progress import AXES
@@ -16,16 +16,27 @@ from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import table
 
 ALIKE = 0.9  # of the most that a run has spent: where none has spent less, the last scores compare
+NEAR = 0.95  # share of a budget that an evaluation must have used, unless no further step fits
+KEYS = {X.TIME: "eval_at_time", X.BYTES: "eval_at_bytes"}
+METHOD = (
+    f"Each score was measured at the run's last step within the budget, or at most {1 - NEAR:.0%} below the budget."
+)
 
 
 def budget_grids(runs: Runs, layout: Layout) -> list[Grid]:
-    """Return a table of the leading score for everything of which some runs have spent more than others."""
+    """Return a table of measured scores for each budget in the spec, or else for the cost of the cheapest run."""
     grids = []
     for shared, part in layout.parts(runs):
         for x in AXES:
-            if budget := common_budget(part, x):
+            requested = {budget for run in part for budget in run.config["conf"].get(KEYS.get(x)) or ()}
+            for budget in sorted(requested) or filter(None, [common_budget(part, x)]):
                 equal = part.having([_at(run, x, budget) for run in part], part.gaps)
-                made = grid_of(table(equal, layout.rows, layout.columns), shared)
+                scores = table(equal, layout.rows, layout.columns)
+                scores.notes.append(METHOD)
+                if any(entry.unmeasured for entry in scores.cells.values()):
+                    remedy = f"{KEYS[x]}: [{budget:.12g}]" if x in KEYS else f"eval_interval: {budget:.0f}"
+                    scores.notes.append(f"To evaluate every run at this budget, set {remedy}.")
+                made = grid_of(scores, shared)
                 grids.append(
                     replace(made, caption=f"After {_text(x, budget, part[0].unit)} in each run. {made.caption}")
                 )
@@ -43,10 +54,14 @@ def common_budget(runs: Runs, x: X) -> float:
 
 
 def _at(run: Run, x: X, budget: float) -> Run:
-    """Return a run as if it had ended when it had spent so much, its score interpolated between evaluations."""
-    if not run.evaluations or not run.along(x):
+    """Return a run whose final score is the one measured at a budget, or `UNMEASURED`."""
+    if not run.evaluations:
         return run
-    score = float(np.interp(budget, run.along(x), run.values))
+    spent, limit = run.along(x), budget * (1 + 1e-9)  # clocks are sums of floats
+    following = {X.TIME: run.next_clock, X.BYTES: run.next_moved}.get(x) or spent
+    last = bisect_right(spent, limit) - 1
+    measured = last >= 0 and (last == len(spent) - 1 or following[last] > budget or spent[last] >= NEAR * budget)
+    score = run.values[last] if measured else UNMEASURED
     return replace(run, evaluations=({**run.evaluations[-1], run.score.name: score},))
 
 

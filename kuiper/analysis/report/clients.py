@@ -37,7 +37,7 @@ def participation_grid(runs: Runs) -> Grid | None:
         late = np.sum([missing for _, _, missing in taken], axis=0)
         cells = [
             number(float(np.mean([rounds for rounds, _, _ in taken]))),
-            f"{np.mean([np.count_nonzero(updates) for _, updates, _ in taken]):.4g} of {len(taken[0][1])}",
+            f"{round(np.mean([np.count_nonzero(updates) for _, updates, _ in taken]), 2):.12g} of {len(taken[0][1])}",
             number(counts.mean()),
             " / ".join(f"{value:g}" for value in np.percentile(counts, (0, 50, 100))),
             *(f"{100 * count / max(1, late.sum() + counts.sum()):.3g} %" for count in late),
@@ -74,10 +74,7 @@ def spread_grid(runs: Runs) -> Grid | None:
     found = [entries(runs, lambda cell: tuple(cell.get(axis, "") for axis in axes), score) for score in scores]
     rows = []
     for key in found[0]:
-        texts = [
-            score.text(one[key].mean or 0.0) if one[key].mean is not None else one[key].remark
-            for score, one in zip(scores, found, strict=True)
-        ]
+        texts = [one[key].mean_text(score) for score, one in zip(scores, found, strict=True)]
         rows.append([*((value, False) for value in key), *((text, False) for text in texts)])
     return Grid(
         [*axes, *(score.label for score in scores)],

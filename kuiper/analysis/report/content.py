@@ -56,7 +56,7 @@ def compose(
         Section("Choice of " + choices[0].over if choices else "", [choice_grid(whole, choices)] if choices else []),
         Section("Scores at equal steps, time and data", budget_grids(runs, layout)),
         Section("Progress", curve_parts(begun, layout) if len(begun) else []),
-        Section("Time and data to a target", [target_grid(begun, layout, target)] if target is not None else []),
+        Section("Time and data to a target", [target_grid(runs, layout, target)] if target is not None else []),
         Section("Nodes", _present(participation_grid(begun), spread_grid(begun))),
         Section("Failures and gaps", _present(gap_grid(whole)) or ["Every run ended with a result."]),
         Section("Provenance", [*provenance, runs_grid(whole)]),

@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+from kuiper.analysis.fonts import missing_glyphs
 from kuiper.analysis.report.document import Picture
 from kuiper.analysis.style import COLOURS, FAINT, FORMATS, GREY, INK, SIZES, Width, settings
 from kuiper.record.atomic import write_bytes
@@ -53,7 +54,7 @@ def render(picture: Picture, width: Width, form: str, text_as_text: bool = False
         changed["svg.fonttype"] = "none"
     date = {"svg": "Date", "pdf": "CreationDate"}.get(form)
     content = io.BytesIO()
-    with matplotlib.rc_context({**matplotlib.rcParamsDefault, **changed}):
+    with missing_glyphs(report=not text_as_text), matplotlib.rc_context({**matplotlib.rcParamsDefault, **changed}):
         picture.draw(width).savefig(content, format=form, dpi=SIZES[width].dpi, metadata={date: None} if date else None)
     return content.getvalue()
 
@@ -64,7 +65,10 @@ def inline(picture: Picture, width: Width) -> str:
     text = text[text.index("<svg") :]
     text = re.sub(r"<metadata>.*?</metadata>", "", text, flags=re.DOTALL)
     text = re.sub(r"<!--.*?-->\s*", "", text, flags=re.DOTALL)
-    text = _REFERENCE.sub(f"{picture.name}-{width}-", text)
-    text = _COLOUR.sub(lambda found: f"var(--{THEMED[found[0].upper()]})", text)
-    text = _DIGITS.sub(r"\1", text).replace("'DejaVu Sans'", "'DejaVu Sans', Verdana, sans-serif")
-    return re.sub(r"\n\s*", "\n", text)
+
+    def restyled(tag: re.Match[str]) -> str:
+        markup = _REFERENCE.sub(f"{picture.name}-{width}-", tag[0])
+        markup = _COLOUR.sub(lambda found: f"var(--{THEMED[found[0].upper()]})", markup)
+        return _DIGITS.sub(r"\1", markup).replace("'DejaVu Sans'", "'DejaVu Sans', Verdana, sans-serif")
+
+    return re.sub(r"\n\s*", "\n", re.sub(r"<[^>]*>", restyled, text))  # labels, between the tags, stay as they are

@@ -71,7 +71,8 @@ def _cut(texts: Sequence[str], room: float, font: float) -> list[str]:
 def _short(made: Table, entry: Entry) -> str:
     if entry.mean is None:
         return {"diverged": "div.", "failed": "fail."}.get(entry.remark, "–")
-    return f"{entry.mean:.1f}" if made.score.unit == "%" else f"{entry.mean:.3g}"
+    number = f"{entry.mean:.1f}" if made.score.unit == "%" else f"{entry.mean:.3g}"
+    return f"{number}*" if entry.remark else number
 
 
 def _colour(made: Table, entry: Entry) -> tuple[str, str]:

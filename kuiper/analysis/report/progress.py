@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page heavy
 MOST_LINES = 14  # of a panel; more cannot be told apart
 MOST_PANELS = 12
+SAME = 0.02  # share of a panel's width by which two horizontal axes may differ and still give the same picture
 AXES = (X.ROUND, X.TIME, X.BYTES)
 
 
@@ -41,6 +42,11 @@ class _Facet:
 
     title: str
     curves: dict[str, Curve]
+
+    def repeats(self, x: X, other: X) -> bool:
+        """Return True if one axis only rescales the other, as time and bytes do when all steps cost the same."""
+        first, second = (np.concatenate([curve.along(axis) for curve in self.curves.values()]) for axis in (x, other))
+        return bool(np.abs(first * second.max() - second * first.max()).max() <= SAME * first.max() * second.max())
 
     def panel(self, x: X, names: Sequence[str], title: str) -> Panel:
         """Return the panel of the curves that have these names, each with the style of its name."""
@@ -64,10 +70,15 @@ def curve_parts(runs: Runs, layout: Layout) -> list[Picture | str]:
 def _pictures(
     name: str, before: str, facets: Sequence[_Facet], names: Sequence[str], layout: Layout
 ) -> Iterator[Picture]:
-    """Yield one figure for each horizontal axis, or for a single panel one figure with all of them."""
+    """Yield one figure for each distinct horizontal axis, or for a single panel one figure with all of them."""
     curves = [curve for facet in facets for label, curve in facet.curves.items() if label in names]
     runs = [run for curve in curves for run in curve.runs]
-    axes = [x for x in AXES if all(any(run.along(x)) for run in runs)]
+    every = [run for facet in facets for curve in facet.curves.values() for run in curve.runs]
+    axes: list[X] = []
+    for x in AXES:
+        recorded = all(run.along(x) for run in every) and all(any(run.along(x)) for run in runs)
+        if recorded and not any(all(facet.repeats(x, shown) for facet in facets) for shown in axes):
+            axes.append(x)
     most = max((len(curve.runs) for curve in curves), default=0)
     seeds = f"mean of {most} seeds, band: its 95 % confidence interval" if most > 1 else "one seed"
     if any(len(curve.runs) != most for curve in curves):
@@ -99,26 +110,26 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
     order = {name: index for index, name in enumerate(layout.row_values(runs))}
     facets = []
     for column in runs.axes[layout.columns] if layout.columns else [""]:
-        some = [_thinned(run) for run in runs if not column or runs.axis(run, layout.columns) == column]
-        curves = {layout.row_of(runs, curve.runs[0]): curve for curve in average(some)} if some else {}
+        some = [run for run in runs if not column or runs.axis(run, layout.columns) == column]
+        curves = {layout.row_of(runs, curve.runs[0]): _thinned(curve) for curve in average(some)} if some else {}
         if curves:
             facets.append(_Facet(column, dict(sorted(curves.items(), key=lambda item: order[item[0]]))))
     return facets
 
 
-def _thinned(run: Run) -> Run:
-    """Return a run with at most `MOST_POINTS` of its evaluations, the first and the last among them."""
-    count = len(run.rounds)
+def _thinned(curve: Curve) -> Curve:
+    """Return a curve with at most `MOST_POINTS` of its evaluations, the first and the last among them."""
+    count = len(curve.rounds)
     if count <= MOST_POINTS:
-        return run
+        return curve
     kept = np.unique(np.linspace(0, count - 1, MOST_POINTS).round().astype(int))
 
     def some(values: Sequence[float]) -> tuple[float, ...]:
         return tuple(values[index] for index in kept) if values else ()
 
     return replace(
-        run, rounds=tuple(run.rounds[index] for index in kept), clock=some(run.clock), values=some(run.values),
-        worst=some(run.worst), loss=some(run.loss), wall=some(run.wall), moved=some(run.moved), epochs=some(run.epochs),
+        curve, rounds=tuple(curve.rounds[index] for index in kept), clock=some(curve.clock), values=some(curve.values),
+        values_ci=some(curve.values_ci), worst=some(curve.worst),
     )  # fmt: skip
 
 
@@ -150,7 +161,8 @@ def target_grid(runs: Runs, layout: Layout, target: float) -> Grid:
     better = "less" if runs.score.lower_is_better else "more"
     caption = (
         f"First evaluation with a test {runs.score.label} of {runs.score.text(target)} or {better}: "
-        "means over the seeds that got there."
+        "means over the seeds, shown only if every seed got there. The target may have been passed at any step since "
+        "the previous evaluation."
     )
     return Grid(
         [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"], rows, caption, keys=len(axes)
@@ -158,11 +170,11 @@ def target_grid(runs: Runs, layout: Layout, target: float) -> Grid:
 
 
 def _costs(runs: Sequence[Run], target: float) -> list[str]:
-    """Return how many runs of one configuration got there, and their mean steps, clock, wall time and bytes."""
+    """Return how many runs of one configuration got there and, if all did, their mean costs."""
     reached = [(run, index) for run in runs if (index := _reached(run, target)) is not None]
     texts = [f"{len(reached)} of {len(runs)}"]
     for x, form in ((X.ROUND, number), (X.TIME, duration), (X.WALL, duration), (X.BYTES, size)):
-        known = reached and all(run.along(x) for run, _ in reached)
+        known = len(reached) == len(runs) and all(run.along(x) for run, _ in reached)
         texts.append(form(float(np.mean([run.along(x)[index] for run, index in reached]))) if known else "–")
     return texts
 

@@ -30,6 +30,8 @@ def score_parts(runs: Runs, layout: Layout, value: str | None) -> list[Grid | Pi
         parts.append(grid_of(made, shared, worst))
         if _wants_map(made):
             caption = f"{sentence(shared)}{made.caption.partition(' Bold:')[0]}"
+            if any(entry.count and entry.remark for entry in made.cells.values()):
+                caption += " An asterisk marks a mean that lacks some seeds."
             parts.append(Picture(f"scores-{index}", caption, partial(heat_map, made)))
     return parts
 
@@ -75,7 +77,7 @@ def _tried(choice: Choice, value: str) -> str:
     entry = choice.tried.get(value)
     if entry is None:
         return "–"
-    return choice.by.text(entry.mean) if entry.mean is not None else entry.remark
+    return entry.mean_text(choice.by)
 
 
 def _wants_map(made: Table) -> bool:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from urllib.parse import quote
 
-from kuiper.analysis.formats import escaped, latex_table
+from kuiper.analysis.formats import escaped, latex_table, markdown_text
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report
 
 Figures = Mapping[str, Sequence[Path]]
@@ -14,10 +15,10 @@ Figures = Mapping[str, Sequence[Path]]
 
 def markdown(report: Report, figures: Figures) -> str:
     """Return the report as Markdown."""
-    lines = [f"# {report.title}", "", " · ".join(report.facts), ""]
-    lines += [line for warning in report.warnings for line in (f"> {warning}", "")]
+    lines = [f"# {markdown_text(report.title)}", "", markdown_text(" · ".join(report.facts)), ""]
+    lines += [line for warning in report.warnings for line in (f"> {markdown_text(warning)}", "")]
     for section in report.sections:
-        lines += [f"## {section.title}", ""]
+        lines += [f"## {markdown_text(section.title)}", ""]
         for part in section.parts:
             lines += [*_markdown(part, figures), ""]
     return "\n".join(lines)
@@ -25,27 +26,20 @@ def markdown(report: Report, figures: Figures) -> str:
 
 def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterator[str]:
     if isinstance(part, Picture):
-        yield f"![{_plain(part.caption)}]({figures[part.name][-1].as_posix()})\n\n{part.caption}"
+        caption = markdown_text(part.caption)
+        yield f"![{caption}]({quote(figures[part.name][-1].as_posix())})\n\n{caption}"
     elif isinstance(part, Listing):
         fence = "`" * max(3, 1 + max((len(run) for run in _runs_of_ticks(part.text)), default=0))
-        yield f"{part.title}:\n\n{fence}\n{part.text}\n{fence}"
+        yield f"{markdown_text(part.title)}:\n\n{fence}\n{part.text}\n{fence}"
     elif isinstance(part, Grid):
-        yield f"{part.caption}\n"
-        yield f"| {' | '.join(_cell(name) for name in part.header)} |"
+        yield f"{markdown_text(part.caption)}\n"
+        yield f"| {' | '.join(markdown_text(name) for name in part.header)} |"
         yield f"|{'|'.join('---' if index < part.keys else '---:' for index in range(len(part.header)))}|"
         for row in part.rows:
-            yield f"| {' | '.join(f'**{_cell(text)}**' if best else _cell(text) for text, best in row)} |"
-        yield from (f"\n{note}" for note in part.notes)
+            yield f"| {' | '.join(markdown_text(text, best) for text, best in row)} |"
+        yield from (f"\n{markdown_text(note)}" for note in part.notes)
     else:
-        yield part
-
-
-def _plain(text: str) -> str:
-    return text.replace("[", "(").replace("]", ")")
-
-
-def _cell(text: str) -> str:
-    return " ".join(text.split()).replace("\\", "\\\\").replace("|", r"\|").replace("<", "&lt;")
+        yield markdown_text(part)
 
 
 def _runs_of_ticks(text: str) -> list[str]:
@@ -59,7 +53,7 @@ def latex(report: Report, figures: Figures) -> str:
         *(f"% {' '.join(warning.split())}" for warning in report.warnings),
     ]  # fmt: skip
     for section in report.sections:
-        lines += ["", f"% {section.title}"]
+        lines += ["", f"% {' '.join(section.title.split())}"]
         for part in section.parts:
             if isinstance(part, Picture):
                 lines += _latex_figure(part, figures[part.name])

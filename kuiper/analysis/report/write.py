@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from kuiper.analysis import formats
@@ -31,7 +32,10 @@ def write(report: Report, output: Path, form: str, figures: str | None = None) -
         RecordError: a file cannot be written.
     """
     kind = figures or FIGURES.get(form)
-    folder = output.with_name(f"{output.stem}-figures")
+    stem = output.stem
+    if form == "latex":  # \includegraphics has no escapes
+        stem = re.sub(r'[%#{}\\"^~$&]|[^\S ]|(?<!\S) ', lambda found: f"+{ord(found[0]):02X}", stem)
+    folder = output.with_name(f"{stem}-figures")
     written = write_figures(report.pictures, folder, kind) if kind and report.pictures else {}
     beside = {name: [path.relative_to(output.parent) for path in paths] for name, paths in written.items()}
     text = page(report) if form == "html" else (markdown if form == "md" else latex)(report, beside)
