@@ -92,6 +92,9 @@ class Table:
 
     def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
         """Return a column of finite numbers. An empty cell becomes `missing`, or is an error if that is None."""
+        return self._numbers(name, missing, whole=False)
+
+    def _numbers(self, name: str, missing: float | None, whole: bool) -> list[float]:
         cells, origin = self.columns[name], self.origin
         mark = origin.marks[name] = origin.marks.get(name) or numerals.decimal_mark(cells)
         mark = mark or origin.mark
@@ -101,7 +104,7 @@ class Table:
                 values = list(map(float, cells))
                 if math.isfinite(sum(values)):
                     return values
-        return [self._number(row, name, mark, missing) for row in range(len(cells))]
+        return [self._number(row, name, mark, missing, whole) for row in range(len(cells))]
 
     def integers(self, name: str, *, minimum: int = -(2**63)) -> list[int]:
         """Return a column of whole numbers that fit int64. They may be written as 12, 12.0 or 1.2e1."""
@@ -109,7 +112,7 @@ class Table:
             whole = list(map(int, self._strings(name)))
             if minimum <= min(whole) and max(whole) < 2**63:
                 return whole
-        values = self.numbers(name)
+        values = self._numbers(name, None, whole=True)
         for row, value in enumerate(values):
             if not value.is_integer() or abs(value) >= 2**53:
                 raise self.error(row, name, "which is too large" if value.is_integer() else "but must be an integer")
@@ -117,7 +120,7 @@ class Table:
                 raise self.error(row, name, f"but must be at least {minimum}")
         return list(map(int, values))
 
-    def _number(self, row: int, name: str, mark: str, missing: float | None) -> float:
+    def _number(self, row: int, name: str, mark: str, missing: float | None, whole: bool) -> float:
         cell = self.columns[name][row]
         if not isinstance(cell, str):
             cell, mark = "" if cell is None else str(int(cell) if isinstance(cell, bool) else cell), "."
@@ -135,6 +138,8 @@ class Table:
             other = numerals.parse(cell, "." if weak else ",")
             if other is not None and other != value:
                 low, high = sorted((value, other), key=abs)
+                if whole and not low.is_integer():
+                    return high
                 raise self.error(row, name, f"which can mean {low:g} or {high:g}", f"write {low:.4f} or {high:g}")
         return value
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from kuiper.files import numerals
-from kuiper.files.cells import Table, warn_of_similar
+from kuiper.files.cells import Table, label, warn_of_similar
 from kuiper.files.columns import Columns
 from kuiper.files.messages import FileError, warn
 
@@ -36,20 +36,28 @@ class EdgeList(NamedTuple):
     asymmetric: bool = False
 
 
+def node_name(text: str) -> str:
+    """Return a node's name with a whole number in digits: `numpy.savetxt` writes 10 as 1.000000000000000000e+01."""
+    value = numerals.parse(text, ".")
+    return str(int(value)) if value is not None and value.is_integer() and abs(value) < 2**53 else label(text)
+
+
 def from_tables(batches: Iterable[Table]) -> EdgeList:
     """Return the edges in the batches of a table with `COLUMNS`. An edge without a weight has weight 1."""
     edges: list[tuple[str, str, float]] = []
     for batch in batches:
         weights = batch.numbers("weight", missing=1.0) if "weight" in batch else [1.0] * len(batch)
+        cells = batch.columns.get("weight", ())
+        if gaps := [row for row, cell in enumerate(cells) if cell is None or not str(cell).strip()]:
+            warn(batch.location(gaps[0]), f"weight is empty in {len(gaps)} rows, whose edges get weight 1")
         if min(weights, default=0) < 0:
             raise batch.error(weights.index(min(weights)), "weight", "but must be at least 0")
         edges += zip(batch.labels("source"), batch.labels("target"), weights, strict=True)
-    values = {node: numerals.parse(node, ".") for node in dict.fromkeys(one for edge in edges for one in edge[:2])}
-    whole = {node: str(int(value)) for node, value in values.items() if value is not None and value.is_integer()}
-    if len(whole) < len(values):
-        warn_of_similar(values, batch.origin.path, "the graph")
-    elif not all(map(str.isdecimal, values)):  # numpy.savetxt writes node 10 as 1.000000000000000000e+01
-        edges = [(whole[source], whole[target], weight) for source, target, weight in edges]
+    names = {node: node_name(node) for node in dict.fromkeys(one for edge in edges for one in edge[:2])}
+    if not all(map(str.isdecimal, names.values())):
+        warn_of_similar(names, batch.origin.path, "the graph")
+    elif not all(map(str.isdecimal, names)):
+        edges = [(names[source], names[target], weight) for source, target, weight in edges]
     return EdgeList(edges)
 
 

@@ -12,7 +12,7 @@ from kuiper.files import numerals
 from kuiper.files.cells import Origin, Table, label
 from kuiper.files.delimited import stream_batches
 from kuiper.files.dialect import SAMPLE_ROWS, Dialect, Row, width
-from kuiper.files.edges import COLUMNS, FORMATS, EdgeList, from_array, from_matrix, from_tables
+from kuiper.files.edges import COLUMNS, FORMATS, EdgeList, from_array, from_matrix, from_tables, node_name
 from kuiper.files.messages import FileError, quote, warn
 from kuiper.files.text import suffix
 
@@ -37,16 +37,7 @@ def parse(text: str, path: Path) -> EdgeList:
     if suffix(path).endswith("adjlist") or re.match(r"#.*\n# GMT .*\n#", text):
         return _adjacency_list(rows, weights, origin)
     if _has_header(rows) and not weights:
-        batches = list(stream_batches(io.StringIO("\n".join(lines)), path, COLUMNS, len(rows)))
-        last = rows[-1][1]
-        if (
-            batches
-            and "weight" not in batches[0]
-            and len(last) > 2 + (not rows[0][1][0])
-            and numerals.is_number(last[-1])
-        ):
-            warn(path, "has no column named 'weight', so every edge has weight 1")
-        return from_tables(batches)
+        return _by_column_name(lines, rows, path)
     count = None
     if len(rows[0][1]) == 1 and re.fullmatch(r"\d{1,9}", rows[0][1][0].strip()):
         count = int(rows.pop(0)[1][0])
@@ -68,7 +59,7 @@ def _without_comments(text: str) -> tuple[list[str], dict[int, str]]:
     for number, whole in enumerate(text.splitlines(), 1):
         line = "" if whole.lstrip().startswith(("%", "//", "```", "sep=")) else whole
         line = re.split(r"(?<![,;\"])#", line, maxsplit=1)[0]  # a cell such as #ff0000 is not a comment
-        if not any(lines[:SAMPLE_ROWS]) and number <= SAMPLE_ROWS and _is_reordering_header(whole):
+        if number <= SAMPLE_ROWS and not any(lines) and _is_reordering_header(whole):
             line = whole.lstrip("# ")
         if attributes := _ATTRIBUTES.search(line):
             weight = _WEIGHT.search(whole, attributes.start())
@@ -112,6 +103,14 @@ def _has_header(rows: Sequence[Row]) -> bool:
             names = {cells[found[end][0]] for end in ("source", "target")}
             return len(rows) > 1 and all(other == cells or names.isdisjoint(other) for _, other in rows)
     return False
+
+
+def _by_column_name(lines: Sequence[str], rows: Sequence[Row], path: Path) -> EdgeList:
+    batches = list(stream_batches(io.StringIO("\n".join(lines)), path, COLUMNS, len(rows)))
+    has_index, last = not rows[0][1][0], rows[-1][1]
+    if batches and "weight" not in batches[0] and any(map(numerals.is_number, last[2 + has_index :])):
+        warn(path, "has no column named 'weight', so every edge has weight 1")
+    return from_tables(batches)
 
 
 def _without_index(rows: list[Row], path: Path) -> list[Row]:
@@ -177,13 +176,13 @@ def _labelled_matrix(rows: Sequence[Row], origin: Origin) -> EdgeList | None:
     size = len(rows) - 1
     if size < 2:
         return None
-    header, body = [label(cell) for cell in rows[0][1]], rows[1:]
+    header, body = [node_name(cell) for cell in rows[0][1]], rows[1:]
     names, sizes = header[-size:], {len(cells) for _, cells in body}
     if len(set(names)) != size or len(header) > size + 1:
         return None
     if sizes == {size} and len(header) == size > 3:
         return from_matrix(_numbers(body, origin), origin.path, names)
-    by_name = {label(cells[0]): (line, cells[1:]) for line, cells in body}
+    by_name = {node_name(cells[0]): (line, cells[1:]) for line, cells in body}
     corner = header[0] if len(header) > size else ""
     if sizes != {size + 1} or by_name.keys() != set(names) or numerals.is_number(corner) or (size == 2 and header[0]):
         return None

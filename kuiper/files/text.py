@@ -51,8 +51,14 @@ def read_text(path: str | Path, *, replace: bool = False) -> str:
 
 def read_lines(path: str | Path) -> list[str]:
     """Return the entries of a list with one per line, without surrounding spaces, blank lines and code fences."""
-    lines = (line.strip().lstrip("\ufeff") for line in read_text(path).splitlines())
-    return [line for line in lines if line and not line.startswith("```")]
+    lines = (line.strip().lstrip("\ufeff") for line in without_fence(read_text(path)).splitlines())
+    return [line for line in lines if line]
+
+
+def without_fence(text: str) -> str:
+    """Remove the Markdown code fence around a text that was copied from a page. Line numbers stay the same."""
+    fenced = re.fullmatch(r"(\s*)```\w*(\n.*\n)```\s*", text, re.DOTALL)
+    return fenced[1] + fenced[2] if fenced else text
 
 
 def decode(data: bytes, name: object, *, replace: bool = False) -> str:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.files.messages import FileError
-from kuiper.files.text import decode, open_bytes
+from kuiper.files.text import decode, open_bytes, without_fence
 from kuiper.spec.hostnames import BadHost, is_ipv6, split
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 from kuiper.spec.source import MAX_BYTES
@@ -41,13 +41,13 @@ def read(path: Path) -> tuple[list[tuple[Any, str]], bytes]:
             content = file.read(MAX_BYTES + 1)
         if len(content) > MAX_BYTES:
             raise FileError(path, f"has more than {MAX_BYTES} bytes", "write one host per line")
-        text = decode(content, path)
+        text = without_fence(decode(content, path))
     except FileError as error:
         raise InvalidSpec([Problem(error.location, "", error.cause, error.remedy)]) from None
     entries, problems = [], []
     for number, line in enumerate(text.splitlines(), start=1):
         words = line.partition("#")[0].strip().rstrip(",;").rstrip()
-        if not words or words.startswith("```"):
+        if not words:
             continue
         if slots := SLOTS.fullmatch(words):
             words = f"{slots[1]}:{slots[2]}"

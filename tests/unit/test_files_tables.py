@@ -88,6 +88,21 @@ def test_formats_that_pandas_writes(name: str, tmp_path: Path) -> None:
     assert [len(batch) for batch in read_batches(path, ["Y"], rows=2)] == [2, 1]
 
 
+def test_thousands_separators_in_whole_numbers(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text("a;b\n1.200;1.000\n")
+    table = read_table(tmp_path / "t.csv")
+    assert table.integers("a") == [1200]
+    with pytest.raises(SpecError, match="can mean 1 or 1000"):
+        table.integers("b")
+
+
+def test_json_typed_by_hand(tmp_path: Path) -> None:
+    text = '```json\n// sizes\n[{"name": "a//b\\",]", "size": 1,}, // the only one\n]\n```\n'
+    assert read(tmp_path, text, "t.json") == [('a//b",]', 1)]
+    with pytest.raises(SpecError, match=r"t\.jsonl:2: .* 'size' appears twice"):
+        read(tmp_path, '\n{"name": "a", "size": 1, "size": 2}', "t.jsonl")
+
+
 def test_batches_do_not_hold_the_file(tmp_path: Path) -> None:
     (tmp_path / "t.csv").write_text("text,y\n" + f"{'x' * 5000},1\n" * 4000)
     tracemalloc.start()
