@@ -5,6 +5,7 @@ The latter is described by groups/launcher/NAME.yaml beside the spec: `_target_:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
@@ -22,6 +23,7 @@ class Reader(Protocol):
     """Reader of the spec, which collects its problems."""
 
     document: Document
+    notes: list[str]
 
     def problem(self, path: Sequence[str | int], message: str, remedy: str) -> None: ...
     def table(self, path: KeyPath, keys: dict[str, Key], data: dict[str, Any]) -> dict[str, Any]: ...
@@ -48,7 +50,26 @@ def read(
         if reader.document.data.get(key):
             message = "names hosts, and launcher has a scheduler choose them"
             reader.problem((key,), message, f"leave it out: launcher.{name}.workers is the number of processes")
+    if name == "slurm" and "time" in options:
+        options = {**options, "time": _slurm_time(reader, options["time"])}
     return {name: reader.table((BLOCK, name), keys, options)} if keys else {}, target
+
+
+def _slurm_time(reader: Reader, given: Any) -> Any:
+    """Convert sbatch's [hours:]minutes:seconds and days-hours[:minutes[:seconds]] to seconds; keep other values."""
+    text, path = str(given).strip(), (BLOCK, "slurm", "time")
+    if re.fullmatch(r"\d{1,9}(\.\d+)?", text):
+        readings = f"is {text}, which means {text} seconds here, although sbatch would read {text} minutes"
+        if 0 < float(text) < (shortest := SLURM["time"].low or 0):
+            reader.problem(path, f"{readings}; it must be at least {shortest} seconds", f"write {text}m")
+            return shortest
+        where = reader.document.location(*path)
+        reader.notes.append(f"warning: {where}: launcher.slurm.time {readings}; write {text}s or {text}m")
+    elif re.fullmatch(r"\d{1,9}[-:]\d{1,9}(:\d{1,9})*", text) and text.count(":") <= 2:
+        parts = [int(part) for part in re.split("[-:]", text)]
+        units = (86400, 3600, 60, 1)[: len(parts)] if "-" in text else (3600, 60, 1)[-len(parts) :]
+        return sum(part * unit for part, unit in zip(parts, units, strict=True))
+    return given
 
 
 def _own(reader: Reader, name: str, folder: Path, allow: Sequence[str]) -> tuple[dict[str, Key], str]:

@@ -9,6 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from kuiper.spec.source import KeyPath
@@ -90,14 +91,15 @@ class Study:
 
     def excluding(self, rule: Mapping[str, Any]) -> int:
         """Return how many combinations a part of `exclude` matches."""
-        return sum(matches(rule, cell.settings) for cell in self._every())
+        return sum(matches(rule, cell.settings) for cell in self._every)
 
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        chosen = (cell for cell in self._every() if matches(self.only, cell.settings))
+        chosen = (cell for cell in self._every if matches(self.only, cell.settings))
         return [cell for cell in chosen if not any(matches(rule, cell.settings) for rule in self.exclude)]
 
+    @cached_property
     def _every(self) -> list[Cell]:
         labels, words = self.labels(), short_keys(self.keys)
         found = []
@@ -151,9 +153,12 @@ def _without(choice: Mapping[str, Any], parameter: str) -> dict[str, Any]:
 
 
 def matches(rule: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
-    """Tell if a cell has all the values of a part of `exclude`; a name matches that choice with any parameters."""
+    """Tell if a cell has all the values of a part of `exclude`; a name matches that choice with any parameters.
+
+    A list matches a value that equals it, such as `model.hidden: [8, 8]`, or that equals one of its items.
+    """
     return all(
-        any(_same(one, settings[key]) for one in (wanted if isinstance(wanted, list) else [wanted]))
+        any(_same(one, settings[key]) for one in ([wanted, *wanted] if isinstance(wanted, list) else [wanted]))
         for key, wanted in rule.items()
     )
 
@@ -186,9 +191,8 @@ def short_values(values: Sequence[Any]) -> list[str]:
     Texts that would be equal name their parameters too, and have whole paths.
     """
     texts = [_short(value, named=False) for value in values]
-    return [
-        _short(value, named=True) if texts.count(text) > 1 else text for value, text in zip(values, texts, strict=True)
-    ]
+    counts = Counter(texts)
+    return [_short(value, named=True) if counts[text] > 1 else text for value, text in zip(values, texts, strict=True)]
 
 
 def _short(value: Any, named: bool) -> str:

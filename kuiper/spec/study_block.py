@@ -117,7 +117,8 @@ def _axis(reader: Reader, values: Mapping[str, Any], at: KeyPath) -> Axis | None
             message = f"is {schema.shown(each)}, and must be a list of values"
             reader.problem((*here, key), message, f"write `{key}: [...]`; a single value belongs in job_conf")
             return None
-        twice = [value for index, value in enumerate(each) if value in each[:index]]
+        comparable = each if len(each) <= MAX_CELLS else []  # a longer axis is refused for its size
+        twice = [value for index, value in enumerate(comparable) if each.index(value) < index]
         if twice and len(values) == 1:
             reader.problem((*here, key), f"has {schema.shown(twice[0])} twice", "keep one of the two")
             return None

@@ -252,3 +252,11 @@ def test_each_worker_has_a_gpu_and_the_server_none(wide: SlurmLab, tmp_path: Pat
     output("stop", "gpus")
     assert states("gpus") == ["STOPPED"] * 6 and "error" not in Path(job["run_dir"], "slurm.log").read_text()
     nothing_left(job)
+
+
+def test_slurm_receives_the_time_and_the_comment_as_written(slurm: SlurmLab, tmp_path: Path) -> None:
+    comment = """my run #1: it's "5%" of $HOME, a\\b"""
+    options = {"time": "2-03:04:00", "extra": ["--hold", f"--comment={comment}"]}
+    job = submit(write_spec(tmp_path, "text", CONF, 0, ps_ip=[], launcher={"slurm": options}))
+    assert slurm.job(job["run_id"], "%l|%k") == f"2-03:04:00|{comment}"
+    assert manager("stop", "text").returncode == 0

@@ -14,6 +14,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry
+from kuiper.cluster.launchers.sbatch_lines import arguments, directive
 from kuiper.cluster.launchers.slurm_jobs import ask, clean, jobs, queue, recorded
 from kuiper.cluster.launchers.slurm_partitions import check_partitions, partitions
 from kuiper.errors import HostError
@@ -99,10 +100,7 @@ class Slurm(Batch):
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
         extra = [line for line in config["job"]["launcher"]["slurm"]["extra"] if not NOT_FOR_PROBES.match(line)]
-        try:
-            words = [word for line in extra for word in shlex.split(line, comments=True)]
-        except ValueError:  # an open quote, which sbatch reports
-            words = extra
+        words = [word for line in extra for word in arguments(line)]
         return _srun_now(config, [*_per_task(config), *words, "--nodes=1", "--ntasks=1"])
 
     def _probe(self, host: Host, config: Mapping[str, Any], file: PurePosixPath) -> Check:
@@ -158,11 +156,11 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
         f"--signal=B:USR1@{WARNING}",  # the limit may also be the partition's
         "--no-kill",  # when a node is lost the server decides if the job can go on
         "--no-requeue", "--chdir=/", "--output=/dev/null",
-        *chosen["extra"],
     ]  # fmt: skip
     log = PurePosixPath(folders[0]).with_name("slurm.log")
     command = shlex.join([python, "-I", agent, "batch", *folders])
-    lines = ["#!/bin/sh", *(f"#SBATCH {option}" for option in options)]
+    lines = ["#!/bin/sh", *(directive([option]) for option in options)]
+    lines += [directive(arguments(entry)) for entry in chosen["extra"]]
     return "\n".join([*lines, f"exec {command} >> {shlex.quote(str(log))} 2>&1", ""])
 
 
