@@ -14,7 +14,8 @@ from kuiper.phases import PHASES
 from kuiper.record.divergence import REMEDY, Divergence
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog
-from kuiper.record.perf import TrainingPerf, dump_perf
+from kuiper.record.perf import TrainingPerf
+from kuiper.record.perf_file import PerfFile
 from kuiper.record.trackers import Trackers
 from kuiper.score import ACCURACY, Score
 
@@ -54,7 +55,7 @@ class Recorder:
         self.metrics = MetricsLog(Path(folder) / "metrics.jsonl")
         self._score = score.as_dict()
         self._perf = None if header is None else TrainingPerf(**header, score=self._score)
-        self._perf_path = Path(folder) / "training_perf"
+        self._perf_file = PerfFile(Path(folder) / "training_perf")
         self._divergence = Divergence()
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
@@ -105,7 +106,7 @@ class Recorder:
             if self._perf is not None:
                 self._perf.diverged = self._divergence.step
                 self._perf.perf = {entry["round"]: entry for entry in state["perf"]}
-                dump_perf(self._perf_path, self._perf.as_dict())
+                self._perf_file.write(self._perf)
 
     @contextmanager
     def phase(self, name: str) -> Iterator[None]:
@@ -178,7 +179,7 @@ class Recorder:
         self.metrics.event("diverged", step=step, reason=self._divergence.reason, loss=loss)
         if self._perf is not None:
             self._perf.diverged = step
-            dump_perf(self._perf_path, self._perf.as_dict())
+            self._perf_file.write(self._perf)
         if self._on_divergence == "stop":
             raise JobFailed(said, REMEDY)
         self.log.warning(
@@ -190,7 +191,7 @@ class Recorder:
         return {} if self._divergence.step is None else {"diverged": self._divergence.step}
 
     def evaluation(self, step: int, clock: float, loss: float, digest: str = "", **more: Any) -> None:
-        """Record the scores of the model after `step` on the test set; rank 0 rewrites `training_perf`.
+        """Record the scores of the model after `step` on the test set; rank 0 adds them to `training_perf`.
 
         Args:
             step: 0 is the initial model.
@@ -211,12 +212,15 @@ class Recorder:
         if self._perf is not None:
             wall = time.perf_counter() - self._began
             self._perf.add(step, **scores, **self._totals, wall=wall)
-            dump_perf(self._perf_path, self._perf.as_dict())
+            with self.phase("evaluate"):
+                self._perf_file.append(self._perf, int(step))
         if diverges:
             self._diverged(step, loss)
 
     def end(self, step: int) -> None:
         """Record that the job ended after `step`."""
+        if self._perf is not None and self._perf.perf:
+            self._perf_file.write(self._perf)
         self.metrics.event("end", step=step)
         self.log.info("training ends", extra={"step": step, "unit": self._unit})
         self._ended = True
