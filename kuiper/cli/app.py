@@ -163,6 +163,8 @@ def run() -> None:
         code = _show_command_line_error(error)
     except typer.Abort:  # no answer to a question
         code = _show_error(UsageError("nothing was done: there was no answer", "answer y, or use --yes"))
+    except MemoryError as error:
+        code = _show_error(KuiperError(f"out of memory: {error}".strip(": "), "use smaller sizes, or more memory"))
     except SystemExit as end:
         code = 0 if end.code == EPIPE else end.code
     except OSError as error:

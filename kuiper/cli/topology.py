@@ -53,12 +53,15 @@ def topology(
     from kuiper.analysis.plot import check_output
     from kuiper.cli.output import print_json
     from kuiper.topology import Topology
+    from kuiper.topology.limits import check_size
     from kuiper.topology.spectrum import facts
 
     output = Path(f"{graph}.png") if output is None else output
     check_output(output)
     conf = registry.chosen("topology", {graph: dict(_split(parameters or ()))})
     made = Topology(registry.function(conf), nodes, seed, conf["weights"])
+    if made.is_complete:
+        check_size(nodes, nodes * (nodes - 1))
     found = facts(made)
     runs, lacks = _algorithms(made)
     drawn = draw(made, output) if nodes <= DRAWN_NODES else None

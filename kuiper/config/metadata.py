@@ -51,6 +51,7 @@ METADATA: dict[str, Key] = {
     "_rejoins_": Key("bool", "true if a restarted peer can take part again, with an older model"),
     "_takes_back_": Key("bool", "true if senders take back rows that miss the deadline: it needs the virtual clock"),
     "_own_models_": Key("bool", "true if each node keeps and evaluates its own model"),
+    "_draws_peers_": Key("bool", "true if nodes pick single peers, so a complete graph's edges are never built"),
     "_graph_": Key(
         "list",
         "what an algorithm needs of its topology, besides that it is connected: an exchange keeps the mean of all; "

@@ -197,7 +197,9 @@ SLURM: dict[str, Key] = {
     "account": Key("text", "account to charge", pattern=WORD, shape="a word"),
     "qos": Key("text", "quality of service", pattern=WORD, shape="a word"),
     "constraint": Key("text", "features that nodes must have", pattern=WORD, shape="a word"),
-    "time": Key("seconds", "time limit; a job with checkpoints is queued again and continues", low=120),
+    "time": Key(
+        "seconds", "time limit: 4h, 48:00:00 or 2-00:00:00; a job with checkpoints is requeued and continues", low=120
+    ),
     "cpus": Key("int", "cores per process; empty: the value of threads", low=1, high=4096),
     "gpus": Key("int", "GPUs per worker process or simulation; servers get none", low=0, high=1, default=0),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
@@ -274,7 +276,7 @@ VALUES: dict[str, Key] = {
         null=True,
         choices=("first", "device"),
     ),
-    "num_servers": Key("int", "number of servers; their node ids start at num_workers", low=1, null=True),
+    "num_servers": Key("int", "number of servers; their node ids start at num_workers", low=1, high=10_000, null=True),
     "num_byzantine_servers": Key("int", "number of Byzantine servers", low=0),
     "f_servers": Key(
         "int",

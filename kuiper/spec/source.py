@@ -7,9 +7,11 @@ are text. Tags, duplicate keys and documents that expand without bound are refus
 from __future__ import annotations
 
 import difflib
+import os
 import re
 import reprlib
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
@@ -118,7 +120,9 @@ def load(path: str | Path) -> Document:
     """
     name = str(path)
     try:
-        raw = Path(path).read_bytes()
+        with open(path, "rb") as file:
+            raw = file.read(MAX_BYTES + 1)
+            size = max(len(raw), os.fstat(file.fileno()).st_size)
     except FileNotFoundError:
         raise _invalid(name, "no such file", _beside(Path(path))) from None
     except IsADirectoryError:
@@ -126,7 +130,7 @@ def load(path: str | Path) -> Document:
     except (OSError, ValueError) as error:
         raise _invalid(name, f"cannot be read: {error}", "check the path and its permissions") from None
     if len(raw) > MAX_BYTES:
-        raise _invalid(name, f"has {len(raw)} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
+        raise _invalid(name, f"has {size} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
     try:
         text = decode(raw, name)
     except FileError as error:
@@ -157,6 +161,7 @@ def parse(text: str, name: str, lines: bool = True) -> Document:
     Raises:
         InvalidSpec: not YAML, or it expands beyond `MAX_NODES`.
     """
+    _check_size(text, name, lines)
     try:
         node = yaml.compose(text, _Loader)
     except yaml.MarkedYAMLError as error:
@@ -169,6 +174,24 @@ def parse(text: str, name: str, lines: bool = True) -> Document:
     if node is not None:
         document.data = _Builder(document, lines).build(node, ())
     return document
+
+
+def _check_size(text: str, name: str, lines: bool) -> None:
+    """Refuse too many values or levels as soon as they are passed, with libyaml: `_Loader` is much slower."""
+    count, enclosing = 0.0, [1.0]  # weight of a node in each open collection: a key and its value count as one
+    with suppress(yaml.YAMLError, ValueError):  # `parse` reports these
+        for event in yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
+            if isinstance(event, yaml.CollectionEndEvent):
+                enclosing.pop()
+            elif isinstance(event, yaml.NodeEvent):
+                count += enclosing[-1]
+                if count > MAX_NODES or len(enclosing) > MAX_DEPTH + 1:
+                    where = f"{name}:{event.start_mark.line + 1}" if lines and event.start_mark else name
+                    if count > MAX_NODES:
+                        raise _invalid(where, f"has more than {MAX_NODES} values", "shorten its lists")
+                    raise _invalid(where, f"nests deeper than {MAX_DEPTH} levels", "write it flatter")
+                if isinstance(event, yaml.CollectionStartEvent):
+                    enclosing.append(0.5 if isinstance(event, yaml.MappingStartEvent) else 1.0)
 
 
 def _invalid(location: str, message: str, remedy: str, key: str = "") -> InvalidSpec:

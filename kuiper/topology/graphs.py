@@ -11,6 +11,7 @@ import numpy as np
 
 from kuiper.errors import SpecError
 from kuiper.topology.exchange import Exchange
+from kuiper.topology.limits import check_size
 
 
 def ring(nodes: int) -> Exchange:
@@ -33,6 +34,7 @@ def star(nodes: int) -> Exchange:
 
 def complete(nodes: int) -> Exchange:
     """Every node and every other one."""
+    check_size(nodes, nodes * (nodes - 1))
     return Exchange.between_pairs(*np.triu_indices(nodes, 1))
 
 
@@ -99,6 +101,7 @@ def dumbbell(nodes: int, bar: int = 0) -> Exchange:
 
 def _cliques(nodes: int, half: int, one: np.ndarray, other: np.ndarray, between: int = 0) -> Exchange:
     """Return a clique of the first `half` nodes, one of those behind `between` more, and the pairs one - other."""
+    check_size(nodes, sum(size * (size - 1) for size in (half, nodes - half - between)))
     first, second = np.triu_indices(half, 1), np.triu_indices(nodes - half - between, 1)
     pairs = [np.concatenate([first[end], half + between + second[end], (one, other)[end]]) for end in (0, 1)]
     return Exchange.between_pairs(*pairs)

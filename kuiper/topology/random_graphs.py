@@ -7,6 +7,7 @@ import numpy as np
 from kuiper import random
 from kuiper.errors import SpecError
 from kuiper.topology.exchange import Exchange
+from kuiper.topology.limits import check_size
 
 _TRIES = 100
 
@@ -22,6 +23,7 @@ def random_regular(nodes: int, seed: int, degree: int = 4) -> Exchange:
             f"topology: random_regular.degree is {degree}, and there is no such graph of {nodes} nodes",
             f"it must be below num_workers, and one of the two even: write {2 * ((nodes - 1) // 2)}, or more nodes",
         )
+    check_size(nodes, nodes * degree)
     import networkx
 
     for draw in range(_TRIES):
@@ -43,6 +45,7 @@ def erdos_renyi(nodes: int, seed: int, probability: float | None = None) -> Exch
     if nodes < 2:
         return from_pairs(np.empty((0, 2), np.int64))
     chance = min(1.0, 2 * np.log(nodes) / nodes) if probability is None else probability
+    check_size(nodes, chance * nodes * (nodes - 1))
     for draw in range(_TRIES):
         pairs = _drawn_pairs(nodes, chance, random.numpy_generator(seed, "topology", draw))
         if _connected(nodes, pairs):

@@ -9,6 +9,7 @@ import numpy as np
 
 from kuiper.topology.exchange import Exchange
 from kuiper.topology.graphs import complete
+from kuiper.topology.limits import check_size
 from kuiper.topology.mixing import Mixing, metropolis, shares, uniform
 from kuiper.topology.offered import Graph, call, takes
 
@@ -33,6 +34,7 @@ class Topology:
     """
 
     def __init__(self, graph: Graph, nodes: int, seed: int, weights: str = METROPOLIS) -> None:
+        check_size(nodes)
         self._graph = graph
         self.nodes = nodes
         self.seed = seed

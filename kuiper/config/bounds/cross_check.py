@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from kuiper.config import sizes
-from kuiper.config.bounds import attackers, collective, compressor, processes, rule, run, servers, topology
+from kuiper.config.bounds import attackers, collective, compressor, memory, processes, rule, run, servers, topology
 from kuiper.registry import SERVERS
 from kuiper.spec.schema import LENGTHS
 
@@ -54,6 +54,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"scores", "task"}, run.scores),
         ({"optimizer"}, run.partners),
         *sizes.CHECKS,
+        *memory.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)

@@ -36,13 +36,16 @@ def read_edges(group: dict[str, Any], folder: Path, report: Report) -> bool:
 
 def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that the nodes are connected, and that the graph has what the algorithm needs."""
-    made = _topology(conf)
-    if made is None:
-        return
+    from kuiper.topology.limits import check_size
     from kuiper.topology.needs import missing
 
     name, algorithm = conf["topology"]["_name_"], conf["algorithm"]
     try:
+        made = _topology(conf)
+        if made is None:
+            return
+        if made.is_complete and (not algorithm.get("_draws_peers_") or algorithm.get("distance_penalty")):
+            check_size(made.nodes, made.nodes * (made.nodes - 1))  # the job will build these edges
         message, remedy = missing(made, algorithm.get("_graph_") or (), algorithm["_name_"])
         if not message and registry.uses(algorithm, "aggregator"):
             message, remedy = _too_few_neighbours(conf, made)

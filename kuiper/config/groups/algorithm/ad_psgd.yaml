@@ -5,6 +5,7 @@ _uses_: [topology, compressor]
 _server_: false
 _clock_: virtual
 _own_models_: true
+_draws_peers_: true
 _rejoins_: true
 _sends_models_: true
 _graph_: [mutual]

@@ -4,6 +4,7 @@ _source_: Jin et al. 2016; arXiv 1812.02407
 _uses_: [deadline, topology, compressor]
 _server_: false
 _own_models_: true
+_draws_peers_: true
 _rejoins_: true
 _sends_models_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
