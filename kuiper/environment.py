@@ -11,6 +11,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
+import kuiper
+
 PACKAGES = (
     "kuiper", "torch", "torchvision", "numpy", "scikit-learn", "scipy", "hydra-core", "omegaconf",
     "PyYAML", "cryptography", "typer", "rich", "matplotlib", "wandb",
@@ -57,6 +59,8 @@ def drift(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
 
 @cache
 def _version(package: str) -> str | None:
+    if package == "kuiper":  # the metadata of an editable install or of a host may be of another version
+        return kuiper.__version__
     try:
         return metadata.version(package)
     except metadata.PackageNotFoundError:

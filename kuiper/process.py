@@ -40,6 +40,7 @@ from kuiper.pool import Pool
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
+from kuiper.record.inputs import recording_inputs
 from kuiper.record.metrics import read_metrics
 from kuiper.roles import SERVER, WORKER
 from kuiper.rollback import Rollback
@@ -154,9 +155,10 @@ class Process:
         if self.rank == 0:
             self.recorder.track(conf["tracker"], self.config)
         builder = self.builder
-        adversary = builder.adversary()
-        learner = builder.learner(adversary, self.device)
-        self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
+        with recording_inputs(self.config, self.rank, self.folder):
+            adversary = builder.adversary()
+            learner = builder.learner(adversary, self.device)
+            self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
         if self.pool:
             pool = self.pool
             optimizer = builder.optimizer(learner)

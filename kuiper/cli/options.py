@@ -38,7 +38,12 @@ Override = Annotated[
     list[str], typer.Option("--override", "-o", metavar="KEY=VALUE", help="Override a value of the spec; repeatable.")
 ]
 Axes = Annotated[list[str], typer.Option("--set", metavar="KEY=A,B,C", help="Run one job per value; repeatable.")]
-AcceptCode = Annotated[bool, typer.Option("--accept-code", help="Reuse earlier runs even if the code has changed.")]
+AcceptCode = Annotated[
+    bool,
+    typer.Option(
+        "--accept-code", help="Reuse earlier runs even if the code has changed or their data cannot be checked."
+    ),
+]
 Servers = Annotated[Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces ps_ip.")]
 Workers = Annotated[
     Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces worker_ips.")

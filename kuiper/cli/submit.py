@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Annotated
@@ -89,6 +90,7 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     """
     from kuiper.cli.output import divergence_text, job_json, note, print_json, short
     from kuiper.cluster.already_done import Need, remaining, search
+    from kuiper.cluster.changed_inputs import CHANGED
     from kuiper.cluster.composed import composed
     from kuiper.cluster.launch import record_study
     from kuiper.cluster.resume import unit_of
@@ -111,6 +113,9 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
         count = sum(bool(one.files) for one in found)
         jobs_run = "one job runs" if count == 1 else f"{count} jobs run"
         note(f"{files} changed: {jobs_run} again; --accept-code keeps earlier results")
+    for (name, how), count in Counter(each for one in found for each in one.inputs.items()).most_common(SHOWN):
+        keep = "" if how == CHANGED else "; --accept-code keeps earlier results"
+        note(f"{name} {how}: {'one job runs' if count == 1 else f'{count} jobs run'} again{keep}")
     left, reused = remaining(spec, found)
     if left is not None:
         return left, reused
@@ -175,13 +180,15 @@ def _follow_study(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Map
     from kuiper.cli.cells import watch
     from kuiper.cli.output import console
     from kuiper.cli.summary import study_summary
+    from kuiper.cluster.runs.ledger import find, observe, study_of
 
     try:
-        statuses = watch(jobs, console(stderr=True, quiet=quiet), transient=True)
+        watch(jobs, console(stderr=True, quiet=quiet), transient=True)
     except KeyboardInterrupt:
         return False
     if not as_json:
-        print("\n".join([job.run_id for job in jobs] if quiet else study_summary(jobs, statuses)))
+        whole = jobs if jobs[0].smoke else find(study_of(jobs))  # with the jobs that had already succeeded
+        print("\n".join([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole))))
     return True
 
 

@@ -54,7 +54,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
     if len(listed) > JOBS_LISTED:
         yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {name}"
-    yield f"  files: {short(jobs[0].paths.log_path / name)}"
+    yield f"  files: {short(max(jobs, key=lambda job: job.created).paths.log_path / name)}"
     if any(status.state is not State.SUCCEEDED for status in statuses):
         command = "resume"
     else:

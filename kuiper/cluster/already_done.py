@@ -1,7 +1,7 @@
 """Search for earlier runs of the same experiment, so that what has succeeded need not be repeated.
 
-Two runs are the same experiment if their resolved configurations are equal, and the code that the earlier one used is
-still the same, whatever their names are and however they were started.
+Two runs are the same experiment if their resolved configurations are equal, and the code and input files that the
+earlier one used are still the same, whatever their names are and however they were started.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.changed_inputs import CHANGED, InputFiles
 from kuiper.cluster.composed import spec_hash
 from kuiper.cluster.files import read_json
 from kuiper.cluster.resume import config_of
@@ -54,6 +55,8 @@ class Finding:
         files: of the code that it used that have changed since: name -> added, removed or changed.
         environment: what else has changed since (versions, processor), which does not make it run again.
         seconds: that the run took.
+        inputs: data files that it read and that differ now: name -> how.
+        superseded: a newer run has its name, for example one on data that has since been restored.
     """
 
     spec: Spec
@@ -63,11 +66,13 @@ class Finding:
     files: dict[str, str] = field(default_factory=dict)
     environment: list[str] = field(default_factory=list)
     seconds: float | None = None
+    inputs: dict[str, str] = field(default_factory=dict)
+    superseded: bool = False
 
     @property
     def because(self) -> str:
         """Keys, files or versions that have changed, the first three of them."""
-        changed = [*self.keys, *(f"{name} ({how})" for name, how in self.files.items())]
+        changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | self.files).items())]
         more = [f"{len(changed) - SHOWN} more"] if len(changed) > SHOWN else []
         if self.need is Need.DONE and self.environment:
             return f"although now {', '.join(self.environment)}"
@@ -79,7 +84,7 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
 
     Args:
         jobs: the spec of each, and its configuration.
-        accept_code: count runs of other code as well.
+        accept_code: count runs of other code as well, and runs whose input files cannot be compared.
     """
     everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test]
     seen = list(zip(everything, ledger.observe(everything), strict=True))
@@ -90,18 +95,26 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
         by_hash.setdefault(job.spec_hash, []).append(job)
     by_name = {job.job_name: job for job in succeeded}  # the newest
     now, here = snapshot_of(jobs[0][0]).record, environment()
+    newest = {job.job_name: job for job in everything}
+    current = InputFiles(jobs[0][0], {process["host"] for _, config in jobs for process in config["processes"]})
+
+    def compared(one: Spec, config: Mapping[str, Any], job: Job) -> Finding:
+        files = {} if accept_code else changed_files(job, now)
+        inputs = {name: how for name, how in current.changes(job, config).items() if how == CHANGED or not accept_code}
+        if files or inputs:
+            return Finding(one, Need.AGAIN, job, files=files, inputs=inputs, seconds=_seconds(job))
+        superseded = newest[job.job_name] is not job
+        return Finding(one, Need.DONE, job, environment=_drift(job, here), seconds=_seconds(job), superseded=superseded)
+
     found = []
     for one, config in jobs:
-        equal = by_hash.get(spec_hash(one, config), [])
-        changed = [(job, {} if accept_code else changed_files(job, now)) for job in reversed(equal)]
-        good = next((job for job, files in changed if not files), None)
-        if good is not None:
-            found.append(Finding(one, Need.DONE, good, environment=_drift(good, here), seconds=_seconds(good)))
+        earlier = [compared(one, config, job) for job in reversed(by_hash.get(spec_hash(one, config), []))]
+        if good := next((each for each in earlier if each.need is Need.DONE), None):
+            found.append(good)
         elif spec_hash(one, config) in running:
             found.append(Finding(one, Need.RUNNING, running[spec_hash(one, config)]))
-        elif changed:
-            job, files = changed[0]
-            found.append(Finding(one, Need.AGAIN, job, files=files, seconds=_seconds(job)))
+        elif earlier:
+            found.append(earlier[0])
         elif one.job_name in by_name:
             last = by_name[one.job_name]
             found.append(Finding(one, Need.AGAIN, last, keys=differing(config_of(last), config)))
@@ -114,10 +127,15 @@ def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[s
     """Leave out the jobs of a spec that have succeeded.
 
     Returns:
-        The spec with the others, None without any; and the cells whose run has another name, with its run directory.
+        The spec with the others, None without any; and the run directory of each cell whose run is not the newest one
+        of the cell's name.
     """
-    done = {one.spec.cell.name: one.job for one in found if one.need is Need.DONE and one.job and one.spec.cell}
-    reused = {cell: str(job.run_dir) for cell, job in done.items() if job.job_name != f"{spec.job_name}/{cell}"}
+    done = {one.spec.cell.name: one for one in found if one.need is Need.DONE and one.spec.cell}
+    reused = {
+        cell: str(one.job.run_dir)
+        for cell, one in done.items()
+        if one.job and (one.superseded or one.job.job_name != f"{spec.job_name}/{cell}")
+    }
     return (None if all(one.need is Need.DONE for one in found) else spec.without(done)), reused
 
 

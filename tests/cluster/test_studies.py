@@ -13,6 +13,7 @@ from tests.cluster.lab import Lab
 from tests.integration import forked
 from tests.integration.jobs import manager, trajectory, write_spec
 from tests.integration.test_balance import prepared, share_out
+from tests.integration.test_changed_inputs import CONF, needs, write_data
 from tests.integration.test_parity import COMMON, FAMILIES
 
 pytestmark = pytest.mark.cluster
@@ -35,3 +36,14 @@ def test_a_quick_host_takes_what_waits_at_a_slow_one_over_ssh(lab: Lab, tmp_path
     login = {"user": lab.user, "key": str(lab.key), "python": sys.executable}
     slow, quick = (Address(host.address, base=f"{host.home}/kuiper", port=host.port, **login) for host in lab.hosts[:2])
     share_out(tmp_path, prepared(tmp_path, slow, quick))
+
+
+def test_a_job_runs_again_when_the_data_on_one_of_its_hosts_changes(lab: Lab, tmp_path: Path) -> None:
+    for host in lab.hosts[:2]:
+        write_data(Path(host.home, "stale.npz"), 100)
+    conf = {**CONF, "dataset": {"npz": {"path": "~/stale.npz"}}, "seed": [1]}
+    path = spec(few(lab, 2), tmp_path, "stale", conf, setup_commands=["echo welcome"])
+    submit(path)
+    assert manager("wait", "stale").returncode == 0 and needs(path) == [("done", "")]
+    write_data(Path(lab.hosts[1].home, "stale.npz"), 0)
+    assert needs(path) == [("again", f"stale.npz on {lab.hosts[1].address} (changed)")]

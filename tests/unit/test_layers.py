@@ -54,6 +54,7 @@ LAYERS: dict[str, str] = {
     "learner": f"{_MATHS} data models optim tasks attacks.adversary aggregation.sums",  # and on labels
     "learner.saved": "errors score config.instantiate record.atomic record.plain",
     "record": "errors phases plain_pickle score",
+    "record.inputs": "user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
     # what was asked for
     "spec": "errors files roles registry user_paths plain_pickle",

@@ -11,7 +11,7 @@ COMMANDS = {
     "start": "start", "look": "look", "stop": "stop", "renew": "renew", "digest": "digest", "trial": "trial",
     "probe": "probe", "datasets": "datasets", "inventory": "inventory", "unpack": "unpack", "install": "install",
     "supervise": "supervise", "queue": "queue", "warm": "warm", "withdraw": "withdraw",
-    "batch": "batch", "task": "task", "sweep": "sweep",
+    "batch": "batch", "task": "task", "sweep": "sweep", "inputs": "inputs",
 }  # fmt: skip
 """The module of each command, whose `main` is given the words that follow."""
 UNKNOWN = 2

@@ -245,7 +245,16 @@ def find(key: str) -> list[Job]:
     study = studies.load(newest.paths.log_path / key)
     if study is None:
         return list(last.values())
-    of_cells = [last.get(f"{key}/{cell}") or load(Path(study.reused.get(cell, "/"))) for cell in study.cells]
+    submitted = studies.submitted(newest.paths.log_path / key)
+
+    def run_of(cell: str) -> Job | None:
+        """Return the run that the last submit reused for a cell, unless the cell has run since."""
+        own = last.get(f"{key}/{cell}")
+        if cell not in study.reused or (own and own.created > submitted):
+            return own
+        return load(Path(study.reused[cell]))
+
+    of_cells = map(run_of, study.cells)
     return [job for job in of_cells if job] or list(last.values())  # theirs may have been removed
 
 

@@ -26,7 +26,7 @@ class StudyRecord:
         axes: key of job_conf -> short texts for its values, in order.
         tune: {over, by, worst_over} of the spec, or None.
         cells: their names, in order, each with its short text for the value of each key; older records have no texts.
-        reused: cell -> directory of an equal run that was started under another name.
+        reused: cell -> directory of an equal run that was started under another name, or is not the cell's newest.
     """
 
     name: str

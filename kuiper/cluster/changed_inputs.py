@@ -1,0 +1,105 @@
+"""Compare the input files that a finished run recorded with those that a new run would read."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.carried import carried
+from kuiper.cluster.checks.survey import ENDING, SETUP_TIMEOUT, after_setup, environment
+from kuiper.cluster.files import read_json
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
+from kuiper.cluster.runs.ledger import Job, PlacedProcess
+from kuiper.cluster.staging.own_environment import guarded
+from kuiper.errors import HostError
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+from kuiper.user_paths import DEFAULT_ROOT
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+CHANGED, NOT_FOUND, UNCHECKED = "changed", "not found", "could not be checked"
+TIMEOUT = SETUP_TIMEOUT + 2 * SECONDS
+
+
+class InputFiles:
+    """The current input files of the jobs of one submit. Each is fingerprinted once per host.
+
+    Args:
+        spec: of any of these jobs, for logins and setup commands.
+        hosts: on which these jobs would run.
+    """
+
+    def __init__(self, spec: Spec, hosts: set[str]) -> None:
+        self._spec = spec
+        self._hosts = hosts
+        self._known: dict[tuple[str, str], dict[str, Any]] = {}
+        self._failed: set[str] = set()
+
+    def changes(self, job: Job, config: Mapping[str, Any]) -> dict[str, str]:
+        """Return {file: CHANGED, NOT_FOUND or UNCHECKED} for an earlier run of the job that `config` describes."""
+        named, found = sources(config["conf"]), {}
+
+        def compare(process: PlacedProcess) -> None:
+            address = job.host_run(process).address
+            if process.host not in self._hosts:  # a simulation that would now run elsewhere
+                host = config["processes"][0]["host"]
+                address = self._spec.here if host == LOCAL else self._spec.address(host, python="python3")
+            recorded = self._recorded(job, process)
+            for key, source in named.items():
+                now = self._now(address, source, job.mode) or {"name": key, "digest": UNKNOWN}
+                if how := UNCHECKED if recorded is None else _difference(recorded.get(key), now, job.created):
+                    found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
+
+        if named:
+            in_parallel(compare, list({process.host: process for process in reversed(job.processes)}.values()))
+        return dict(sorted(found.items()))
+
+    def _recorded(self, job: Job, process: PlacedProcess) -> dict[str, Any] | None:
+        """Return the record of a process: empty if it wrote none, None if it cannot be read."""
+        if collected := read_json(job.paths.process(process.name).folder / RECORD):
+            return collected
+        if process.host not in self._failed:
+            host, path = job.host(process), job.at(process).folder / RECORD
+            try:
+                return json.loads(host.get(path)) if host.exists(path) else {}
+            except HostError:
+                self._failed.add(process.host)
+            except ValueError:
+                return None
+        return None
+
+    def _now(self, address: Address, source: Mapping[str, Any], mode: str) -> dict[str, Any] | None:
+        """Return a fingerprint as a process on that host would take it; None if the host does not answer."""
+        key = address.host, json.dumps(source)
+        if key not in self._known and address.host not in self._failed:
+            try:
+                self._known[key] = self._ask(address, source, mode)
+            except (HostError, ValueError):
+                self._failed.add(address.host)
+        return self._known.get(key)
+
+    def _ask(self, address: Address, source: Mapping[str, Any], mode: str) -> dict[str, Any]:
+        setup = list(self._spec.setup_commands)  # they may set $KUIPER_DATA or $HOME
+        if address.host == LOCAL and not setup:
+            return fingerprint(source, DEFAULT_ROOT)
+        host = connect(address)
+        words = [host.python, "-I", *carried(["inputs", json.dumps(source), DEFAULT_ROOT])]
+        words = after_setup(host.python, guarded(setup, ()) if mode == "simulate" else setup, words, False, TIMEOUT)
+        answer: dict[str, Any] = host.run(words, TIMEOUT + ENDING, environment(self._spec)).json()
+        return answer
+
+
+def _difference(recorded: Mapping[str, Any] | None, now: Mapping[str, Any], submitted: float) -> str:
+    """Return how two fingerprints differ; "" if they do not."""
+    if UNKNOWN in (now["digest"], recorded and recorded["digest"]):
+        return UNCHECKED
+    if recorded is None:  # runs before version 0.3.0 have none
+        return CHANGED if now["modified"] > submitted else ""
+    if recorded["digest"] == now["digest"]:
+        return ""
+    return NOT_FOUND if now["digest"] == MISSING else CHANGED
