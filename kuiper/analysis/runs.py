@@ -17,6 +17,8 @@ import yaml
 from kuiper import registry
 from kuiper.analysis.labels import labels
 from kuiper.analysis.measures import Series, series, traffic
+from kuiper.compat import formats
+from kuiper.compat.names import keeps_old_names
 from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
@@ -41,6 +43,7 @@ class X(StrEnum):
     EPOCH = "epoch"
 
 
+@keeps_old_names
 @dataclass(frozen=True)
 class Run:
     """Record of one run. Sequences have one entry per evaluation, or per step of a number of steps, in order.
@@ -268,7 +271,7 @@ def read_json(path: Path) -> dict[str, Any]:
         content = json.loads(path.read_bytes())
     except (OSError, ValueError):
         return {}
-    return content if isinstance(content, dict) else {}
+    return formats.unstamped(path, content) if isinstance(content, dict) else {}
 
 
 def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:
@@ -299,6 +302,7 @@ def _read_config(path: Path) -> dict[str, Any]:
         ) from error
     except yaml.YAMLError as error:
         raise RecordError(f"{path} is not YAML: {error}", "the run's config.yaml is damaged") from error
+    formats.require_known(path, config)
     if not (isinstance(config, dict) and all(isinstance(config.get(key), dict) for key in ("job", "conf"))):
         raise RecordError(f"{path} has no job and conf", "give the run directory of a kuiper job")
     return config
