@@ -170,9 +170,10 @@ def test_who_ends_because_the_server_was_stopped_was_stopped() -> None:
 
 
 @pytest.mark.parametrize(("later", "state"), [(-2, State.STOPPED), (1, State.STOPPED), (60, State.FAILED)])
-def test_who_loses_its_quorum_because_others_were_stopped_was_stopped(later: float, state: State) -> None:
+@pytest.mark.parametrize("error", ["QuorumLost: 1 row, at least 2 are needed", "TooManyByzantine: multi_krum needs n >= 2 f + 3"])
+def test_who_loses_its_quorum_because_others_were_stopped_was_stopped(later: float, state: State, error: str) -> None:
     """Not if they were stopped long after it had failed."""
-    server = ended(code=100, reason="failed", first_error="QuorumLost: 1 row, at least 2 are needed", ended=50.0)
+    server = ended(code=100, reason="failed", first_error=error, ended=50.0)
     assert stopped_together([server, ended("worker_1", reason="stopped", ended=50.0 + later)])[0].state is state
 
 

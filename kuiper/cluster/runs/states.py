@@ -38,6 +38,8 @@ class State(StrEnum):
 
 SERVER_GONE, QUORUM_LOST = "the server is gone", "QuorumLost"
 """Parts of the errors of processes that ended because rank 0 did, or others (kuiper/link)."""
+TOO_FEW_NODES = (QUORUM_LOST, "TooManyByzantine")
+"""Errors of a process that is left with too few nodes for its quorum or for its aggregator."""
 INTERRUPTED = "the submit was interrupted"
 """Why a job ended that somebody cancelled before it ran."""
 AT_ONCE = 5.0
@@ -278,7 +280,7 @@ def stopped_together(processes: Sequence[ProcessStatus]) -> list[ProcessStatus]:
     first = max(ends, default=float("-inf")) + AT_ONCE
     seen = [
         replace(one, state=State.STOPPED, reason="")
-        if QUORUM_LOST in one.reason and first > (one.ended_ago or 0.0)
+        if any(error in one.reason for error in TOO_FEW_NODES) and first > (one.ended_ago or 0.0)
         else one
         for one in processes
     ]
