@@ -293,6 +293,9 @@ def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
 
 def main() -> None:
     out = os.fdopen(os.dup(1), "w")
+    if sys.argv[-1].startswith("progress="):
+        terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
+        logging.getLogger("kuiper.data.progress").addHandler(logging.StreamHandler(terminal))
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report
         report = trial(json.load(sys.stdin), only_model=ONLY_MODEL in sys.argv[1:], steps=STEPS in sys.argv[1:])
     json.dump(report, out)

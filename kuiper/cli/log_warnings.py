@@ -1,4 +1,4 @@
-"""Warnings in the logs of a job that is followed."""
+"""Warnings, and the progress of preparing data, in the logs of a job that is followed."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from kuiper.cluster.runs.ledger import Job
 MAX_SHOWN = 20
 """Different warnings of a job that are shown; `logs` has the others."""
 BUNYAN_WARNING = 40
+PREPARING = "preparing data: "
+"""Prefix of the messages of `kuiper.data.progress`."""
 SHOWN_BY_METRICS = "diverged at "
 """How a warning begins whose event in metrics.jsonl is shown already."""
 
@@ -31,8 +33,11 @@ class LogWarnings:
         Args:
             whole: also an unfinished last line; for a job that has ended.
         """
-        lines = []
+        lines: list[str] = []
+        progress = []
         for line in (line for found in read_new(self._sources, whole) for line in found):
+            if (message := str((line.record or {}).get("msg"))).startswith(PREPARING):
+                progress = [f"{line.process}: {message}"]
             text = _text(line)
             if not text or text in self._shown or len(self._shown) > MAX_SHOWN:
                 continue
@@ -42,7 +47,7 @@ class LogWarnings:
                 if len(self._shown) <= MAX_SHOWN
                 else f"more warnings: `kuiper logs {self._job.run_id} --grep WARN`"
             )
-        return lines
+        return lines + progress
 
 
 def _text(line: Line) -> str:

@@ -145,7 +145,7 @@ NEEDED = {
     "task": ("_target_", "_targets_", "_losses_"),
 }
 MISSING = "???"  # Hydra's word for what must be given
-_KINDS = {"int": "int", "float": "float", "bool": "bool", "str": "text", "list": "list"}
+_KINDS = {"int": "int", "float": "float", "bool": "bool", "str": "text", "list": "list", "dict": "mapping"}
 
 
 def faults(group: str, conf: Any) -> Iterator[tuple[str, str, str]]:

@@ -84,7 +84,7 @@ def stack(values: Sequence[Any], pad_value: float | None) -> Any:
     """Stack one value per sample along a new first axis, keeping tuples and dicts.
 
     Args:
-        pad_value: appended along each axis on which the shapes differ; None for targets.
+        pad_value: appended along the one axis on which the shapes differ; None for targets.
 
     Raises:
         SpecError: the values cannot be converted to tensors or padded.
@@ -104,11 +104,12 @@ def stack(values: Sequence[Any], pad_value: float | None) -> Any:
     if len(shapes) == 1:
         return torch.stack(tensors)
     largest = max(tensors, key=Tensor.numel)
-    if len(set(map(len, shapes))) > 1 or (pad_value is None and largest.is_floating_point()):
+    axes = sum(len(set(sides)) > 1 for sides in zip(*shapes, strict=False))
+    if axes > 1 or len(set(map(len, shapes))) > 1 or (pad_value is None and largest.is_floating_point()):
         raise SpecError(
             f"dataset: {'targets' if pad_value is None else 'inputs'} of shapes "
             f"{' and '.join(str(list(shape)) for shape in sorted(shapes)[:2])} cannot be padded",
-            "return DataLoaders with a collate_fn, or give all samples one shape",
+            "return DataLoaders with a collate_fn, or give all samples one shape, for example with Resize",
         )
     size = (len(tensors), *map(max, zip(*shapes, strict=True)))
     batch = torch.full(size, IGNORED) if pad_value is None else largest.new_full(size, pad_value)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import multiprocessing
 import multiprocessing.util
 import os
-import shutil
 import signal
 import threading
 from collections.abc import Sequence
@@ -124,7 +123,7 @@ def _exit_with_parent(parent: int) -> None:
         received = signal.sigtimedwait([signal.SIGTERM], 0.2)
         if received is not None and received.si_pid == parent:
             break
-    shutil.rmtree(multiprocessing.util.get_temp_dir(), ignore_errors=True)
+    multiprocessing.util._run_finalizers()  # type: ignore[attr-defined]  # removes its temporary folder
     os._exit(0)
 
 

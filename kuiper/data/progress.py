@@ -6,6 +6,7 @@ import logging
 import time
 
 log = logging.getLogger(__name__)
+log.setLevel(logging.INFO)
 
 INTERVAL = 5.0
 """Seconds before the first message, and between messages."""
@@ -34,4 +35,4 @@ class Progress:
         if self.total:
             left = (now - self._start) * (self.total - self.done) / self.done
             text = f"{self.done:,} of {self.total:,} samples, about {left:.0f} s left"
-        log.info("dataset: %s: %s", self.activity, text)
+        log.info("preparing data: %s: %s", self.activity, text)

@@ -66,3 +66,9 @@ def test_who_follows_sees_them(job: Job, capsys: pytest.CaptureFixture[str]) -> 
     console = Console(file=io.StringIO(), width=200)
     follow(job, Bar(Progress(console=console, auto_refresh=False)))
     assert "warning of worker_1: [x]: `kuiper doctor" in console.file.getvalue()  # type: ignore[attr-defined]
+
+
+def test_the_latest_progress_of_preparing_data_is_shown(job: Job) -> None:
+    log(job, "ps", *((30, f"preparing data: decoding: {done} of 9 samples") for done in (3, 6)))
+    warnings = LogWarnings(job)
+    assert (warnings.new(), warnings.new()) == (["ps: preparing data: decoding: 6 of 9 samples"], [])

@@ -91,12 +91,22 @@ def build_once(
         patience += ENDING
     late = SpecError(
         f"building the job took more than {seconds:g} s",
-        "look for an endless loop in the data set, the model or your own functions",
+        "look for an endless loop in the data set, the model or your own functions; "
+        "a large dataset needs `normalize`, or a first `submit`, which caches its statistics",
     )
     try:
-        done = subprocess.run(
-            argv, input=json.dumps(config), capture_output=True, text=True, timeout=patience, env=_environment()
-        )
+        with os.fdopen(os.dup(2), "w") as terminal:  # for progress messages; setup commands would not pass it on
+            inherited = [] if spec.setup_commands else [terminal.fileno()]
+            argv += [f"progress={number}" for number in inherited]
+            done = subprocess.run(
+                argv,
+                input=json.dumps(config),
+                capture_output=True,
+                text=True,
+                timeout=patience,
+                env=_environment(),
+                pass_fds=inherited,
+            )
     except subprocess.TimeoutExpired as error:
         raise late from error
     if done.returncode == OVERDUE:

@@ -13,7 +13,7 @@ _files_:
       - cifar-10-batches-py/data_batch_5
       - cifar-10-batches-py/test_batch
     - CIFAR10/cifar10_jpeg.npz
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 # the folder that holds cifar-10-batches-py, or CIFAR10/cifar10_jpeg.npz;
 # null is $KUIPER_DATA, or ~/.cache/kuiper/data without it
 root: null

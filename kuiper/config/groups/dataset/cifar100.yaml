@@ -8,7 +8,7 @@ _files_:
   root:
     - - cifar-100-python/train
       - cifar-100-python/test
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 # the folder that holds cifar-100-python; null is $KUIPER_DATA, or ~/.cache/kuiper/data without it
 root: null
 download: false

@@ -10,7 +10,7 @@ _files_:
       - FashionMNIST/raw/train-labels-idx1-ubyte
       - FashionMNIST/raw/t10k-images-idx3-ubyte
       - FashionMNIST/raw/t10k-labels-idx1-ubyte
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 # the folder that holds FashionMNIST/raw; null is $KUIPER_DATA, or ~/.cache/kuiper/data without it
 root: null
 download: false

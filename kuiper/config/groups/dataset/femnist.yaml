@@ -5,7 +5,7 @@ _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storag
 _shape_: [channels, size, size]
 _files_: {root: [[client_data_mapping/train.csv, client_data_mapping/test.csv], [train.csv, test.csv]]}
 _clients_: [client_data_mapping/train.csv, train.csv]
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 _bounds_: {size: [1, 4096], channels: [1, 3]}
 # in full
 root: ???

@@ -7,7 +7,7 @@ _shape_: [1, 32, 32]
 _files_: {root: [[train, test]]}
 _suffixes_: [.wav, .csv]
 _clients_: [client_data_mapping/train.csv, train.csv]
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 # in full: WORD_SPEAKER_nohash_K.wav in train and test, or files that client_data_mapping/{train,test}.csv list
 root: ???
 # any of time_stretch, time_shift, applied in this order

@@ -4,7 +4,7 @@ _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storag
 _shape_: [3, size, size]
 _files_: {root: [["train/*", "test/*"]]}
 _suffixes_: [.jpg, .jpeg, .jfif, .png, .ppm, .pgm, .pbm, .pnm, .bmp, .gif, .tif, .tiff, .webp]
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 _bounds_: {size: [1, 4096]}
 # in full
 root: ???

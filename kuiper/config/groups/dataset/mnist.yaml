@@ -10,7 +10,7 @@ _files_:
       - MNIST/raw/train-labels-idx1-ubyte
       - MNIST/raw/t10k-images-idx3-ubyte
       - MNIST/raw/t10k-labels-idx1-ubyte
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 # the folder that holds MNIST/raw; null is $KUIPER_DATA, or ~/.cache/kuiper/data without it
 root: null
 download: false

@@ -3,7 +3,7 @@ _doc_: like npz, with regression targets of shape (N,) or (N, k)
 _task_: regression
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
 _files_: {path: [.]}
-_types_: {path: str}
+_types_: {path: str, normalize: dict}
 # of the .npz file, or of a folder with the four .npy files, in full
 path: ???
 # each feature or channel to mean 0 and deviation 1 over the training set

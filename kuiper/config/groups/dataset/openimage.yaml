@@ -5,7 +5,7 @@ _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storag
 _shape_: [3, size, size]
 _files_: {root: [[train, test, classTags], [train, test, client_data_mapping]]}
 _clients_: [client_data_mapping/train.csv, train.csv]
-_types_: {root: str}
+_types_: {root: str, normalize: dict}
 _bounds_: {size: [1, 4096]}
 _also_: {openImg: {}}
 # in full
