@@ -66,7 +66,7 @@ nav:
   - Models and data:
       - extending.md
       - models.md
-      - datasets.md
+      - data.md
   - Migrating:
       - migrating.md
       - garfield.md
