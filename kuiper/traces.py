@@ -25,8 +25,9 @@ _SCANNED = 4 << 20
 _FORMATS = "docs/files.md shows the formats of traces"
 _ALIASES = {
     "client": ("client_id", "device", "device_id", "id"),
-    "computation": ("ms_per_sample",),
-    "communication": ("kbit_per_s",),
+    "computation": ("ms_per_sample", "compute", "computation (ms)"),
+    "communication": ("kbit_per_s", "communication (kbit/s)", "bandwidth (kbit/s)"),
+    **{name: (f"{name} (s)",) for name in ("active", "inactive", "finish_time")},
 }
 _SPEEDS = ("computation", "communication")
 _INTERVALS = ("client", "active", "inactive", "finish_time")
@@ -221,13 +222,17 @@ def _are_integers(keys: Mapping[Any, Any]) -> bool:
 
 
 def _is_table(path: Path) -> bool:
-    """Return True for a row per device or interval, which in JSON is a list of objects with an id and no lists."""
+    """Return True for a row per device or interval. In JSON, that is an object of columns or flat rows with an id."""
     if is_pickle(path):
         return False
     if suffix(path) != ".json":
         return True
     with open_text(path) as stream:
-        first = re.match(r"\s*\[\s*\{[^][{}]*\}", stream.read(4096))
+        start = stream.read(4096)
+    first_key = re.match(r'\s*\{\s*"([^"]*)"', start)
+    if first_key and first_key[1].lower() in (*_SPEEDS, *_INTERVALS, "client_id", "id"):
+        return True
+    first = re.match(r"\s*\[\s*\{[^][{}]*\}", start)
     return bool(first and Columns(["client"], aliases=_ALIASES).matches(re.findall(r'"([^"]*)"\s*:', first[0])))
 
 

@@ -19,7 +19,7 @@ _WHOLE_FLOAT = re.compile(r"-?\d+\.0")
 
 @dataclass
 class Origin:
-    """What the batches of one file share.
+    """State shared by the batches of one file.
 
     Attributes:
         separator: the field separator, or "" if the file is not delimited text.

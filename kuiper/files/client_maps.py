@@ -19,9 +19,10 @@ ALIASES = {
     "label_id": ("class_id",),
     "samples": ("num_samples", "count"),
 }
+_CLASS = {"label_name": ("label", "class", "category", "label_id")}
 _FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
 _COUNTS = ("client_id", "label_name", "samples")
-LISTING = Columns(_FEDSCALE[:2], _FEDSCALE[2:], ALIASES, layouts=[_FEDSCALE, _FEDSCALE[:3]])
+LISTING = Columns(_FEDSCALE[:2], _FEDSCALE[2:], ALIASES, layouts=[_FEDSCALE, _FEDSCALE[:3]], fallbacks=_CLASS)
 
 
 def map_batches(path: Path, with_paths: bool) -> Iterator[Table]:
@@ -51,10 +52,12 @@ def client_sizes(path: Path) -> Counter[Any]:
 
 def class_counts(path: Path) -> dict[str, Counter[str]]:
     """Return the number of samples by client and class, from a table of counts or a table with a row per sample."""
-    columns = Columns(_COUNTS[:2], ("samples", "sample_path", "label_id"), ALIASES, layouts=[_COUNTS, _FEDSCALE])
+    columns = Columns(
+        _COUNTS[:2], ("samples", "sample_path", "label_id"), ALIASES, layouts=[_COUNTS, _FEDSCALE], fallbacks=_CLASS
+    )
     counts: dict[str, Counter[str]] = {}
     for batch in read_batches(path, columns):
-        if len(batch.columns) == len(columns.required):
+        if "samples" not in batch and "sample_path" not in batch:
             raise FileError(path, "has neither a 'samples' nor a 'sample_path' column", "add one, or rename it")
         is_map = "samples" not in batch or ("sample_path" in batch and "label_id" in batch)
         samples = [1] * len(batch) if is_map else batch.integers("samples", minimum=0)

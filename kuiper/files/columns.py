@@ -34,6 +34,7 @@ class Columns:
         others: also read every other named column, under its name in the file.
         ignore_rest: if the columns come first in the file, ignore whatever follows them in a row.
         unused: names of columns that are not read, and that must not be taken for another column by position.
+        fallbacks: names such as "label" that can mean several columns. They count only where no layout fits.
     """
 
     required: Sequence[str] = ()
@@ -43,6 +44,7 @@ class Columns:
     others: bool = False
     ignore_rest: bool = False
     unused: Sequence[str] = ()
+    fallbacks: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     def matches(self, header: Sequence[str]) -> dict[str, list[int]]:
         """Return the positions at which `header` names each column. An exact name wins over other spellings."""
@@ -80,6 +82,9 @@ class Columns:
             cause = "is taken for a header with unknown names" if is_header else "has no header"
             warn(location, f"{cause}; reading by position: {order}")
             found |= assumed
+        elif is_header:
+            loose = Columns(list(self.fallbacks), aliases=self.fallbacks).matches(first_row)
+            found |= {name: positions[0] for name, positions in loose.items() if name not in found}
         if missing := [name for name in self.required if name not in found]:
             raise FileError(
                 location,
@@ -96,7 +101,11 @@ class Columns:
         for layout in self.layouts:
             fits = len(layout) == len(positions) or (self.ignore_rest and len(layout) < len(positions))
             assumed = dict(zip(layout, positions, strict=False))
-            names = {fold(first_row[at]) for at in assumed.values()}
-            if fits and found.items() <= assumed.items() and names.isdisjoint(map(fold, self.unused)):
+            contradicted = is_header and any(
+                fold(first_row[at]).startswith(fold(other)) and name not in found
+                for name, at in assumed.items()
+                for other in {*layout, *self.unused} - {name}
+            )
+            if fits and found.items() <= assumed.items() and not contradicted:
                 return {name: at for name, at in assumed.items() if name not in found}
         return {}

@@ -55,7 +55,9 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         if len(cells) != expected:
             if len(cells) == 1 and cells[0].startswith(("# ", "```")):
                 continue
-            if len(cells) < needed or (width(cells) > expected and not ignore_rest):
+            if len(cells) < needed or not (
+                width(cells) <= expected or ignore_rest or (columns.layouts and _has_remark(cells, expected))
+            ):
                 raise FileError(
                     f"{path}:{line}",
                     f"has {len(cells)} columns, but line {start} has {expected}",
@@ -71,6 +73,11 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         warn(f"{path}:{lines.pop()}", "skipped a row of totals")
     if rows:
         yield batch()
+
+
+def _has_remark(cells: Sequence[str], expected: int) -> bool:
+    """Return True for a row of numbers followed by words, which a decimal comma cannot have caused."""
+    return all(map(numerals.is_number, cells[:expected])) and not any(map(numerals.is_number, cells[expected:]))
 
 
 def _ends_with_totals(rows: Sequence[Sequence[str]], mark: str) -> bool:

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
-from typing import TextIO
+from typing import NamedTuple, TextIO
 
-from kuiper.files.columns import Columns
+from kuiper.files.columns import Columns, fold
 from kuiper.files.messages import FileError, warn
 from kuiper.files.numerals import is_number
 
@@ -77,16 +77,17 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
     """
     lines = stream.readlines(1 << 18) + list(islice(stream, 5))
     samples = {separator: _sample(Dialect(separator), lines) for separator in SEPARATORS}
-    if any(_usual_width(samples[separator]) > 1 for separator in SEPARATORS.strip(" ")):
-        samples[" "] = samples[" "][:1]  # words in the cells of another dialect are not column names
     starts = {separator: _start(rows, columns, separator) for separator, rows in samples.items() if rows}
+    delimited = any(starts[one].names or _usual_width(samples[one]) > 1 for one in starts.keys() - {" "})
+    if delimited and " " in starts and (starts[" "].names < 2 or starts[" "].regularity < 0.5):
+        del starts[" "]  # it splits the cells of another dialect into words
     if not starts:
         list(Dialect(",").rows(lines, path))  # reports an unclosed quote
         raise FileError(path, "is empty", "give a table with a header and at least one row")
-    separator = max(starts, key=lambda one: starts[one][0])
-    (named, *_), start = starts[separator]
-    rows = samples[separator][start:]
-    dialect = Dialect(separator, padded=separator == " " or f"{separator} " in lines[rows[0][0] - 1])
+    separator = max(starts, key=lambda one: starts[one][:-1])
+    named, rows = starts[separator].names, samples[separator][starts[separator].row :]
+    space_before_quote = any(re.match(f'[^"]*[{separator}] +"', lines[line - 1]) for line, _ in rows)
+    dialect = Dialect(separator, separator == " " or f"{separator} " in lines[rows[0][0] - 1] or space_before_quote)
     if separator == "\t" and _has_literal_quotes(stream, dialect, path):
         dialect = replace(dialect, quoted=False)
     stream.seek(0)
@@ -113,25 +114,37 @@ def _usual_width(rows: Sequence[Row]) -> int:
     return max(counts, key=lambda one: (counts[one], one), default=0)
 
 
-def _start(rows: Sequence[Row], columns: Columns, separator: str) -> tuple[tuple[float, ...], int]:
-    """Return a score of how well a separator fits, and the index of the row at which the table starts."""
+class _Start(NamedTuple):
+    """The first row of the table under one separator, after the evidence for that separator, strongest first."""
+
+    names: int
+    several_columns: bool
+    regularity: float
+    row: int
+
+
+def _start(rows: Sequence[Row], columns: Columns, separator: str) -> _Start:
     usual = _usual_width(rows)
     full = next(at for at, (_, cells) in enumerate(rows) if width(cells) >= usual)
     headers = []
     for at, (_, cells) in enumerate(rows):
         found = columns.matches(cells)
-        # Below the start of the table, a single name such as "user" is more likely a value.
-        is_value = at > full and len(found) == 1 and (at > full + 5 or any(map(is_number, cells)))
-        if found and found.keys() >= set(columns.required) and not is_value:
-            headers.append((len(found), at >= full, -at))
-            if at >= full:
-                break
-    named, start = (max(headers)[0], -max(headers)[2]) if headers else (0, full)
+        if not found or not found.keys() >= set(columns.required):
+            continue
+        if len(found) == 1:  # a single word such as "user" may be a value
+            has_numbers, is_alias = any(map(is_number, cells)), {*map(fold, found)}.isdisjoint(map(fold, cells))
+            if at > full + 5 or (at > full) + has_numbers + is_alias > 1:
+                continue
+        headers.append((len(found), at >= full, -at))
+        if at >= full or len(cells) == 1 == len(columns.required):
+            break
+    if headers:
+        names, start = max(headers)[0], -max(headers)[2]
+    else:  # a row that is one cell short is part of the table, not a title
+        names, start = 0, next(at for at, (_, cells) in enumerate(rows) if at == full or 1 < width(cells) == usual - 1)
     size = len(rows[start][1])
-    regular = sum(len(cells) == size for _, cells in rows[start:]) / len(rows)
-    if size == 1:  # a single column, in which commas and spaces belong to the values
-        return (named, 0.0, 0.0, separator == "\t"), start
-    return (named, float(separator != " " and regular > 0.3), regular, 0.0), start
+    regularity = sum(len(cells) == size for _, cells in rows[start:]) / len(rows)
+    return _Start(names, size > 1 and (usual > 1 or names > 0), regularity, start)
 
 
 def _is_header(rows: Sequence[Sequence[str]], columns: Columns) -> bool:

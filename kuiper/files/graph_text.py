@@ -20,6 +20,7 @@ from kuiper.files.text import suffix
 _ATTRIBUTES = re.compile(r"[\s,;|]\{(?:\}|['\"])")
 _WEIGHT = re.compile(r"""['"]weight['"]:\s*(?:[\w.]+\()?['"]?([^,})'"]*)""")
 _TUPLE = re.compile(r"\([-\d, ()]*?\)(?=$|[\s;|]|,[^ ])")
+_DRAWN_EDGE = re.compile(r"\s*(\w+)\s+(?:<?->|--?)\s+(\w+);?\s*")
 _WORD = re.compile(r'"[^"]*"(?!\S)|\S+')
 _COMMAS_IN_WORDS = re.compile(r"[^\s,]+\s+[^\s,]+\s+\d+,\d+|\S+,[^\s,]+\s+[^\s,]+,\S+(\s+\S+)?")
 
@@ -27,6 +28,9 @@ _COMMAS_IN_WORDS = re.compile(r"[^\s,]+\s+[^\s,]+\s+\d+,\d+|\S+,[^\s,]+\s+[^\s,]
 def parse(text: str, path: Path) -> EdgeList:
     """Return the graph in a text, whose form is detected from its content."""
     lines, weights = _without_comments(text)
+    by_node = all(re.match(r"\s*(\w+:(\s|$)|$)", line) for line in lines)  # 0: 1, 2
+    if by_node:
+        lines = [re.sub(r"[][:,]", " ", line) for line in lines]
     separator = _separator([line for line in lines if line.strip()], path)
     if separator == " ":
         lines = [" ".join(_WORD.findall(line)) for line in lines]
@@ -34,7 +38,7 @@ def parse(text: str, path: Path) -> EdgeList:
     origin = Origin(path, separator)
     if not rows:
         return EdgeList([])
-    if suffix(path).endswith("adjlist") or re.match(r"#.*\n# GMT .*\n#", text):
+    if by_node or suffix(path).endswith("adjlist") or re.match(r"#.*\n# GMT .*\n#", text):
         return _adjacency_list(rows, weights, origin)
     if _has_header(rows) and not weights:
         return _by_column_name(lines, rows, path)
@@ -48,6 +52,8 @@ def parse(text: str, path: Path) -> EdgeList:
         rows = _without_title(_without_index(rows, path), path)
         found = _labelled_matrix(rows, origin) or _unlabelled(rows, weights, origin)
     nodes = len({node for edge in found.edges for node in edge[:2]})
+    if len(rows) > 3 and rows[0][1] in ([str(size), str(len(rows) - 1)] for size in (nodes - 2, nodes - 1, nodes)):
+        warn(f"{path}:{rows[0][0]}", "was read as an edge; remove it if it counts the nodes and the edges")
     if count not in (None, nodes, len(rows)):
         raise FileError(path, f"declares {count} nodes, but its edges connect {nodes}", "correct its first line")
     return found
@@ -64,6 +70,8 @@ def _without_comments(text: str) -> tuple[list[str], dict[int, str]]:
         if attributes := _ATTRIBUTES.search(line):
             weight = _WEIGHT.search(whole, attributes.start())
             line, weights[number] = line[: attributes.start()], weight[1] if weight else "1"
+        if drawn := _DRAWN_EDGE.fullmatch(line):
+            line = " ".join(drawn.groups())
         lines.append(_TUPLE.sub(r'"\g<0>"', line) if line.startswith("(") else line)
     return lines, weights
 

@@ -15,7 +15,7 @@ from kuiper.files.cells import Origin, Table
 from kuiper.files.columns import Columns
 from kuiper.files.delimited import MAX_BATCH_CELLS
 from kuiper.files.messages import FileError, quote
-from kuiper.files.text import open_bytes, open_text, without_fence
+from kuiper.files.text import open_bytes, open_text, suffix, without_fence
 
 _STRING = r'("(?:[^"\\]++|\\.)*+"?)'
 _COMMENT = re.compile(_STRING + r"|//.*")
@@ -33,11 +33,14 @@ def read_json(path: str | Path) -> Any:
 
 
 def json_batches(path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
-    """Yield batches of JSON Lines, which are streamed, or of one JSON array of objects, which is loaded whole."""
+    """Yield batches of JSON Lines, which are streamed, or of one JSON document, which is loaded whole."""
     with open_text(path) as stream:
-        if re.match(r"(\s|//.*\n|```.*\n)*\[", stream.read(4096)):
+        is_array = re.match(r"(\s|//.*\n|```.*\n)*\[", stream.read(4096))
+        stream.seek(0)
+        one_per_line = stream.readline().rstrip().endswith("}") and stream.read(4096).strip()
+        if is_array or (suffix(path) == ".json" and not one_per_line):
             stream.seek(0)
-            content = _parse(stream.read(), path)
+            content = _as_records(_parse(stream.read(), path))
             yield from _batches(lambda: enumerate(content, 1), Origin(path, has_lines=False), columns, size)
         else:
             yield from _batches(lambda: _json_lines(stream, path), Origin(path), columns, size)
@@ -62,6 +65,20 @@ def parquet_batches(path: str | Path, columns: Columns, size: int) -> Iterator[T
                 row += len(batch)
         except (pyarrow.ArrowException, UnicodeDecodeError) as error:
             raise FileError(path, f"is not valid Parquet: {error}", "write the file again") from error
+
+
+def _as_records(content: Any) -> list[Any]:
+    """Return the rows of an array of objects, or of an object of columns, which is the default of pandas."""
+    if isinstance(content, list):
+        return content
+    if not isinstance(content, dict) or not all(isinstance(column, list | dict) for column in content.values()):
+        return [content]
+    rows: dict[str, dict[str, Any]] = {}
+    for name, column in content.items():
+        for index, value in column.items() if isinstance(column, dict) else enumerate(column):
+            rows.setdefault(str(index), {})[name] = value
+    sorted_as_text = all(map(str.isdecimal, rows)) and list(rows) == sorted(rows)
+    return [rows[index] for index in (sorted(rows, key=float) if sorted_as_text else rows)]
 
 
 def _batches(

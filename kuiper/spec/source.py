@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 import yaml
 
 from kuiper.files.messages import FileError
-from kuiper.files.text import decode
+from kuiper.files.text import decode, without_fence
 from kuiper.spec import slips
 from kuiper.spec.schema import InvalidSpec, Problem
 
@@ -132,7 +132,7 @@ def load(path: str | Path) -> Document:
     if len(raw) > MAX_BYTES:
         raise _invalid(name, f"has {size} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
     try:
-        text = decode(raw, name)
+        text = without_fence(decode(raw, name))
     except FileError as error:
         raise _invalid(error.location, error.cause, error.remedy) from None
     document = parse(text, name)
@@ -211,6 +211,9 @@ def _syntax(error: yaml.MarkedYAMLError, text: str, name: str, lines: bool) -> I
     remedy = f"look at column {mark.column + 1}: {line.strip()[:60]!r}"
     if re.search(r"\[[0-9A-Fa-f]*:[0-9A-Fa-f:.]*(%\w+)?\]", line):
         remedy += "; an IPv6 address in brackets needs quotes: '[::1]:2'"
+    above = "".join(text.split("\n")[max(mark.line - 1, 0) : mark.line])
+    if not slips.invisible(line) and slips.invisible(above.partition(":")[2][:1]):  # YAML notices it a line later
+        location, line = f"{name}:{mark.line}" if lines else name, above
     if odd := slips.invisible(line):
         return _invalid(
             location,

@@ -93,6 +93,8 @@ def test_every_format_gives_the_graph_that_was_written(name: str, directed: bool
     ("0 1\n1 2\n", "01 12"),
     ("0 1 1\n1 2 1\n2 0 1\n", "01 02 12"),  # three weighted edges
     ("0 1 0\n1 0 1\n0 1 0\n", "01 12"),  # a matrix of the same shape
+    ("0 -- 1\n1 -- 2\n", "01 12"),
+    ("0: 1, 2\n1: 0\n2: 0\n", "01 02"),
     ("u v\nv w\n", "01 12"),  # nodes, not a header
     ("a b\nc d\n", "01 23"),
     ("0,0 0,1\n0,1 1,1\n", "01 12"),

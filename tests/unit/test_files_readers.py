@@ -48,6 +48,17 @@ def test_a_client_with_two_periods_is_refused(tmp_path: Path) -> None:
         availability.trace(1, 0, path=write(tmp_path / "t.csv", TIMES + "0,1,2,10\n0,3,4,20\n"))
 
 
+@pytest.mark.parametrize(("name", "text"), [
+    ("t.CSV", "\ufeffCommunication (kbit/s),Computation\n5,10,a fast phone\n9,20\n,\n"),
+    ("t.tsv", "id\tcomputation\tcommunication\n1\t20\t9\n0\t10\t5\n"),
+    ("t.json", '{"computation": [10, 20], "communication": [5, 9]}'),
+    ("t.json", '{"computation": {"0": 10, "1": 20}, "communication": {"0": 5, "1": 9}}'),
+])  # fmt: skip
+def test_device_tables(name: str, text: str, tmp_path: Path) -> None:
+    found = profiles.trace(2, 0, path=write(tmp_path / name, text))
+    assert (found.ms_per_sample.tolist(), found.kbit_per_s.tolist()) == ([10, 20], [5, 9])
+
+
 def test_json_keys_are_numbers(tmp_path: Path) -> None:
     entries = {str(i): {"computation": i + 1, "communication": 5, "active": [i], "inactive": [i], "finish_time": 20}
                for i in range(12)}
@@ -82,6 +93,9 @@ def test_train_and_test_must_number_classes_alike(tmp_path: Path) -> None:
     f",{MAP}0,7,a,x,0\n1,7,b,y,1\n2,3,c,x,0\n",
     f"{MAP}7,a,tench, Tinca tinca,0\n7,b,y,1\n3,c,x,0\n",
     "7,a,x,0\n7,b,user,1\n3,c,x,0\n",
+    f"Client map\n{MAP}7,a,x,0\n7,b,y,1\n3,c,x,0\n",
+    "Client map\n7,a\n7,b\n3,c\n",
+    "7,a,x,0\n7,b,y, z,1\n3,c,y, z,1\n",
     "client\n7\n7\n3\n",
     "7\n7\n3\n",
 ])  # fmt: skip
@@ -91,7 +105,7 @@ def test_client_maps(text: str, tmp_path: Path) -> None:
     assert client_sizes(Path(path)) == {"7": 2, "3": 1}
 
 
-@pytest.mark.parametrize("header", ["", "client_id,label_name,samples\n"])
+@pytest.mark.parametrize("header", ["", "client_id,label_name,samples\n", "client_id,label_id,samples\n", "who,class,n\n"])
 def test_counts(header: str, tmp_path: Path) -> None:
     write(tmp_path / "c.csv", header + "zoé,cat,100\nbob,cat,20\nbob,bird,0\n", "cp1252")
     assert class_counts(tmp_path / "c.csv") == {"zoé": {"cat": 100}, "bob": {"cat": 20}}

@@ -53,6 +53,7 @@ def test_variants_give_the_clean_result(text: str, warning: str, tmp_path: Path,
     ("name,size\na,nan\n", ":2: size is 'nan', but must be a finite number"),
     ("name,size\n,1\n", ":2: name is empty"),
     ("name,size,size\na,1,2\n", ":1: has 2 columns named 'size'"),
+    ("size (kg),who\n1,2\n", ":1: has no 'name' column"),
     ("size,who\n1,a\n", ":1: has no 'name' column"),
     ("name,size\n", ": has no rows"),
     ("\n", ": is empty"),
@@ -94,6 +95,12 @@ def test_thousands_separators_in_whole_numbers(tmp_path: Path) -> None:
     assert table.integers("a") == [1200]
     with pytest.raises(SpecError, match="can mean 1 or 1000"):
         table.integers("b")
+
+
+def test_a_single_column_of_sentences(tmp_path: Path) -> None:
+    texts = ["my text here", "well, text", "and so, on"]
+    (tmp_path / "t.csv").write_text("\n".join(["text", *texts]))
+    assert read_table(tmp_path / "t.csv", ["text"]).texts("text") == texts
 
 
 def test_json_typed_by_hand(tmp_path: Path) -> None:
