@@ -9,6 +9,7 @@
 # make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, and evals/gpu in small
 # make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
 #                   openssh-server, and root and iproute2 for links that are cut
+# make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
 
 PYTHON ?= python3
@@ -19,7 +20,7 @@ PIP_INSTALL := pip install -q --disable-pip-version-check
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
 
-.PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-cluster test-slurm clean
+.PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-cluster test-slurm test-pretrained clean
 
 install: .venv/installed
 
@@ -77,6 +78,13 @@ MINIMUM_TESTS := tests/integration/test_libraries.py tests/unit/test_cli_output.
 
 test-minimum: .venv-minimum/installed
 	.venv-minimum/bin/python -m pytest -m 'not docs and not browser' $(MINIMUM_TESTS)
+
+.venv/pretrained: .venv/installed
+	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[pretrained,datasets]'
+	@touch $@
+
+test-pretrained: .venv/pretrained
+	$(BIN)/python -m pytest -m pretrained tests/pretrained -rs
 
 test-slow: install
 	$(BIN)/python -m pytest -m slow

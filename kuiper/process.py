@@ -163,7 +163,7 @@ class Process:
             pool = self.pool
             optimizer = builder.optimizer(learner)
             learner = PooledLearner(learner, optimizer, pool.memories, pool.chunk_pipe, pool.sockets)
-        saved = builder.model_writer(learner.data, self.folder)
+        saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
         if not self.resume:
             if not self.attempt:

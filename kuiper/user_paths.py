@@ -19,6 +19,11 @@ def expanded(path: str) -> str:
     return os.path.expanduser(_VARIABLE.sub(lambda found: values[found[1] or found[2]], path))
 
 
+def is_path(name: str) -> bool:
+    """Tell a path from the name of a repository on the Hugging Face Hub."""
+    return name.startswith(("/", "~", "$", "."))
+
+
 def user_name() -> str:
     """Return the name of the current user, or the number: /etc/passwd of a container may not list the user."""
     try:

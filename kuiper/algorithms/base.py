@@ -446,7 +446,7 @@ def scores_of_nodes(job: JobParts, theta: torch.Tensor, values: list[float]) -> 
 def save_model(job: JobParts, step: int, theta: torch.Tensor, scores: Mapping[str, Any], source: str) -> None:
     """Write the model theta (d,) of an evaluation, if the job keeps it."""
     with job.recorder.phase("evaluate"):
-        job.saved.offer(step, step == job.steps, scores, source, lambda: job.learner.state(theta))
+        job.saved.offer(step, step == job.steps, scores, source, lambda: job.learner.state(theta, job.saved.saves))
 
 
 def digest(models: torch.Tensor) -> str:

@@ -73,4 +73,4 @@ def _collect_from(job: Job, host_run: HostRun) -> Collected:
 def _is_expected(name: str) -> bool:
     """Return False for a file that would lie outside its folder, or in that of another process."""
     parts = Path(name).parts
-    return ".." not in parts and (len(parts) == 1 or parts[:1] in (("wandb",), ("tensorboard",)))
+    return ".." not in parts and (len(parts) == 1 or parts[:1] in (("wandb",), ("tensorboard",), ("pretrained",)))

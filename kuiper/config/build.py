@@ -32,6 +32,9 @@ from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.saved import ModelWriter
 from kuiper.link.clock import Clock, VirtualClock, WallClock
+from kuiper.models.pretrained.export import Exporter
+from kuiper.models.pretrained.model import PRETRAINED
+from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.models.weights import load_weights
 from kuiper.optim import Optimizer, SplitOptimizer
 from kuiper.optim.model_optimizer import ModelOptimizer
@@ -182,10 +185,23 @@ class Builder:
         owner_n[honest], owner_n[byzantine] = np.arange(len(honest)), np.arange(len(byzantine)) % len(honest)
         return [parts[owner] for owner in owner_n]
 
+    @cached_property
+    def preprocessor(self) -> Preprocessor | None:
+        """The tokenizer or image processor of a pretrained model; None for any other model."""
+        model = self.conf["model"]
+        if model["_target_"] != PRETRAINED:
+            return None
+        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False))
+
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
         seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
-        data = as_dataset(call(self.conf["dataset"], self.factory("dataset"), {"seed": self.seed}))
+        group, extras = self.conf["dataset"], dict[str, Any]()
+        if self.preprocessor is not None:
+            extras |= {"preprocessor": self.preprocessor, "preprocess": self.preprocessor.image}
+        if group.get("_follows_task_"):
+            extras["targets"] = self.conf["task"]["_targets_"]
+        data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras))
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data
@@ -251,7 +267,7 @@ class Builder:
             load_weights(module, Path(weights["file"]), self.conf["init_from"])
         return module
 
-    def model_writer(self, data: Dataset, folder: Path) -> ModelWriter:
+    def model_writer(self, data: Dataset, folder: Path, module: torch.nn.Module | None = None) -> ModelWriter:
         """Return what writes the trained model to a folder; a cell of a study saves none unless the spec says so."""
         job, conf = self.config["job"], self.conf
         keep = conf.get("save_model") or ("none" if job.get("cell") else "last")
@@ -268,7 +284,8 @@ class Builder:
             "dataset": conf["dataset"]["_name_"],
             "unit": registry.unit(conf),
         }
-        return ModelWriter(folder, keep, about, self.task.leading)
+        exporter = Exporter(module, self.preprocessor, data.names) if self.preprocessor and module else None
+        return ModelWriter(folder, keep, about, self.task.leading, exporter)
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.conf.get("clip_grad_norm")

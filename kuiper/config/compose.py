@@ -20,6 +20,7 @@ from kuiper.config.bounds.rows import declared
 from kuiper.config.bounds.topology import read_edges
 from kuiper.config.choices import Catalogue, Choice
 from kuiper.config.metadata import CARRIED, MISSING
+from kuiper.config.named_files import resolve_named_files
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
@@ -107,6 +108,16 @@ def runs_here(spec: Spec, simulate: bool) -> bool:
 
 def _constant(value: str, *ignored: Any) -> str:
     return value
+
+
+def _merged(parameters: dict[str, Any], keys: dict[str, Key]) -> dict[str, Any]:
+    """Move a dotted parameter, such as `lora.r`, into the mapping that it belongs to."""
+    merged = dict(parameters)
+    for name in parameters:
+        outer, _, inner = str(name).partition(".")
+        if inner and outer in keys and keys[outer].kind == "mapping" and isinstance(merged.get(outer), dict | None):
+            merged[outer] = {**(merged.get(outer) or {}), inner: merged.pop(name)}
+    return merged
 
 
 class _Composer:
@@ -337,7 +348,7 @@ class _Composer:
             yield (name,), registry.as_list(value) if name == "pre_aggregator" else value
         for group, known in keys.items():
             choice = self.choice(group)
-            for name, value in () if choice.is_inline else choice.parameters.items():
+            for name, value in () if choice.is_inline else _merged(choice.parameters, known).items():
                 if name in known:
                     yield (group, name), value
                 else:
@@ -416,6 +427,7 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
+        resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)
         trackers = [conf["tracker"]] if isinstance(conf["tracker"], str) else conf["tracker"]

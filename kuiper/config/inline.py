@@ -18,7 +18,7 @@ _METADATA: dict[str, dict[str, Any]] = {
 }
 _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
-    "dataset": ("seed",),
+    "dataset": ("seed", "preprocessor", "preprocess"),
     "schedule": ("optimizer", "step", "steps"),
 }
 _IMPLIED = ("_partial_", "_convert_")

@@ -94,8 +94,11 @@ METADATA: dict[str, Key] = {
     "_inputs_": Key(
         "text",
         "inputs that a model takes (numbers where it says none), or that a dataset has (any where it says none)",
-        choices=("numbers", "tokens"),
+        choices=("numbers", "tokens", "raw"),
     ),
+    "_raw_": Key("bool", "true if a dataset has texts or images for the preprocessing of a pretrained model"),
+    "_follows_task_": Key("bool", "true if a dataset suits any task; its function gets the task's `targets`"),
+    "_requires_": Key("mapping", "optional library that a choice imports: the extra that installs it"),
     "_per_token_": Key("bool", "true if a model can only predict at each token, false if only once a text"),
     "_task_": Key("text", "task of a dataset; classification where it says none"),
     "_targets_": Key(
@@ -126,6 +129,7 @@ FOR_READERS = (
     "_default_",
     "_moved_",
     "_number_",
+    "_raw_",
     "_doc_",
     "_cost_",
     "_breakdown_",
@@ -180,7 +184,7 @@ def _inner(key: str, name: str, value: Any, conf: Mapping[str, Any]) -> str:
     """Return the problem of one entry of a mapping among the metadata, "" for none."""
     if key == "_also_":
         return "" if isinstance(value, dict) and value.keys() <= conf.keys() else f"is {schema.shown({name: value})}"
-    if key == "_diverges_with_":
+    if key in ("_diverges_with_", "_requires_"):
         return "" if isinstance(value, str) else f"is {schema.shown({name: value})}"
     known = {
         "_needs_": ("f", "plus"),

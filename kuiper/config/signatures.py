@@ -30,6 +30,7 @@ _OFFERED = {
     "pre_aggregator": ("generator", "state", "min_rows"),
     "attack": ("generator", "rule", "state", "n", "across"),
     "model": ("tokens", "per_token", "causal"),
+    "dataset": ("preprocessor", "preprocess"),
     "task": ("loss",),
     "topology": ("seed", "step"),
 }

@@ -93,9 +93,11 @@ def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 
 def inputs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The model takes numbers, or tokens, as the dataset has them, and predicts as often as the task asks."""
-    if conf["model"].get("_inline_"):  # only building it tells
+    if conf["model"].get("_inline_") or conf["model"].get("_inputs_") == "raw":  # only building it tells
         return
     takes, has = conf["model"].get("_inputs_", "numbers"), conf["dataset"].get("_inputs_")
+    if conf["dataset"].get("_follows_task_"):
+        has = has or ("tokens" if conf["dataset"].get("text") else None)
     per_token = conf["task"]["_targets_"] == "tokens"
     fits = [
         name
@@ -181,7 +183,7 @@ def engine(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def task(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """The dataset, the partition and the attack have the targets that the task learns."""
     name, targets, dataset = conf["task"]["_name_"], conf["task"]["_targets_"], conf["dataset"]
-    own = dataset.get("_task_", name if dataset.get("_inline_") else "classification")
+    own = dataset.get("_task_", name if dataset.get("_inline_") or dataset.get("_follows_task_") else "classification")
     found = registry.table("task").get(own, {}).get("_targets_", targets)
     if targets == "any":
         targets = found

@@ -61,6 +61,12 @@ def image_dataset(
     return file_dataset(root, sets, decoder, torch.from_numpy, "files", **attributes)
 
 
+def preprocessed(preprocess: Preprocess, pixels: np.ndarray) -> Tensor:
+    """Apply a pretrained model's preprocessing to uint8 images (n, c, h, w) with one or three channels."""
+    rgb = pixels.repeat(3 // pixels.shape[1], axis=1).transpose(0, 2, 3, 1)
+    return torch.stack([preprocess(Image.fromarray(image)) for image in rgb])
+
+
 class ImageDecoder(Decoder):
     """Decodes files, or their contents, in any format that Pillow reads.
 

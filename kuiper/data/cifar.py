@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 
 from kuiper.data._files import fetch
-from kuiper.data._images import Encoded, ImageDecoder
+from kuiper.data._images import Encoded, ImageDecoder, Preprocess, preprocessed
 from kuiper.data.arrays import ArraySource, assemble, parsed, to_int64
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset, as_names
@@ -86,6 +86,7 @@ def cifar10(
     *,
     normalize: Mapping[str, Any] | None = None,
     storage: str = "memory",
+    preprocess: Preprocess | None = None,
 ) -> Dataset:
     """50,000 + 10,000 colour photographs of 32 x 32 pixels, (N, 3, 32, 32), 10 classes.
 
@@ -105,12 +106,14 @@ def cifar10(
         augment: augmentations of each training batch.
         normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
         storage: auto, memory or mmap; see docs/data.md.
+        preprocess: a pretrained model's own, which replaces normalization.
 
     Raises:
         SpecError: the files are not there, cannot be fetched, cannot be read or are not the published
             ones; `root` is relative; an unknown augmentation.
     """
-    return _dataset(TEN, 10, data_folder(root), download, as_names(augment), Normalize.parse(normalize, 3), storage)
+    given = Normalize.parse(normalize, 3)
+    return _dataset(TEN, 10, data_folder(root), download, as_names(augment), given, storage, preprocess)
 
 
 def cifar100(
@@ -121,6 +124,7 @@ def cifar100(
     *,
     normalize: Mapping[str, Any] | None = None,
     storage: str = "memory",
+    preprocess: Preprocess | None = None,
 ) -> Dataset:
     """As CIFAR-10, with 100 classes of 500 + 100 images each (the fine labels).
 
@@ -131,12 +135,13 @@ def cifar100(
         augment: augmentations of each training batch.
         normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
         storage: auto, memory or mmap; see docs/data.md.
+        preprocess: a pretrained model's own, which replaces normalization.
 
     Raises:
         SpecError: as for `cifar10`.
     """
     given = Normalize.parse(normalize, 3)
-    return _dataset(HUNDRED, 100, data_folder(root), download, as_names(augment), given, storage)
+    return _dataset(HUNDRED, 100, data_folder(root), download, as_names(augment), given, storage, preprocess)
 
 
 @kept
@@ -148,6 +153,7 @@ def _dataset(
     augment: tuple[str, ...],
     normalize: Normalize | None,
     storage: str,
+    preprocess: Preprocess | None,
 ) -> Dataset:
     if published is TEN and not download and not _complete(folder, TEN) and (folder / _JPEG).is_file():
         entry = parsed(
@@ -157,9 +163,9 @@ def _dataset(
         _require(published, folder, download)
         files = [folder / published.folder / name for name, _ in published.train + published.test]
         entry = parsed(files, (folder, published.name), storage, partial(_read, published, folder))
-    convert = normalize or Normalize(*published.scale)
+    convert = partial(preprocessed, preprocess) if preprocess else normalize or Normalize(*published.scale)
     train, test = (
-        ArraySource(entry[part], to_int64(entry[f"{part}_labels"]), convert, entry.digest(part))
+        ArraySource(entry[part], to_int64(entry[f"{part}_labels"]), convert, entry.digest(part), bool(preprocess))
         for part in ("train", "test")
     )
     return assemble(train, test, storage, classes, augment=augment)

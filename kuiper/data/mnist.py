@@ -6,6 +6,7 @@ torchvision fetches the files. It does not read them: its import takes as long a
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +15,12 @@ import torch
 from torch import Tensor
 
 from kuiper.data._files import fetch
+from kuiper.data._images import Preprocess, preprocessed
+from kuiper.data.arrays import ArraySource
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
+from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.user_paths import data_folder
@@ -29,6 +33,7 @@ def mnist(
     augment: Sequence[str] = (),
     *,
     normalize: Mapping[str, Any] | None = None,
+    preprocess: Preprocess | None = None,
 ) -> Dataset:
     """Handwritten digits: 60,000 + 10,000 grey images of 28 x 28 pixels, (N, 1, 28, 28), 10 classes.
 
@@ -41,12 +46,13 @@ def mnist(
         download: fetch the files into `root` when they are not there.
         augment: augmentations of each training batch.
         normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
+        preprocess: a pretrained model's own, which replaces normalization.
 
     Raises:
         SpecError: the files are not there, cannot be fetched or cannot be read; `root` is
             relative; an unknown augmentation.
     """
-    return _load("MNIST", 10, data_folder(root), download, as_names(augment), 0.1307, 0.3081, normalize)
+    return _load("MNIST", 10, data_folder(root), download, as_names(augment), 0.1307, 0.3081, normalize, preprocess)
 
 
 def fashion_mnist(
@@ -56,6 +62,7 @@ def fashion_mnist(
     augment: Sequence[str] = (),
     *,
     normalize: Mapping[str, Any] | None = None,
+    preprocess: Preprocess | None = None,
 ) -> Dataset:
     """Articles of clothing in MNIST's format (Xiao, Rasul & Vollgraf 2017), and harder: (N, 1, 28, 28).
 
@@ -67,11 +74,14 @@ def fashion_mnist(
         download: fetch the files into `root` when they are not there.
         augment: augmentations of each training batch.
         normalize: {mean, std} of pixels in [0, 1], used instead of the published ones.
+        preprocess: a pretrained model's own, which replaces normalization.
 
     Raises:
         SpecError: as for `mnist`.
     """
-    return _load("FashionMNIST", 30, data_folder(root), download, as_names(augment), 0.2860, 0.3530, normalize)
+    return _load(
+        "FashionMNIST", 30, data_folder(root), download, as_names(augment), 0.2860, 0.3530, normalize, preprocess
+    )
 
 
 def _load(
@@ -83,6 +93,7 @@ def _load(
     mean: float,
     deviation: float,
     normalize: Mapping[str, Any] | None,
+    preprocess: Preprocess | None,
 ) -> Dataset:
     """`name`: torchvision's, of the class and of the folder."""
     if given := Normalize.parse(normalize, 1):
@@ -98,6 +109,13 @@ def _load(
         source = getattr(import_torchvision().datasets, name)
         fetch(folder, f"{name}/raw", lambda: _complete(folder, name),
               lambda into: source(into, download=True))  # fmt: skip
+    if preprocess is not None:
+        pixels = (_read(folder, name, train, 0.0, 1 / 255) for train in (True, False))
+        first, second = (
+            ArraySource(x.round().byte().numpy(), y, partial(preprocessed, preprocess), digest_of(x), threaded=True)
+            for x, y in pixels
+        )
+        return Dataset.from_sources(first, second, 10, augment=augment)
     train, test = (_read(folder, name, train, mean, deviation) for train in (True, False))
     return Dataset(*train, *test, classes=10, augment=augment)
 

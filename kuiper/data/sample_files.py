@@ -66,12 +66,14 @@ class FileSet:
         names: paths relative to the dataset's folder, which are the same on every host.
         labels: (N,) int64.
         title: of the set in messages.
+        state: replaces `file_state(files)`, for samples that are not files of their own.
     """
 
     files: Sequence[str | Path]
     names: Sequence[str]
     labels: Tensor
     title: str
+    state: tuple[str, str] | None = None
 
 
 class DecodedFiles:
@@ -113,7 +115,7 @@ def file_dataset(
     # The pass for the statistics decodes everything anyway, so small samples are kept.
     small = convert is None and values <= _MAPPED_SAMPLE and total <= _MAPPED_TOTAL
     mapped = storage == "mmap" or (storage == "auto" and small)
-    sizes, states = zip(*(file_state(each.files) for each in sets), strict=True)
+    sizes, states = zip(*(each.state or file_state(each.files) for each in sets), strict=True)
     entry = Entry()
     if mapped or convert is None:
         build = partial(_scan, sets, decoder, mapped, convert is None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -11,6 +12,7 @@ from itertools import chain
 import numpy as np
 
 from kuiper.errors import SpecError
+from kuiper.files.records import read_json
 from kuiper.models._shapes import PADDING
 from kuiper.user_paths import in_full
 
@@ -18,6 +20,8 @@ UNKNOWN, MASK = 1, 2
 """Behind `PADDING`, 0, the other tokens that every vocabulary begins with: a word that it has not, a hidden word."""
 SPECIAL = 3
 _WORD = re.compile(r"\w+|[^\w\s]")
+# A tokenizer.json may ask to truncate or pad every text to one length. Here a text can be a whole file.
+_WHOLE_TEXTS = {"truncation": None, "padding": None}
 
 
 class Vocabulary:
@@ -28,7 +32,8 @@ class Vocabulary:
     """
 
     def __init__(self, words: Iterable[str]) -> None:
-        self._number = {word: number for number, word in enumerate(words, SPECIAL)}
+        self.words = list(words)
+        self._number = {word: number for number, word in enumerate(self.words, SPECIAL)}
         self.size = SPECIAL + len(self._number)
 
     @classmethod
@@ -47,6 +52,7 @@ class Tokenizer:
 
     Attributes:
         size: number of tokens, the special ones included.
+        definition: the tokenizer as JSON.
 
     Raises:
         SpecError: the library is not installed, the path is relative, or the file is no tokenizer.
@@ -62,7 +68,9 @@ class Tokenizer:
                 "pip install tokenizers on every host, or leave the tokenizer out for a vocabulary of the data",
             ) from error
         try:
-            self._tokenizer = library.Tokenizer.from_file(str(file)).compile()
+            self.definition = json.dumps(read_json(file) | _WHOLE_TEXTS)
+            tokenizer = library.Tokenizer.from_str(self.definition)
+            self._tokenizer = tokenizer.compile() if hasattr(tokenizer, "compile") else tokenizer  # from version 1.0
         except Exception as error:  # the library raises nothing more special
             raise SpecError(f"dataset.tokenizer: {file} cannot be read: {error}", "give a tokenizer.json") from error
         self.size = SPECIAL + 1 + max(self._tokenizer.get_vocab().values())

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
-import numpy as np
-import torch
-from torch import Tensor
-
-from kuiper.data.dataset import IGNORED, Dataset
-from kuiper.data.masking import hide
-from kuiper.data.tokens import Tokenizer, Vocabulary, padded
+from kuiper.data.arrays import assemble, parsed
+from kuiper.data.cache import Entry
+from kuiper.data.dataset import Dataset
+from kuiper.data.language_targets import LanguageTargets
+from kuiper.data.masking import FixedMasks
+from kuiper.data.token_blocks import FramedBlocks, TokenBlocks, store_tokens
+from kuiper.data.tokens import Tokenizer, Vocabulary
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key
 from kuiper.files.text import read_text, visible_files
-from kuiper.models._shapes import PADDING
+from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.user_paths import in_full
 
 
@@ -26,6 +27,9 @@ def user_texts(
     length: int = 64,
     words: int = 10_000,
     tokenizer: str | None = None,
+    *,
+    storage: str = "memory",
+    preprocessor: Preprocessor | None = None,
 ) -> Dataset:
     """Texts `root/{train,test}/*`, a file for each user, as int64 (N, length) tokens for the task language.
 
@@ -40,6 +44,8 @@ def user_texts(
         length: tokens of a block.
         words: of the vocabulary, the most frequent ones of the training set.
         tokenizer: path of a `tokenizer.json`, in place of such a vocabulary; needs the library tokenizers.
+        storage: auto, memory or mmap; see docs/data.md.
+        preprocessor: of a pretrained model, whose tokenizer is then used.
 
     Raises:
         SpecError: a folder has no file, a file is no text, or the tokenizer cannot be used; a path is relative; what to
@@ -48,49 +54,39 @@ def user_texts(
     if predict not in ("masked", "next"):
         raise SpecError(f"dataset.predict: {predict!r} is not known", "choose masked or next")
     folder = in_full("root", root)
-    train, test = _texts(folder / "train"), _texts(folder / "test")
-    vocabulary = Vocabulary.of(train, words) if tokenizer is None else Tokenizer(tokenizer)
-    shift = int(predict == "next")
-    (train_x, train_y, clients), (test_x, test_y, _) = (
-        _blocks([np.array(vocabulary.encode(text), np.int32) for text in texts], length, shift)
-        for texts in (train, test)
-    )
-    if not shift:
-        test_x, test_y = hide(test_x, test_y, masked, vocabulary.size, seed, 0, 0)
-    return Dataset(
-        train_x,
-        train_y,
-        test_x,
-        test_y,
-        classes=vocabulary.size,
-        masked=0.0 if shift else masked,
-        train_clients=clients,
-    )
+    files = {part: _files(folder / part) for part in ("train", "test")}
+    given = preprocessor or (None if tokenizer is None else Tokenizer(tokenizer))
+    if preprocessor:
+        preprocessor.check_length(length)
+
+    def tokenize(entry: Entry) -> None:
+        vocabulary = given or Vocabulary.of(_texts(files["train"]), words)
+        entry.values["size"] = vocabulary.size
+        for part, paths in files.items():
+            store_tokens(entry, part, map(vocabulary.encode, _texts(paths)))
+
+    settings = folder, (given.definition, given.size) if given else words
+    entry = parsed([*files["train"], *files["test"]], settings, storage, tokenize)
+    size, shift = entry.values["size"], int(predict == "next")
+    masked = 0.0 if shift else masked
+    if preprocessor:
+        framed = [FramedBlocks(entry, part, length, preprocessor) for part in files]
+        first, second = (LanguageTargets(one, masked, size, seed, one is framed[1], preprocessor) for one in framed)
+        return Dataset.from_sources(first, second, size, tokens=size, train_clients=framed[0].owners)
+    train, test = (TokenBlocks(entry, part, length, shift) for part in files)
+    scored = test if shift else FixedMasks(test, masked, size, seed)
+    return assemble(train, scored, storage, size, tokens=size, masked=masked, train_clients=train.owners)
 
 
-def _texts(folder: Path) -> list[str]:
-    """Read all files of a folder but hidden ones, in the order of their names."""
+def _files(folder: Path) -> list[Path]:
+    """Return all files of a folder but hidden ones, in the order of their names."""
     with for_key("dataset.root"):
-        texts = [read_text(path, replace=True) for path in visible_files(folder)]
-    if not texts:
+        files = visible_files(folder)
+    if not files:
         raise SpecError(f"dataset.root: {folder} has no file", "put one text file for each user there")
-    return texts
+    return files
 
 
-def _blocks(users: list[np.ndarray], length: int, shift: int) -> tuple[Tensor, Tensor, Tensor]:
-    """Cut the tokens of each user into blocks.
-
-    Args:
-        shift: the target of a token is the one so many places behind it.
-
-    Returns:
-        inputs and targets, int64 (N, length), and the user (N,) of each block. Users without a target have none.
-    """
-    inputs, targets, owners = [], [], []
-    for user, tokens in enumerate(users):
-        for start in range(0, len(tokens) - shift, length):
-            inputs.append(tokens[start : start + length])
-            targets.append(tokens[start + shift : start + shift + length])
-            owners.append(user)
-    x, y = padded(inputs, length), padded(targets, length)
-    return torch.from_numpy(x), torch.from_numpy(np.where(y == PADDING, IGNORED, y)), torch.tensor(owners)
+def _texts(files: list[Path]) -> Iterator[str]:
+    with for_key("dataset.root"):
+        yield from (read_text(path, replace=True) for path in files)

@@ -173,12 +173,13 @@ class Learner:
         part, index = local_samples(self.data, self.batches, nodes)
         return part, evaluate_nodes(self.model, theta, self.data, self._trusted, part, index, self.batches.seed)
 
-    def state(self, theta: torch.Tensor) -> dict[str, torch.Tensor]:
+    def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> dict[str, torch.Tensor]:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""
         put(self.model, theta, self.data, self._trusted)
         state = {
             name: each.detach().cpu().clone(memory_format=torch.contiguous_format)
             for name, each in self.model.module.state_dict().items()
+            if wanted is None or wanted(name)
         }
         for name in state:
             kept = name in self.model.frozen or name in self.model.statistics

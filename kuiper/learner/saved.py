@@ -6,17 +6,25 @@ Nothing in either file is run. `load` builds only what is in a known module, or 
 from __future__ import annotations
 
 import json
+import shutil
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import torch
+from safetensors import SafetensorError
 from safetensors.torch import load_file, save
 
 from kuiper.compat import formats
-from kuiper.config.instantiate import factory, offer
-from kuiper.errors import RecordError
-from kuiper.record.atomic import write_bytes, write_json
+from kuiper.config.instantiate import call, factory
+from kuiper.config.targets import mentioned
+from kuiper.errors import RecordError, SpecError
+from kuiper.models import pretrained
+from kuiper.models.pretrained.checkpoint import Checkpoint
+from kuiper.models.pretrained.export import Exporter, load_export
+from kuiper.models.pretrained.model import PRETRAINED
+from kuiper.record.atomic import REMEDY, write_bytes, write_json
 from kuiper.record.plain import finite, plain
 from kuiper.score import ACCURACY, Score
 
@@ -24,6 +32,10 @@ WEIGHTS, ABOUT = "model.safetensors", "model.json"
 FORMAT = formats.VERSIONS[ABOUT]
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
+EXPORT = "pretrained"
+"""Folder beside the two files that holds a pretrained model in the format of transformers or peft."""
+REMOTE_CODE = "transformers_modules."
+"""The package into which transformers imports the code that comes with a model."""
 
 
 class ModelWriter:
@@ -36,6 +48,7 @@ class ModelWriter:
         keep: 'last', 'best' or 'none'.
         about: how the module is built: `model`, `shape`, `classes`, `offered`, and more for people.
         score: the one that leads.
+        exporter: of a pretrained model.
     """
 
     def __init__(
@@ -44,12 +57,18 @@ class ModelWriter:
         keep: str = "none",
         about: Mapping[str, Any] | None = None,
         score: Score = ACCURACY,
+        exporter: Exporter | None = None,
     ) -> None:
         self._folder = folder or Path()
         self.keep = keep
         self._about = dict(about or {})
         self._score = score
         self._best: float | None = None
+        self._exporter = exporter
+
+    def saves(self, name: str) -> bool:
+        """Tell whether a tensor of the state dict is saved."""
+        return self._exporter is None or self._exporter.saves(name)
 
     def offer(
         self,
@@ -66,7 +85,7 @@ class ModelWriter:
             last: True after the last step.
             scores: of this model.
             source: the node, or nodes, that it is of.
-            state: returns its parameters and buffers by name; called only if it is written.
+            state: puts it into the module and returns its tensors by name; called only if it is written.
 
         Raises:
             RecordError: it cannot be written.
@@ -82,6 +101,8 @@ class ModelWriter:
         elif self.keep == "none" or not last:
             return
         write_bytes(self._folder / WEIGHTS, save(state()))
+        if self._exporter is not None:
+            _export(self._exporter, self._folder / EXPORT)
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         write_json(self._folder / ABOUT, finite(plain({"format": FORMAT, **about})))
 
@@ -120,17 +141,48 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
     try:
         group, shape = dict(about["model"]), tuple(int(side) for side in about["shape"])
         offered, classes = dict(about["offered"]), int(about["classes"])
+        if group["_target_"] == PRETRAINED:
+            return _load_pretrained(folder / EXPORT, group, offered, allow)
+        if any(str(target).startswith(pretrained.__name__) for target in mentioned(group)):
+            raise ValueError("it names a loader, which could run a model's own code")
         make = factory(group, allow, BUILDS)
     except (KeyError, TypeError, ValueError) as error:
         raise _damaged(folder / ABOUT, f"{type(error).__name__}: {error}") from error
     with torch.random.fork_rng(devices=[]):  # initial weights are drawn, and the caller's draws stay as they are
-        module = offer(make, shape, classes, **offered)
+        module = call(group, make, {"shape": shape, "classes": classes}, **offered)
     try:
         module.load_state_dict(load_file(folder / WEIGHTS))
     except Exception as error:  # safetensors' own is nothing more special
         raise _damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
     built: torch.nn.Module = module.eval()
     return built
+
+
+def _export(exporter: Exporter, folder: Path) -> None:
+    """Write to a temporary folder first, so that no reader finds half a file."""
+    try:
+        folder.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=f".{folder.name}-", dir=folder.parent) as partial:
+            exporter.write(Path(partial))
+            for file in Path(partial).iterdir():
+                if file.is_dir():  # further chat templates
+                    shutil.rmtree(folder / file.name, ignore_errors=True)
+                file.replace(folder / file.name)
+    except (OSError, SafetensorError) as error:
+        raise RecordError(f"cannot write {folder}: {error}", REMEDY) from error
+
+
+def _load_pretrained(
+    folder: Path, group: Mapping[str, Any], offered: Mapping[str, Any], allow: Sequence[str]
+) -> torch.nn.Module:
+    base = Checkpoint(group["name"], group.get("revision"), bool(group.get("trust_remote_code")))
+    if base.trust_remote_code and not REMOTE_CODE.startswith(tuple(allow)):
+        raise SpecError(f"{base.name} runs its own Python code", f"if you trust it, pass allow=[{REMOTE_CODE!r}]")
+    try:
+        with torch.random.fork_rng(devices=[]):
+            return load_export(folder, base, offered["per_token"], offered["causal"]).eval()
+    except (OSError, ValueError, RuntimeError, SafetensorError) as error:
+        raise _damaged(folder, str(error).partition("\n")[0]) from error
 
 
 def _read(path: Path) -> dict[str, Any]:

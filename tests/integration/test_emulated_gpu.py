@@ -51,6 +51,8 @@ def jobs() -> Iterator[tuple[str, Conf]]:
                 if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
                     yield f"{kind}-{group}-{choice}", conf | {group: choice}
     for model, about in registry.table("model").items():
+        if "_requires_" in about:  # needs an extra, and files
+            continue
         texts = TAGGED if model == "bag_of_words" else MASKED
         yield f"model-{model}", (texts if about.get("_inputs_") == "tokens" else IMAGES) | {"model": model}
     for model in ("lstm", "transformer"):

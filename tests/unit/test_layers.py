@@ -48,11 +48,11 @@ LAYERS: dict[str, str] = {
     "optim": _MATHS,
     "models": f"{_MATHS} user_paths",
     "tasks": f"{_MATHS} score data",
-    "data": f"{_MATHS} files plain_pickle user_paths models._torchvision models._shapes",  # how to import torchvision; what models pass over
+    "data": f"{_MATHS} files plain_pickle user_paths models._torchvision models._shapes models.pretrained.preprocessor",  # how to import torchvision; what models pass over
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
     "link": f"{_MATHS} certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks attacks.adversary aggregation.sums",  # and on labels
-    "learner.saved": "errors score config.instantiate record.atomic record.plain",
+    "learner.saved": "errors score models.pretrained config.targets config.instantiate record.atomic record.plain",
     "record": "errors phases plain_pickle score",
     "record.inputs": "user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",

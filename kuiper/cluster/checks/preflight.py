@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import traces
 from kuiper.cluster.checks.clients import client_problems
+from kuiper.cluster.checks.libraries import missing_libraries
 from kuiper.cluster.remote.datasets import first_missing
 from kuiper.cluster.runs.paths import absolute
 from kuiper.config.public_data import download_command
@@ -42,6 +43,7 @@ def preflight(spec: Spec, config: Mapping[str, Any]) -> None:
     """
     problems = [
         *log_path_problems(spec, len(config["processes"])),
+        *missing_libraries(spec, config),
         *_data_files(spec, config),
         *_traces(spec, config),
     ]

@@ -44,7 +44,7 @@ def paths_of(entry: str | Sequence[str]) -> Sequence[str]:
 def first_missing(place: str, entry: str | Sequence[str]) -> str:
     """Return the first path of an entry that is not there, or the folder that should have it; "" if all are there."""
     for path in paths_of(entry):
-        base = path[: -len(EACH)] if path.endswith(EACH) else path
+        base = expanded(path[: -len(EACH)] if path.endswith(EACH) else path)
         for each in (os.path.dirname(base), base) if path != entry else (base,):
             if each and not os.path.exists(os.path.normpath(os.path.join(place, each))):
                 return each
@@ -61,7 +61,7 @@ def files_of_entry(
     for path in entry:
         below = class_folders(place, path[: -len(EACH)]) if path.endswith(EACH) else [path]
         for each in below:
-            files = files_of(os.path.join(place, each), suffixes, deadline)
+            files = files_of(os.path.join(place, expanded(each)), suffixes, deadline)
             if not files:
                 raise OSError(f"{each} has no file that the data set reads")
             found += [(composed(os.path.join(each, name)), file, size) for name, file, size in files]
@@ -174,7 +174,7 @@ def main(words: list[str]) -> int:
     missing = [first_missing(place, entry) for entry in order["files"]]
     there = [entry for entry, lost in zip(order["files"], missing) if not lost]
     looked = [os.path.normpath(os.path.join(place, lost)) for lost in missing]
-    at = [os.path.normpath(os.path.join(place, path)) for entry in there[:1] for path in paths_of(entry)]
+    at = [os.path.normpath(os.path.join(place, expanded(path))) for entry in there[:1] for path in paths_of(entry)]
     files: list[tuple[str, str, int]] = []
     digest, unreadable = "", ""
     try:

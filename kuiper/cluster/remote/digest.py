@@ -9,7 +9,7 @@ import os
 
 from .names import PRIVATE
 
-COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*"
+COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*", "pretrained/**"
 """Files of a process that are brought to the submitter; what wandb has uploaded is not among them."""
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.config import sizes
 from kuiper.config.bounds import attackers, collective, compressor, memory, processes, rule, run, servers, topology
+from kuiper.config.pretrained import check_pretrained
 from kuiper.registry import SERVERS
 from kuiper.spec.schema import LENGTHS
 
@@ -53,6 +54,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"init_from"}, run.weights),
         ({"scores", "task"}, run.scores),
         ({"optimizer"}, run.partners),
+        ({"model", "dataset"}, check_pretrained),
         *sizes.CHECKS,
         *memory.CHECKS,
     ):

@@ -1,6 +1,7 @@
 _target_: kuiper.data.client_images.femnist
 _doc_: grayscale images listed in root/client_data_mapping/{train,test}.csv; for LEAF's JSON files use leaf
 _source_: Lai et al. 2022
+_raw_: true
 _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}
 _shape_: [channels, size, size]
 _files_: {root: [[client_data_mapping/train.csv, client_data_mapping/test.csv], [train.csv, test.csv]]}

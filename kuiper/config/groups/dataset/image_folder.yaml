@@ -1,5 +1,6 @@
 _target_: kuiper.data.image_folder.image_folder
 _doc_: images in root/train/<class>/ and root/test/<class>/, cropped and resized to size x size
+_raw_: true
 _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}
 _shape_: [3, size, size]
 _files_: {root: [["train/*", "test/*"]]}

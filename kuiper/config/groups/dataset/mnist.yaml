@@ -1,5 +1,6 @@
 _target_: kuiper.data.mnist.mnist
 _doc_: 70,000 handwritten digits of 28x28 pixels, read from root
+_raw_: true
 _choices_: {augment: [random_crop, random_flip]}
 _samples_: {plus: 60000}
 _shape_: [1, 28, 28]

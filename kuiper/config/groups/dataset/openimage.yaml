@@ -1,6 +1,7 @@
 _target_: kuiper.data.client_images.openimage
 _doc_: photographs in root/{train,test}, named ID__TAG.jpg or listed in CSV files
 _source_: Lai et al. 2021
+_raw_: true
 _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}
 _shape_: [3, size, size]
 _files_: {root: [[train, test, classTags], [train, test, client_data_mapping]]}

@@ -3,7 +3,8 @@ _doc_: texts in root/{train,test}, one file for each user (Reddit, StackOverflow
 _source_: Lai et al. 2021
 _task_: language
 _inputs_: tokens
-_choices_: {predict: [masked, next]}
+_raw_: true
+_choices_: {storage: [auto, memory, mmap], predict: [masked, next]}
 _shape_: [length]
 _files_: {root: [[train, test]]}
 _types_: {root: str, tokenizer: str}
@@ -21,3 +22,5 @@ length: 64
 words: 10000
 # a tokenizer.json, in full, in its place; needs pip install tokenizers
 tokenizer: null
+# memory: load all samples; mmap: memory-map them; auto: choose by size
+storage: auto

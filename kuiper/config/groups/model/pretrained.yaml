@@ -1,0 +1,22 @@
+_target_: kuiper.models.pretrained.model.pretrained
+_doc_: a text or image model of transformers or timm, from the Hugging Face Hub or a folder; optionally with LoRA
+_source_: Wolf et al. 2020; Hu et al. 2022
+_engine_: sequential
+_inputs_: raw
+_requires_: {transformers: pretrained, peft: pretrained, timm: pretrained}
+_losses_: [cross_entropy, mse, bce]
+_types_: {name: str, revision: str, lora: dict}
+# a repository on the Hub, or the absolute path of a folder
+name: ???
+# a branch, tag or commit of the repository
+revision: null
+# false: the architecture and the tokenizer, with random weights
+weights: true
+# values that replace those of the model's config.json
+config: {}
+# patterns of parameter names that are not trained; '!pattern' exempts
+freeze: []
+# {r: 8, alpha: 8, dropout: 0, targets: [...]}: train a LoRA adapter and the head only
+lora: null
+# run Python code that comes with the model
+trust_remote_code: false

@@ -1,0 +1,1 @@
+"""Datasets with named columns: CSV, Parquet and JSON Lines files, and Hugging Face datasets."""

@@ -1,0 +1,72 @@
+"""`dataset: table`: a training and a test file in CSV, Parquet or JSON Lines."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from kuiper.data.dataset import Dataset
+from kuiper.data.table.options import Options
+from kuiper.data.table.samples import to_dataset
+from kuiper.data.table.store import Store
+from kuiper.files.messages import for_key, quote, warnings_to
+from kuiper.files.numerals import is_number
+from kuiper.files.table import Columns, Table, read_batches
+from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.user_paths import data_folder, expanded
+
+log = logging.getLogger(__name__)
+
+
+def table(
+    seed: int,
+    train: str,
+    test: str,
+    root: str | None = None,
+    preprocessor: Preprocessor | None = None,
+    targets: str = "classes",
+    **columns: Any,
+) -> Dataset:
+    """Read texts or numeric features, with their labels and clients, from two tables.
+
+    Args:
+        seed: of the job, which keys masked tokens.
+        train, test: the files, absolute or relative to `root`.
+        root: absolute or starting with `~`; None is $KUIPER_DATA, or else `~/.cache/kuiper/data`.
+        preprocessor: of the job's pretrained model, if it has one.
+        targets, columns: see `Options`.
+
+    Raises:
+        SpecError: a file cannot be read, lacks a column or has an invalid cell; the test set has an unknown class.
+    """
+    options = Options(targets=targets, **columns)
+    train_file, test_file = (data_folder(root) / expanded(name) for name in (train, test))
+    with for_key("dataset.train"):
+        layout = options.layout(partial(_other_columns, train_file))
+        first = Store(read_batches(train_file, layout.columns), layout, [train_file], options.storage)
+    with for_key("dataset.test"):
+        if options.client:
+            without = layout.without_client()
+            if options.client not in _first_row(test_file, Columns(without.columns, optional=[options.client])):
+                layout = without
+        second = Store(read_batches(test_file, layout.columns), layout, [test_file], options.storage)
+    return to_dataset(first, second, options, seed, preprocessor)
+
+
+def _first_row(file: Path, columns: Columns) -> Table:
+    with warnings_to(log.debug):  # reading the whole file reports them
+        return next(read_batches(file, columns, rows=1))
+
+
+def _other_columns(file: Path, known: list[str]) -> list[str]:
+    row = _first_row(file, Columns(known, others=True))
+    others = [name for name in row.columns if name not in known]
+    for name in others:
+        cell = row.columns[name][0]
+        if isinstance(cell, str) and cell.strip() and not is_number(cell):
+            remedy = f"set `text: {name}` if it is the input, or list the numeric columns under `features`"
+            raise row.error(0, name, "but a feature must be a number", remedy)
+    log.info("dataset: %d feature columns: %s", len(others), quote(others, 300))
+    return others

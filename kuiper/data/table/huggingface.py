@@ -1,0 +1,135 @@
+"""`dataset: huggingface`: two splits of a dataset of the `datasets` library, from the Hub or a folder."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.table.images import arrow_files, image_column
+from kuiper.data.table.options import Options
+from kuiper.data.table.samples import targets_of, to_dataset
+from kuiper.data.table.store import Layout, Store
+from kuiper.errors import SpecError
+from kuiper.files.cells import Origin, Table
+from kuiper.files.columns import is_unnamed
+from kuiper.files.messages import FileError, for_key
+from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.user_paths import in_full, is_path
+
+_ROWS = 1024  # converted at once
+_NUMERIC = ("int", "uint", "float", "bool", "decimal")
+
+
+def huggingface(
+    seed: int,
+    name: str,
+    subset: str | None = None,
+    revision: str | None = None,
+    train: str = "train",
+    test: str = "test",
+    size: int = 32,
+    normalize: Mapping[str, Any] | None = None,
+    augment: Sequence[str] = (),
+    preprocessor: Preprocessor | None = None,
+    targets: str = "classes",
+    **columns: Any,
+) -> Dataset:
+    """Read texts, images or numeric features, with their labels and clients.
+
+    Args:
+        seed: of the job, which keys masked tokens.
+        name: repository on the Hub, a folder of data files, or a folder that `DatasetDict.save_to_disk` wrote.
+        subset, revision: configuration of the dataset, and version of its repository.
+        train, test: names of the splits.
+        size, normalize, augment: for images, as in `image_folder`.
+        preprocessor: of the job's pretrained model, if it has one.
+        targets, columns: see `Options`. A `ClassLabel` column keeps its class numbers.
+
+    Raises:
+        SpecError: the library is missing, the dataset cannot be loaded, or a split, column or cell is invalid.
+    """
+    options, splits = Options(targets=targets, **columns), _open(name, subset, revision)
+    if (augment or normalize) and not options.image:
+        raise SpecError("dataset.image: is missing, and `augment` and `normalize` are for images", "remove them")
+    parts = {"train": train, "test": test}
+    for key, split in parts.items():
+        if split not in splits or not len(splits[split]):
+            raise SpecError(f"dataset.{key}: {name} has no rows in a split {split!r}", f"it has {', '.join(splits)}")
+    features = splits[train].features
+    if not options.classes:
+        options = replace(options, classes=getattr(features.get(options.label), "names", ()))
+    layout = options.layout(lambda known: _numeric_columns(features, known))
+    stores = []
+    for key, split in parts.items():
+        if key == "test" and options.client not in splits[split].features:
+            layout = layout.without_client()
+        with for_key(f"dataset.{key}"):
+            stores.append(_store(splits[split], f"{name} ({split})", layout, options))
+    if not options.image:
+        return to_dataset(stores[0], stores[1], options, seed, preprocessor)
+    train_y, test_y, attributes = targets_of(stores[0], stores[1], options)
+    attributes |= {"normalize": normalize, "storage": options.storage, "augment": as_names(augment)}
+    both, preprocess = (splits[train], splits[test]), preprocessor.image if preprocessor else None
+    identity = f"{name} {subset} {train} {test}"
+    return image_column(identity, both, (train_y, test_y), options.image, size, preprocess, **attributes)
+
+
+def _open(name: str, subset: str | None, revision: str | None) -> Any:
+    """Return the splits by name; their Arrow files are memory-mapped."""
+    try:
+        datasets = importlib.import_module("datasets")
+    except ImportError as error:
+        remedy = "run `pip install -e '.[datasets]'` in the clone, or `pip install datasets`, on every host"
+        raise SpecError(f"dataset: huggingface needs the library datasets: {error}", remedy) from error
+    folder = in_full("name", name) if is_path(name) else None
+    if folder and not folder.is_dir():
+        raise SpecError(f"dataset.name: there is no folder {folder}", "for single files, choose `dataset: table`")
+    if folder and (folder / "state.json").exists():
+        raise SpecError(f"dataset.name: {folder} holds only one split", "save the result of `train_test_split()`")
+    datasets.disable_progress_bars()
+    try:
+        if folder and (folder / "dataset_dict.json").exists():
+            return datasets.load_from_disk(str(folder))
+        return datasets.load_dataset(str(folder or name), subset, revision=revision)
+    except Exception as error:  # the Hub client, Arrow and the builders share no base class
+        reason = " ".join(f"{error} {error.__cause__ or ''}".split())[:400]
+        remedy = "check the name, `subset` and the network; write a folder as an absolute path"
+        raise SpecError(f"dataset.name: cannot load {name!r}: {reason}", remedy) from error
+
+
+def _numeric_columns(features: Any, known: list[str]) -> list[str]:
+    others = [name for name in features if name not in known and not is_unnamed(name)]
+    for name in others:
+        if not getattr(getattr(features[name], "feature", features[name]), "dtype", "").startswith(_NUMERIC):
+            raise SpecError(
+                f"dataset.features: no input column is named, and {name!r} is not numeric",
+                f"set `text`, `image` or `features`; the columns are {', '.join(features)}",
+            )
+    return others
+
+
+def _store(split: Any, location: str, layout: Layout, options: Options) -> Store:
+    for column in filter(None, (*layout.columns, options.image)):
+        if column not in split.features:
+            raise FileError(location, f"has no column {column!r}", f"its columns are {', '.join(split.features)}")
+    used = split.with_format(None).select_columns(list(dict.fromkeys(layout.columns)))
+    return Store(_batches(used, location, layout), layout, arrow_files(split), options.storage)
+
+
+def _batches(split: Any, location: str, layout: Layout) -> Iterator[Table]:
+    """Yield the rows, with names in place of class numbers: two splits may number their classes differently."""
+    origin = Origin(location, has_lines=False)
+    named = {each: split.features[each] for each in layout.categories.values()}
+    for start in range(0, len(split), _ROWS):
+        batch = Table(origin, split[start : start + _ROWS], range(start + 1, min(start + _ROWS, len(split)) + 1))
+        for column, feature in named.items():
+            if hasattr(feature, "names"):
+                for row, number in enumerate(batch.columns[column]):
+                    if number is None or number < 0:
+                        remedy = "choose a labeled split, such as `test: validation`"
+                        raise batch.error(row, column, "which marks an unlabeled row", remedy)
+                batch.columns[column] = [feature.names[number] for number in batch.columns[column]]
+        yield batch

@@ -1,0 +1,91 @@
+"""A trained model in the format of transformers or peft, which loads without kuiper."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from kuiper.models.pretrained.checkpoint import Checkpoint, library, quiet
+from kuiper.models.pretrained.model import auto_class_of, load_checkpoint
+from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.models.pretrained.tuning import in_adapter
+
+BASE_CONFIG = "base_config.json"
+"""The configuration of an adapter's base model. As config.json it would make the folder look like a whole model."""
+
+
+class Exporter:
+    """Writes a model or its adapter, with the tokenizer or image processor and the class names.
+
+    Args:
+        module: as `pretrained` returned it.
+        preprocessor: of that model.
+        names: of the classes; () if they are only numbered.
+    """
+
+    def __init__(self, module: Any, preprocessor: Preprocessor, names: Sequence[str] = ()) -> None:
+        self._module, self._preprocessor, self._names = module, preprocessor, names
+        self._adapter = hasattr(module, "peft_config")
+
+    def saves(self, name: str) -> bool:
+        """Tell whether a tensor of the state dict is saved; those of an adapter's base model are not."""
+        return not self._adapter or in_adapter(name)
+
+    def write(self, folder: Path) -> None:
+        """Write the module with its current weights."""
+        module, preprocessor = self._module, self._preprocessor
+        if self._names:
+            module.config.id2label = dict(enumerate(self._names))
+            module.config.label2id = {name: number for number, name in enumerate(self._names)}
+        # Trained tensors are views of one vector, which safetensors would take for tied weights.
+        copies: dict[int, Tensor] = {}
+        state = module.state_dict(keep_vars=True)
+        for name in filter(self.saves, state):
+            tensor = state[name]
+            if id(tensor) not in copies:
+                copies[id(tensor)] = tensor.detach().cpu().clone(memory_format=torch.contiguous_format)
+            state[name] = copies[id(tensor)]
+        with quiet():
+            if self._adapter:
+                module.save_pretrained(folder, state_dict=state, save_embedding_layers=False)
+                module.config.to_json_file(folder / BASE_CONFIG)
+                (folder / "README.md").unlink(missing_ok=True)  # an empty model card
+            else:
+                module.save_pretrained(folder, state_dict=state)
+            if preprocessor.takes_images:
+                preprocessor.image_processor.save_pretrained(folder)
+            else:
+                _without_batch_settings(preprocessor.tokenizer).save_pretrained(folder)
+
+
+def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool) -> nn.Module:
+    """Load what `Exporter` wrote; only an adapter needs its `base` model.
+
+    Raises:
+        SpecError: the model or the base model cannot be loaded.
+    """
+    if not (folder / BASE_CONFIG).exists():
+        whole = Checkpoint(str(folder.absolute()), trust_remote_code=base.trust_remote_code)
+        module: nn.Module = whole.load(auto_class_of(whole.load("AutoConfig"), per_token, causal), use_safetensors=True)
+        return module
+    settings = library("transformers").AutoConfig.from_pretrained(
+        folder / BASE_CONFIG, trust_remote_code=base.trust_remote_code
+    )
+    module, _ = load_checkpoint(base, auto_class_of(settings, per_token, causal), settings)
+    (folder / "adapter_model.safetensors").stat()  # without it, peft would try a pickle and then the Hub
+    module = library("peft").PeftModel.from_pretrained(module, folder, torch_device="cpu")
+    return module
+
+
+def _without_batch_settings(tokenizer: Any) -> Any:
+    """Copy a tokenizer without the truncation and padding of its last call, which it would save."""
+    tokenizer = copy.deepcopy(tokenizer)
+    if backend := getattr(tokenizer, "backend_tokenizer", None):
+        backend.no_truncation()
+        backend.no_padding()
+    return tokenizer

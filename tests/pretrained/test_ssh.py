@@ -1,0 +1,29 @@
+"""An adapter that is trained over ssh equals the simulation's, and loads after `collect`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import torch
+
+import kuiper
+from kuiper.learner.saved import load
+from tests.cluster.conftest import cluster, lab, trust  # noqa: F401 (fixtures)
+from tests.cluster.jobs import few, spec
+from tests.integration.jobs import follow, manager
+from tests.pretrained.jobs import JOB, simulate, text_table
+
+pytestmark = pytest.mark.pretrained
+
+
+def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Path) -> None:  # noqa: F811
+    job = JOB | {"model": {"pretrained": {"name": str(models / "gpt2"), "lora": {"dropout": 0.1}}},
+                 "dataset": text_table(tmp_path), "join_timeout": 300}
+    run_dir = follow(spec(few(lab, 2), tmp_path, "remote", job))["run_dir"]
+    assert manager("collect", "remote").returncode == 0
+    remote, simulated = (
+        {name: value for name, value in each.state_dict().items() if "original_module" not in name}  # the unused head
+        for each in (kuiper.load(run_dir).model(), load(simulate(tmp_path, **job))))
+    torch.testing.assert_close(remote, simulated)
+    assert all(value.any() for name, value in remote.items() if "lora_B" in name)
