@@ -108,7 +108,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
                 files += run_files(job, {}, run.config, run.record, run.hosts)
             for process in job.processes:
                 order = run.orders[process.name]
-                order |= run.overrides
+                order |= run.overrides(process.name)
                 words = [word for word in order["argv"] if word != RESUME]
                 order["argv"] = words if job.run_id in again else [*words, RESUME]
                 if len(taken) > 1:

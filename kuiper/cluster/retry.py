@@ -104,6 +104,6 @@ def _renamed_orders(job: Job, again: Job, run: EarlierRun) -> dict[str, dict[str
         renamed[process.name] = {
             **order, **turn(again, run.hosts[process.host], order["env"]), "run_id": again.run_id,
             "argv": [moved(word) for word in order["argv"] if word != RESUME],
-            "server": order["server"] and moved(order["server"]), **run.overrides,
+            "server": order["server"] and moved(order["server"]), **run.overrides(process.name),
         }  # fmt: skip
     return renamed

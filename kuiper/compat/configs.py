@@ -17,8 +17,8 @@ FAMILIES = {
 """The algorithms of 0.1.0 by `_family_`. Their group files say in today's metadata what each family implied."""
 IMPLIED = ("_uses_", "_server_", "_unit_", "_own_models_", "_sends_models_", "_rejoins_", "_transports_", "_graph_")
 RULE = ("aggregator", "pre_aggregator", "quorum")
-NEW_STATE = ("counted", "asked")
-"""Participation counters of a federated server. Checkpoints of 0.1.0 lack them, so they start at zero."""
+NEW_STATE = ("counted", "asked", "bytes_out", "compute", "wait", "communicate")
+"""Counters of participation and of the costs of peers. Checkpoints of 0.1.0 lack them, so they start at zero."""
 
 
 def upgraded_group(conf: Mapping[str, Any]) -> dict[str, Any]:

@@ -47,10 +47,12 @@ class EarlierRun:
     hosts: dict[str, PreparedHost]
     restaged: bool = False
 
-    @property
-    def overrides(self) -> dict[str, Any]:
-        """Entries of agent.json that turn off what the code lacks: warm starts, and reporting a failure."""
-        return {"warm": None, "server": None} if ONLY_IN_0_1 in self.record.get("files", ()) else {}
+    def overrides(self, process: str) -> dict[str, Any]:
+        """Return entries of agent.json that turn off what 0.1.0 lacks: warm starts, reporting a failure, and IPv6."""
+        if ONLY_IN_0_1 not in self.record.get("files", ()):
+            return {}
+        listen = self.orders[process]["listen"]
+        return {"warm": None, "server": None, "listen": listen and listen | {"address": listen["address"] or "0.0.0.0"}}
 
 
 def prepare_again(
