@@ -45,6 +45,12 @@ def random_crop(images_bchw: Tensor, uniforms_b2: Tensor, padding: int | None = 
     ]
 
 
+def random_crop_zeros(images_bchw: Tensor, uniforms_b2: Tensor) -> Tensor:
+    """Crop like `random_crop`, but pad with zeros: torchvision's RandomCrop, for images that are not normalized."""
+    framed = torch.nn.functional.pad(images_bchw, (1, 1, 1, 1))
+    return random_crop(framed, uniforms_b2, max(1, images_bchw.shape[2] // 8))[:, :, 1:-1, 1:-1].contiguous()
+
+
 def random_flip(images_bchw: Tensor, uniforms_b1: Tensor) -> Tensor:
     """Mirror an image left to right where its draw in [0, 1) is below one half."""
     return torch.where(uniforms_b1[:, :, None, None] < 0.5, images_bchw.flip(-1), images_bchw)
@@ -72,6 +78,7 @@ def _frames(images_bchw: Tensor, positions_bw: Tensor) -> Tensor:
 # name -> (function of a batch and its draws, draws per image)
 AUGMENTATIONS: dict[str, tuple[Callable[[Tensor, Tensor], Tensor], int]] = {
     "random_crop": (random_crop, 2),
+    "random_crop_zeros": (random_crop_zeros, 2),
     "random_flip": (random_flip, 1),
     "time_shift": (time_shift, 2),
     "time_stretch": (time_stretch, 2),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import wave
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,12 @@ import torch
 from torch import Tensor
 
 from kuiper.data._listing import Listing, as_array, by_name, in_folder, listed
+from kuiper.data.arrays import ArraySource
+from kuiper.data.audio_augment import WAVEFORM_AUGMENTATIONS, WaveformAugmenter
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.normalize import Normalize
 from kuiper.data.sample_files import Decoder, FileSet, file_dataset
+from kuiper.data.source import Batch, Source, digest_of
 from kuiper.errors import SpecError
 from kuiper.user_paths import in_full
 
@@ -48,7 +52,8 @@ def google_speech(
     Args:
         seed: unused; the split is that of the folders.
         root: absolute or from `~`: processes run in folders of their own.
-        augment: augmentations of each training batch. The recordings of `_background_noise_` are not mixed in.
+        augment: augmentations of each training batch. `amplitude`, `speed` and `background_noise` (from
+            `root/_background_noise_`) change the waveform, so the files are then read for every batch.
         normalize: {mean, std} in decibels, used instead of the statistics of the training set.
         storage: auto, memory, mmap or files; see docs/data.md.
 
@@ -63,12 +68,19 @@ def google_speech(
         FileSet(train.files, train.names, train_y, "train spectrograms"),
         FileSet(test.files, test.names, test_y, "test spectrograms"),
     )
-    return file_dataset(
-        folder, sets, Spectrograms(), Normalize.parse(normalize, 1, unit=1), storage,
+    on_waveform = [name for name in names if name in WAVEFORM_AUGMENTATIONS]
+    names = tuple(name for name in names if name not in on_waveform)
+    noise = _noise(folder / "_background_noise_") if "background_noise" in on_waveform else None
+    data = file_dataset(
+        folder, sets, Spectrograms(), Normalize.parse(normalize, 1, unit=1), "files" if on_waveform else storage,
         classes=len(words), augment=names, names=words,
         train_clients=train.client_numbers(), test_clients=test.client_numbers(train),
         train_names=as_array(train.names),
     )  # fmt: skip
+    if not on_waveform:
+        return data
+    assert isinstance(data.train, ArraySource)
+    return replace(data, train_x=AugmentedClips(data.train, train.files, WaveformAugmenter(on_waveform, noise)))
 
 
 def mel_spectrograms(clips_nt: Tensor) -> Tensor:
@@ -106,12 +118,51 @@ class Spectrograms(Decoder):
         return mel_spectrograms(torch.from_numpy(np.stack([_clip(file) for file in files])))[:, None].numpy()
 
 
+class AugmentedClips(Source):
+    """Spectrograms of waveforms that are changed at random each time they are read."""
+
+    threaded = True
+
+    def __init__(self, plain: ArraySource, files: Sequence[str | Path], augmenter: WaveformAugmenter) -> None:
+        self.plain, self.files, self.augmenter, self.labels = plain, files, augmenter, plain.labels
+
+    def __len__(self) -> int:
+        return len(self.files)
+
+    def take(self, indices: np.ndarray, key: int = 0) -> Batch:
+        rng = np.random.default_rng(key)
+        clips = np.stack([self.augmenter(_clip(self.files[index]), rng) for index in indices.tolist()])
+        assert self.labels is not None
+        return self.plain.convert(mel_spectrograms(torch.from_numpy(clips))[:, None].numpy()), self.labels[indices]
+
+    def digest(self) -> str:
+        return digest_of(self.plain.digest(), self.augmenter.noise)
+
+
+def _noise(folder: Path) -> np.ndarray:
+    """Return the recordings of a folder as clips of one second, (n, t)."""
+    recordings = [_samples(file) for file in sorted(folder.glob("[!.]*.[wW][aA][vV]"))]
+    seconds = sum(map(len, recordings)) // RATE
+    if not seconds:
+        raise SpecError(
+            f"dataset.augment: background_noise needs at least one second of wav files in {folder}",
+            "copy that folder of Speech Commands there, or remove background_noise from dataset.augment",
+        )
+    return np.concatenate(recordings)[: seconds * RATE].reshape(seconds, RATE)
+
+
 def _clip(file: str | Path) -> np.ndarray:
-    """Return the first second of a wav file, float32 (t,) in [-1, 1)."""
+    """Return the first second of a wav file, padded with silence, (t,)."""
+    samples = _samples(file, RATE)
+    return np.pad(samples, (0, RATE - len(samples)))
+
+
+def _samples(file: str | Path, limit: int | None = None) -> np.ndarray:
+    """Return the samples of a wav file, or the first `limit` of them, float32 in [-1, 1)."""
     try:
         with wave.open(str(file)) as stream:
             channels, width, rate, *_ = stream.getparams()
-            frames = stream.readframes(RATE)
+            frames = stream.readframes(limit or stream.getnframes())
     except (OSError, EOFError, wave.Error) as error:
         raise SpecError(f"dataset.root: {file} cannot be read: {error}", "replace it") from error
     if (channels, width, rate) != (1, 2, RATE):
@@ -119,10 +170,7 @@ def _clip(file: str | Path) -> np.ndarray:
             f"dataset.root: {file} has {channels} channels of {8 * width} bits at {rate} Hz; 1 of 16 at {RATE} is read",
             f"convert all files, for example with ffmpeg -i IN.wav -ac 1 -ar {RATE} -sample_fmt s16 OUT.wav",
         )
-    clip = np.zeros(RATE, np.float32)
-    samples = np.frombuffer(frames, "<i2")
-    clip[: len(samples)] = samples / np.float32(32768)
-    return clip
+    return np.frombuffer(frames, "<i2") / np.float32(32768)
 
 
 @cache

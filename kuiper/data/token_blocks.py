@@ -32,6 +32,7 @@ class TokenBlocks(Source):
     Args:
         entry, name: as given to `store_tokens`.
         shift: the target of a token is the one this many places after it.
+        drop_last: drop the incomplete last block instead.
 
     Attributes:
         owners: (N,) int64, the number of the text that each block comes from.
@@ -39,10 +40,10 @@ class TokenBlocks(Source):
 
     independent = True
 
-    def __init__(self, entry: Entry, name: str, length: int, shift: int = 0) -> None:
+    def __init__(self, entry: Entry, name: str, length: int, shift: int = 0, drop_last: bool = False) -> None:
         self._tokens, self._sizes, self._digest = entry[name], entry[f"{name}-sizes"], entry.digest(name)
         self._length, self._shift = length, shift
-        counts = -(-np.maximum(self._sizes - shift, 0) // length)
+        counts = (np.maximum(self._sizes - shift, 0) + (0 if drop_last else length - 1)) // length
         self._ends, self._first_blocks = np.cumsum(self._sizes), np.cumsum(counts) - counts
         self.owners = torch.repeat_interleave(torch.from_numpy(counts))
 
@@ -66,12 +67,14 @@ class TokenBlocks(Source):
 class FramedBlocks(TokenBlocks):
     """Blocks for a pretrained model: each has its special tokens, such as [CLS] and [SEP], and no targets."""
 
-    def __init__(self, entry: Entry, name: str, length: int, preprocessor: Preprocessor) -> None:
+    def __init__(
+        self, entry: Entry, name: str, length: int, preprocessor: Preprocessor, drop_last: bool = False
+    ) -> None:
         probe = preprocessor.tokenizer("a", return_special_tokens_mask=True)
         text = np.flatnonzero(np.equal(probe["special_tokens_mask"], 0))
         self._before, self._after = probe["input_ids"][: text[0]], probe["input_ids"][text[-1] + 1 :]
         self._width, self._padding = length, preprocessor.tokenizer.pad_token_id
-        super().__init__(entry, name, length - len(self._before) - len(self._after))
+        super().__init__(entry, name, length - len(self._before) - len(self._after), drop_last=drop_last)
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
         rows = [self._before + block.tolist() + self._after for block in self._blocks(indices)]

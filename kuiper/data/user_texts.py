@@ -29,6 +29,7 @@ def user_texts(
     tokenizer: str | None = None,
     *,
     storage: str = "memory",
+    drop_last: bool = False,
     preprocessor: Preprocessor | None = None,
 ) -> Dataset:
     """Texts `root/{train,test}/*`, a file for each user, as int64 (N, length) tokens for the task language.
@@ -45,6 +46,7 @@ def user_texts(
         words: of the vocabulary, the most frequent ones of the training set.
         tokenizer: path of a `tokenizer.json`, in place of such a vocabulary; needs the library tokenizers.
         storage: auto, memory or mmap; see docs/data.md.
+        drop_last: drop the incomplete last block of each file instead of padding it.
         preprocessor: of a pretrained model, whose tokenizer is then used.
 
     Raises:
@@ -70,10 +72,10 @@ def user_texts(
     size, shift = entry.values["size"], int(predict == "next")
     masked = 0.0 if shift else masked
     if preprocessor:
-        framed = [FramedBlocks(entry, part, length, preprocessor) for part in files]
+        framed = [FramedBlocks(entry, part, length, preprocessor, drop_last) for part in files]
         first, second = (LanguageTargets(one, masked, size, seed, one is framed[1], preprocessor) for one in framed)
         return Dataset.from_sources(first, second, size, tokens=size, train_clients=framed[0].owners)
-    train, test = (TokenBlocks(entry, part, length, shift) for part in files)
+    train, test = (TokenBlocks(entry, part, length, shift, drop_last) for part in files)
     scored = test if shift else FixedMasks(test, masked, size, seed)
     return assemble(train, scored, storage, size, tokens=size, masked=masked, train_clients=train.owners)
 

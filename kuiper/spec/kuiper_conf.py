@@ -12,6 +12,7 @@ from kuiper import registry
 from kuiper.errors import SpecError
 from kuiper.spec import schema
 from kuiper.spec.client_count import clients_of_map, users_of_texts
+from kuiper.spec.kuiper_differences import differences, warnings
 from kuiper.spec.kuiper_keys import (
     FEDSCALE,
     FEDSCALES_WORDS,
@@ -23,6 +24,8 @@ from kuiper.spec.kuiper_keys import (
     Dialect,
     KuiperKey,
 )
+from kuiper.spec.kuiper_recipes import ALBERT, Recipe
+from kuiper.spec.kuiper_scripts import ENTRIES, script_key
 from kuiper.spec.schema import EVERY_JOB, GROUPS, Problem
 from kuiper.spec.source import Document
 
@@ -42,20 +45,31 @@ def is_kuipers(job_conf: Any) -> bool:
     return not OURS & words and bool(theirs) and (isinstance(job_conf, list) or "data_set" in words or len(theirs) > 1)
 
 
-def translate(document: Document, names: Mapping[str, Collection[str]]) -> tuple[list[str], set[str]]:
+def translate(
+    document: Document, names: Mapping[str, Collection[str]], options: Collection[str] = ()
+) -> tuple[list[str], set[str]]:
     """Replace Kuiper's keys in job_conf, which is a mapping by now, by ours.
 
     Args:
         document: its data and locations are changed, and what is wrong is added to its problems.
         names: group -> the choices that there are.
+        options: `key=value` of the command line, which will be laid over the result.
 
     Returns:
-        A line for each key that was renamed; and the groups that are missing now because what Kuiper's key
-        chose is not there.
+        A line for each key that was renamed and for each remaining difference; and the groups that are missing now
+        because what Kuiper's key chose is not there.
     """
-    work = _Translator(document, names)
+    work = _Translator(document, names, _replaced(options, document.data.get("study")))
     work.run()
     return sorted(work.notes, key=_line), work.unresolved
+
+
+def _replaced(options: Collection[str], study: Any) -> set[str]:
+    """Return the keys of job_conf that options and the axes of a study set."""
+    keys = {option.partition("=")[0].strip().removeprefix("job_conf.") for option in options}
+    for block in ("grid", "together") if isinstance(study, dict) else ():
+        keys |= {key for axes in registry.as_list(study.get(block)) if isinstance(axes, dict) for key in axes}
+    return keys
 
 
 def dialect_of(data: Mapping[str, Any]) -> Dialect:
@@ -65,12 +79,18 @@ def dialect_of(data: Mapping[str, Any]) -> Dialect:
 
 
 class _Translator:
-    def __init__(self, document: Document, names: Mapping[str, Collection[str]]) -> None:
+    def __init__(self, document: Document, names: Mapping[str, Collection[str]], replaced: set[str]) -> None:
         self.document = document
         self.names = names
         self.theirs: dict[str, Any] = document.data["job_conf"]
         self.dialect = dialect_of(document.data)
-        self.keys = self.dialect.keys
+        given = self.theirs | document.data
+        self.scripts = {name: script_key(given.get("exp_path"), given[name]) for name in ENTRIES if name in given}
+        self.keys = {**self.dialect.keys, **self.scripts}
+        data_dir = str(self.theirs.get("data_dir", self.theirs.get("dataset.root", "")))
+        data_dir = FEDSCALE_HOME.sub(lambda _: os.environ.get("FEDSCALE_HOME", ""), data_dir)
+        self.recipe = Recipe(self.dialect, self.theirs, replaced, data_dir)
+        self.unsaid = {**self.dialect.defaults, **self.recipe.defaults()}
         self.ours: dict[str, Any] = {}
         self.notes: list[str] = []
         self.unresolved: set[str] = set()
@@ -100,6 +120,7 @@ class _Translator:
         self.clients()
         self.devices()
         self.environment()
+        self.remaining()
 
     def translate_key(self, name: str, key: KuiperKey, value: Any) -> None:
         """Translate one key of theirs."""
@@ -110,6 +131,8 @@ class _Translator:
             self.problem(name, f"is {schema.shown(value)}", key.remedy)
         elif not key.to and not key.only and not key.says:
             self.problem(name, "is a key of Kuiper's that has no meaning here", key.remedy)
+        elif not key.to and key.implies:
+            self.note(name, key.says)
         elif not key.to or (plain and meant == {}):
             self.note(name, f"no effect: {key.says}" if key.says else "what kuiper does anyway")
         elif key.to in ("worker_ips", "num_byzantine"):
@@ -119,14 +142,35 @@ class _Translator:
         elif isinstance(meant, dict) and meant is not value:
             for to, choice in meant.items():
                 self.set(name, to, choice)
+        elif name == "model" and value == ALBERT:
+            self.albert()
         elif key.file_of:
             self.set(name, key.to, {key.file_of: {"path": self.path(value, self.location(name), name)}})
         elif not parameter and key.to in GROUPS:
             self.choice(name, key, meant)
+        elif group == "partition" and self.chosen(group) == "natural" and "partition" not in self.theirs:
+            self.note(name, "no effect, the sizes of the clients are not known before the data is read")
         elif key.of and group not in self.unresolved and self.chosen(group) not in key.of:
             self.note(name, f"no effect, {group} is {self.chosen(group)}")
         elif group not in self.unresolved:
             self.parameter(name, key, meant)
+
+    def albert(self) -> None:
+        try:
+            self.set("model", "model", self.recipe.albert())
+        except SpecError as error:
+            self.unresolved.add("model")
+            self.problem("model", f"is {ALBERT!r}, and {error.message}", error.remedy)
+
+    def remaining(self) -> None:
+        """List what still differs from the original."""
+
+        def chosen(group: str) -> str:
+            return "" if group in self.recipe.replaced else self.chosen(group)
+
+        file, program = self.document.name, self.dialect.name
+        self.notes += [f"{file}: differs from {program}: {line}" for line in differences(self.recipe, chosen)]
+        self.notes += [f"warning: {line}" for line in warnings(self.recipe, self.scripts, chosen)]
 
     def implied(self, key: KuiperKey) -> None:
         """Choose what a file with this key is about."""
@@ -203,7 +247,9 @@ class _Translator:
 
     def chosen(self, group: str) -> str:
         """The choice of a group by now, by default Kuiper's; "" where it says nothing of it."""
-        choice = self.ours.get(group, self.dialect.defaults.get(group, ""))
+        choice = self.ours.get(group, self.unsaid.get(group, ""))
+        if isinstance(choice, dict) and choice.get("_target_") in ("torch.optim.Adam", "torch.optim.AdamW"):
+            return choice["_target_"].rpartition(".")[2].lower()
         choice = next(iter(choice), "") if isinstance(choice, dict) else choice
         return choice if isinstance(choice, str) else ""  # what is no choice is told later
 
@@ -211,12 +257,14 @@ class _Translator:
         """Add Kuiper's defaults; parameters only where their choice is one of Kuiper's."""
         algorithm = registry.table("algorithm").get(self.chosen("algorithm"), {})
         uses = (*EVERY_JOB, *(algorithm.get("_uses_") or GROUPS))
-        found = dict(self.dialect.defaults)
+        found = dict(self.unsaid)
         for group in GROUPS:
             choice = self.ours.get(group)
             given = next(iter(choice.values()), None) if isinstance(choice, dict) else None
             parameters = self.dialect.parameters.get(self.chosen(group), {})
-            found |= {f"{group}.{name}": value for name, value in parameters.items() if name not in (given or {})}
+            known = registry.table(group).get(self.chosen(group), {}).keys()  # two groups have a `gaussian`
+            unset = known - set(given if isinstance(given, dict) else ())
+            found |= {f"{group}.{name}": value for name, value in parameters.items() if name in unset}
         if "clients_per_round" in algorithm:
             found["algorithm.clients_per_round"] = self.processes()
         rate = self.ours.get("optimizer.lr", found.get("optimizer.lr"))

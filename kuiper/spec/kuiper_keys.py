@@ -75,7 +75,7 @@ def _no_effect(why: str) -> KuiperKey:
 
 
 _COHORT = KuiperKey("algorithm.clients_per_round")
-_MAP = KuiperKey("partition", file_of="client_map")
+_MAP = KuiperKey("partition", {".": {"partition": "natural"}}, file_of="client_map")
 _DEVICES = KuiperKey("devices", file_of="trace")
 _AVAILABILITY = KuiperKey("availability", file_of="trace")
 _NO_CONTAINER = "remove it: processes run on the hosts themselves; `worker_ips` says how many, `data_dir` where data is"
@@ -99,7 +99,7 @@ OORT_KEYS: dict[str, KuiperKey] = {
     "device_conf_file": _DEVICES,
     "user_trace": _AVAILABILITY,
     "device_avail_file": _AVAILABILITY,
-    "filter_less": KuiperKey("partition.min_samples", of=("client_map", "natural")),
+    "filter_less": KuiperKey("partition.min_samples", {0: 1}, of=("client_map", "natural")),
     "filter_more": KuiperKey("partition.max_samples", of=("client_map", "natural")),
     "sequential": KuiperKey(
         "partition",
@@ -118,9 +118,7 @@ OORT_KEYS: dict[str, KuiperKey] = {
     ),
     "model": KuiperKey(
         "model",
-        {"lr": "softmax",
-         "albert-base-v2": {"model": {"transformer": {
-             "width": 768, "embedding": 128, "layers": 12, "heads": 12, "shared": True}}}},
+        {"lr": "softmax"},
         remedy="a classifier of torchvision by its name is fine, too",
     ),
     "gradient_policy": KuiperKey(
@@ -160,6 +158,10 @@ OORT_KEYS: dict[str, KuiperKey] = {
     "overcommitment": KuiperKey("algorithm.overcommit"),
     "learning_rate": KuiperKey("optimizer.lr"),
     "weight_decay": KuiperKey("optimizer.weight_decay"),
+    "adam_epsilon": KuiperKey("optimizer.eps", of=("adam", "adamw")),
+    "block_size": KuiperKey("dataset.length", of=("user_texts",)),
+    "mlm_probability": KuiperKey("dataset.masked", of=("user_texts",)),
+    "malicious_factor": _no_effect("FedScale's standard executor ignores it too; `malicious_clients` adds attackers"),
     "decay_factor": KuiperKey("schedule.factor", of=("step",)),
     "decay_epoch": KuiperKey("schedule.every", of=("step",)),
     "decay_round": KuiperKey("schedule.every", of=("step",)),
@@ -171,8 +173,8 @@ OORT_KEYS: dict[str, KuiperKey] = {
         "times follow FedScale's formula; `devices: {trace: {variant: oort, clock_factor: ...}}` is Oort's"
     ),
     "model_size": _no_effect("a transfer takes as long as the model's own bytes"),
-    "num_loaders": _no_effect("datasets are held in memory"),
-    "test_bsz": _no_effect("the test set is scored in batches of kuiper's own size"),
+    "num_loaders": _no_effect("kuiper chooses how many threads load data"),
+    "test_bsz": _no_effect("`eval_batch_size` sets the size of test batches"),
     "test_ratio": _no_effect("the whole test set is scored"),
     "ps_port": _no_effect("the server takes any free port; for certain ones write `ports: 29500-29510`"),
     "manager_port": _no_effect("there is one port, the server's; see `ports`"),
@@ -198,6 +200,7 @@ OORT_KEYS: dict[str, KuiperKey] = {
     "num_executors": KuiperKey(remedy=_NO_CONTAINER),
 }  # fmt: skip
 TOP = (
+    "ps_port",
     "executor_entry",
     "aggregator_entry",
     "redis_conf",
@@ -253,6 +256,7 @@ FEDSCALE = Dialect(
              "q-fedavg": "qfedavg"},
             remedy="write `fed-yogi` for Yogi: FedScale itself averages where it does not know the word",
         ),
+        "qfed_q": KuiperKey("algorithm.q", of=("qfedavg",)),
         "yogi_beta": _yogi("beta1"),
         "yogi_beta2": _yogi("beta2"),
         "noise_factor": KuiperKey("local_dp.noise", implies=_PRIVATE),
@@ -267,6 +271,9 @@ FEDSCALE = Dialect(
         "sgd": {"lr": 0.05, "momentum": 0.9, "weight_decay": 5e-4},
         "step": {"every": 10, "factor": 0.98, "ahead": 1},
         "user_texts": {"masked": 0.15},
+        "client_map": {"min_samples": 32},
+        "fedbuff": {"concurrency": 10, "max_staleness": 5},
+        "gaussian": {"noise": 0.1, "clip": 3.0},
     },
     5e-5,
 )  # fmt: skip

@@ -57,7 +57,7 @@ def read(
     theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     reader.flatten_job_conf()
     if theirs:
-        reader.notes, reader.unresolved = kuiper_conf.translate(document, choices())
+        reader.notes, reader.unresolved = kuiper_conf.translate(document, choices(), [*overrides, *axes])
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
     for option in overrides:

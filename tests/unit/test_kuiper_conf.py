@@ -96,10 +96,18 @@ def test_each_key_is_said_at_its_line(read: Read) -> None:
         ":22: to_device: 'cpu' -> job_conf.device: 'cpu'",
         ":23: task: 'cv' -> job_conf.task: 'classification'",
         ": not set, so as in Kuiper: algorithm fedavg, optimizer sgd, schedule step, batch_size 30, clock virtual, "
-        "seed 233, algorithm.local_steps 20, algorithm.overcommit 1.1, algorithm.weighting uniform, optimizer.lr 0.04, "
+        "seed 233, dataset.augment ['random_crop_zeros', 'random_flip'], dataset.normalize {'mean': 0, 'std': 1}, "
+        "algorithm.local_steps 20, algorithm.overcommit 1.1, algorithm.weighting uniform, optimizer.lr 0.04, "
         "optimizer.momentum 0.9, optimizer.weight_decay 0.0005, schedule.every 5, schedule.factor 0.95, "
         "schedule.ahead 1, schedule.floor 0.0025",
         ": num_workers 100, as many as take part in a round",
+        *(f": differs from Kuiper: {line}" for line in (
+            "random draws are kuiper's own, and all rounds train; there the last round does not",
+            "a client's last incomplete batch is filled from its next pass; there it is dropped",
+            "BatchNorm statistics are re-estimated for each evaluation; there they stay in each worker process",
+            "without a device file all clients have kuiper's default speed, so simulated times are not comparable",
+            "test images are not augmented; there they are cropped at random",
+        )),
     ]
     assert spec.worker_ips == [Worker("10.0.0.3", 2), Worker("10.0.0.4", 1)]
     assert spec.location("job_conf", "rounds").endswith(":21")
@@ -183,7 +191,7 @@ FILES: dict[str, tuple[str, dict[str, Any]]] = {
     ),
     "texts": (
         "data_set: reddit\ndata_dir: ~/reddit\nmodel: albert-base-v2\ntask: nlp\nepochs: 9\nnum_workers: 50",
-        {"dataset": "user_texts", "model": "transformer", "model.shared": True, "dataset.masked": 0.1},
+        {"dataset": "user_texts", "model": "pretrained", "model.name": "albert-base-v2", "dataset.masked": 0.1},
     ),
     "tags": (
         "data_set: stackoverflow\ndata_dir: ~/tags\nmodel: lr\ntask: tag-one-sample\nepochs: 9\nnum_workers: 50",
@@ -254,6 +262,7 @@ def test_there_are_twenty() -> None:
 @pytest.mark.parametrize("name", FILES)
 def test_files_in_their_words(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FEDSCALE_HOME", PATHS["FEDSCALE_HOME"])
+    monkeypatch.setattr("kuiper.spec.kuiper_recipes.find_spec", lambda name: True)  # as with the extra `pretrained`
     (tmp_path / "MAP.csv").write_text(MAP)
     lines, expected = FILES[name]
     lines = lines.replace("MAP.csv", str(tmp_path / "MAP.csv"))

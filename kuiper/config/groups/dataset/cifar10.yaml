@@ -1,7 +1,7 @@
 _target_: kuiper.data.cifar.cifar10
 _doc_: 60,000 colour photographs of 32x32 pixels in 10 classes, read from root
 _raw_: true
-_choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
+_choices_: {augment: [random_crop, random_crop_zeros, random_flip], storage: [auto, memory, mmap]}
 _samples_: {plus: 50000}
 _shape_: [3, 32, 32]
 _classes_: 10

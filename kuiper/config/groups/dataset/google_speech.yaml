@@ -2,7 +2,7 @@ _target_: kuiper.data.speech.google_speech
 _doc_: spoken words, wav files in root/{train,test}, as 32 mel bands x 32 frames; speakers are clients
 _source_: Warden 2018
 _task_: speech
-_choices_: {augment: [time_stretch, time_shift], storage: [auto, memory, mmap, files]}
+_choices_: {augment: [amplitude, speed, background_noise, time_stretch, time_shift], storage: [auto, memory, mmap, files]}
 _shape_: [1, 32, 32]
 _files_: {root: [[train, test]]}
 _suffixes_: [.wav, .csv]

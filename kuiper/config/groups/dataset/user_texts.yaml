@@ -24,3 +24,5 @@ words: 10000
 tokenizer: null
 # memory: load all samples; mmap: memory-map them; auto: choose by size
 storage: auto
+# drop the incomplete last block of each file instead of padding it
+drop_last: false
