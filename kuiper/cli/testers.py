@@ -10,11 +10,6 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.errors import SpecError, UsageError
-from kuiper.files.cells import label
-from kuiper.files.client_maps import class_counts
-from kuiper.files.pickles import is_pickle
-from kuiper.spec.client_count import samples_by_client
-from kuiper.traces import capacities_by_client
 
 Counts = dict[str, Counter[str]]
 
@@ -58,6 +53,8 @@ def testers(
     finishes early.
     """
     from kuiper.cli.output import print_json
+    from kuiper.files.client_maps import class_counts
+    from kuiper.files.pickles import is_pickle
 
     if (deviation is None) == (not want):
         raise UsageError("give either --deviation or --want", "see `kuiper testers --help`")
@@ -88,6 +85,8 @@ def testers(
 
 
 def _wanted(text: str) -> tuple[str, int]:
+    from kuiper.files.cells import label
+
     name, _, number = text.rpartition("=")
     if not name or not number.isdecimal():
         raise UsageError(f"--want is {text!r}, and must be CLASS=SAMPLES", "write `--want dog=100`")
@@ -96,6 +95,8 @@ def _wanted(text: str) -> tuple[str, int]:
 
 def _pickled(path: Path, with_classes: bool) -> Counts:
     """Read how many samples each client has from a pickle as Oort's, which names no classes."""
+    from kuiper.spec.client_count import samples_by_client
+
     try:
         sizes = samples_by_client(str(path))
     except SpecError as error:
@@ -107,6 +108,8 @@ def _pickled(path: Path, with_classes: bool) -> Counts:
 
 def _devices(path: Path, counts: Counts) -> dict[str, tuple[float, float]]:
     """Read the milliseconds per sample and the bandwidth of each client."""
+    from kuiper.traces import capacities_by_client
+
     found = capacities_by_client(path)
     if missing := counts.keys() - found.keys():
         raise SpecError(f"{path}: client {min(missing)} is missing", "add a line for it")

@@ -61,7 +61,8 @@ def parse(text: str, path: Path) -> EdgeList:
 
 def _without_comments(text: str) -> tuple[list[str], dict[int, str]]:
     """Return the lines without comments and attribute dictionaries, and the weights in those by line number."""
-    lines, weights = [], {}
+    lines: list[str] = []
+    weights = {}
     for number, whole in enumerate(text.splitlines(), 1):
         line = "" if whole.lstrip().startswith(("%", "//", "```", "sep=")) else whole
         line = re.split(r"(?<![,;\"])#", line, maxsplit=1)[0]  # a cell such as #ff0000 is not a comment
