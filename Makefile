@@ -67,8 +67,9 @@ test-docs: install
 test-browser: install
 	$(BIN)/python -m pytest -m browser tests/unit -rs
 
-MINIMUM_EXTRAS := wandb,tensorboard,parquet
-MINIMUM_TESTS := tests/integration/test_libraries.py tests/unit/test_cli_output.py tests/unit/test_json_errors.py
+MINIMUM_EXTRAS := wandb,tensorboard,parquet,data
+MINIMUM_TESTS := tests/integration/test_libraries.py \
+  $(patsubst %,tests/unit/test_%.py,cli_output json_errors ssh_files files_tables files_graphs layouts)
 
 .venv-minimum/installed: $(PACKAGE)
 	$(call environment,$(@D),--no-compile)
@@ -77,7 +78,7 @@ MINIMUM_TESTS := tests/integration/test_libraries.py tests/unit/test_cli_output.
 	@touch $@
 
 test-minimum: .venv-minimum/installed
-	.venv-minimum/bin/python -m pytest -m 'not docs and not browser' $(MINIMUM_TESTS)
+	.venv-minimum/bin/python -m pytest -m 'not docs' --disable-warnings $(MINIMUM_TESTS)
 
 .venv/pretrained: .venv/installed
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[pretrained,datasets]'
