@@ -16,15 +16,14 @@ from typing import Any
 
 import numpy as np
 
-from kuiper.data._files import fetch
 from kuiper.data._images import Encoded, ImageDecoder, Preprocess, preprocessed
 from kuiper.data.arrays import ArraySource, assemble, parsed, to_int64
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.errors import SpecError
-from kuiper.models._torchvision import import_torchvision
 from kuiper.user_paths import data_folder
 
 log = logging.getLogger(__name__)
@@ -181,9 +180,7 @@ def _require(published: Published, folder: Path, download: bool) -> None:
                 "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
                 f"{published.folder}, or set dataset.download=true to fetch 170 MB into it once",
             )
-        source = getattr(import_torchvision().datasets, published.name)
-        fetch(folder, published.folder, lambda: _complete(folder, published),
-              lambda into: source(into, download=True))  # fmt: skip
+        download_dataset(published.name, folder)
 
 
 def _read(published: Published, folder: Path, entry: Entry) -> None:

@@ -18,11 +18,11 @@ BANKING77_URL = (
 BANKING77_MD5 = {"train.csv": "cec64185f4197906aabce0781ef9a19b", "test.csv": "8dcd9dc31b686c75ec1f24bf23c140cb"}
 
 
-def download(name: str, root: Path, mirror: str | None = None) -> Path:
+def download_dataset(name: str, root: Path, mirror: str | None = None) -> Path:
     """Download a dataset into `root` unless it is already there, and return its folder.
 
     Args:
-        name: a key of `TORCHVISION`, or banking77.
+        name: a key or value of `TORCHVISION`, or banking77.
         mirror: the URL of a folder with the published files, to use instead of the publisher's.
 
     Raises:
@@ -38,7 +38,7 @@ def download(name: str, root: Path, mirror: str | None = None) -> Path:
                 datasets.utils.download_url(url, os.path.join(into, part), md5=md5)
 
     else:
-        source = getattr(datasets, TORCHVISION[name])
+        source = getattr(datasets, TORCHVISION.get(name, name))
         base = f"{(mirror or '').rstrip('/')}/"
         if issubclass(source, datasets.MNIST):
             part, files = f"{source.__name__}/raw", [file.removesuffix(".gz") for file, _ in source.resources]

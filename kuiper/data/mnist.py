@@ -14,15 +14,14 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.data._files import fetch
 from kuiper.data._images import Preprocess, preprocessed
 from kuiper.data.arrays import ArraySource
 from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
-from kuiper.models._torchvision import import_torchvision
 from kuiper.user_paths import data_folder
 
 
@@ -106,9 +105,7 @@ def _load(
                 "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
                 f"{name}/raw, or set dataset.download=true to fetch {megabytes} MB into it once",
             )
-        source = getattr(import_torchvision().datasets, name)
-        fetch(folder, f"{name}/raw", lambda: _complete(folder, name),
-              lambda into: source(into, download=True))  # fmt: skip
+        download_dataset(name, folder)
     if preprocess is not None:
         pixels = (_read(folder, name, train, 0.0, 1 / 255) for train in (True, False))
         first, second = (
