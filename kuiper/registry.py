@@ -10,7 +10,7 @@ import difflib
 import importlib
 import math
 import numbers
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -222,15 +222,26 @@ def min_rows_of_chain(pres: Sequence[Conf], rule: Conf, f: int) -> int:
 
 def refusal(pres: Sequence[Conf], rule: Conf, n: int, f: int) -> tuple[str, str]:
     """Return the reason that a composition is not defined for n rows and f, and a remedy; ("", "") where it is."""
+    message, remedy = _violation(pres, rule, n, f)
+    return message, remedy or (message and _remedy(pres, rule, n, f))
+
+
+def is_defined(pres: Sequence[Conf], rule: Conf, n: int, f: int) -> bool:
+    """Tell if a composition is defined for n rows and f."""
+    return not _violation(pres, rule, n, f)[0]
+
+
+def _violation(pres: Sequence[Conf], rule: Conf, n: int, f: int) -> tuple[str, str]:
+    """Return what `refusal` does, without the remedy for too few rows, which takes a search over f."""
     rows = n
     for index, pre in enumerate(pres):
         rest = [*pres[index + 1 :], rule]
         if rows < min_rows(pre, f):
-            return _too_few(pre, rows, f, n), _remedy(pres, rule, n, f)
+            return _too_few(pre, rows, f, n), ""
         rows = rows_after(pre, rows, min_rows_of_chain(rest[:-1], rule, f))
     for one in (*inner_rules(rule), rule):
         if rows < min_rows(one, f):
-            return _too_few(one, rows, f, n), _remedy(pres, rule, n, f)
+            return _too_few(one, rows, f, n), ""
         for parameter, most in (one.get("_most_") or {}).items():
             bound = most.get("n", 0) * rows + most.get("f", 0) * f + most.get("plus", 0)
             if one[parameter] is not None and one[parameter] > bound:
@@ -300,9 +311,20 @@ def _too_few(conf: Conf, rows: int, f: int, n: int) -> str:
     return f"{conf['_name_']} needs {needs}, and {rows} reach it{of}"
 
 
+def largest_f(below: int, fits: Callable[[int], bool]) -> int | None:
+    """Return the largest f < `below` that fits; None if none does. Beyond 1,000 values it refines a coarse scan."""
+    best = None
+    while True:
+        step = max(1, (below - (best or 0)) // 500)
+        best = max(filter(fits, range(best or 0, below, step)), default=None)
+        if step == 1:
+            return best
+        below = min(below, (best or 0) + step)
+
+
 def _remedy(pres: Sequence[Conf], rule: Conf, n: int, f: int) -> str:
-    fits = [lower for lower in range(f) if not refusal(pres, rule, n, lower)[0]]
-    lower = f"f of at most {fits[-1]}" if fits else "no f"
+    most = largest_f(f, lambda lower: is_defined(pres, rule, n, lower))
+    lower = "no f" if most is None else f"f of at most {most}"
     return f"{min_rows_of_chain(pres, rule, f)} rows or more would do for f = {f}, and {lower} for {n} rows"
 
 

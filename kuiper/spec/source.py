@@ -26,6 +26,7 @@ from kuiper.spec.schema import InvalidSpec, Problem
 MAX_BYTES = 1 << 20
 MAX_NODES = 50_000  # after aliases are expanded
 MAX_DEPTH = 32
+MAX_KEYS = 1_000  # of one mapping
 
 KeyPath = tuple[str | int, ...]
 
@@ -177,21 +178,27 @@ def parse(text: str, name: str, lines: bool = True) -> Document:
 
 
 def _check_size(text: str, name: str, lines: bool) -> None:
-    """Refuse too many values or levels as soon as they are passed, with libyaml: `_Loader` is much slower."""
-    count, enclosing = 0.0, [1.0]  # weight of a node in each open collection: a key and its value count as one
+    """Refuse too many values, keys or levels at the first excess, with libyaml: `_Loader` is much slower."""
+    values = 0
+    enclosing: list[int | None] = [None]  # keys and values so far in each open mapping; None for a list
     with suppress(yaml.YAMLError, ValueError):  # `parse` reports these
         for event in yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
             if isinstance(event, yaml.CollectionEndEvent):
                 enclosing.pop()
-            elif isinstance(event, yaml.NodeEvent):
-                count += enclosing[-1]
-                if count > MAX_NODES or len(enclosing) > MAX_DEPTH + 1:
-                    where = f"{name}:{event.start_mark.line + 1}" if lines and event.start_mark else name
-                    if count > MAX_NODES:
-                        raise _invalid(where, f"has more than {MAX_NODES} values", "shorten its lists")
-                    raise _invalid(where, f"nests deeper than {MAX_DEPTH} levels", "write it flatter")
-                if isinstance(event, yaml.CollectionStartEvent):
-                    enclosing.append(0.5 if isinstance(event, yaml.MappingStartEvent) else 1.0)
+            if not isinstance(event, yaml.NodeEvent):
+                continue
+            where = f"{name}:{event.start_mark.line + 1}" if lines and event.start_mark else name
+            if (seen := enclosing[-1]) is not None:
+                enclosing[-1] = seen + 1
+            values += 1 if seen is None else seen % 2
+            if values > MAX_NODES:
+                raise _invalid(where, f"has more than {MAX_NODES} values", "shorten its lists")
+            if seen == 2 * MAX_KEYS:
+                raise _invalid(where, f"has a mapping with more than {MAX_KEYS} keys", "is it a job spec?")
+            if len(enclosing) > MAX_DEPTH + 1:
+                raise _invalid(where, f"nests deeper than {MAX_DEPTH} levels", "write it flatter")
+            if isinstance(event, yaml.CollectionStartEvent):
+                enclosing.append(0 if isinstance(event, yaml.MappingStartEvent) else None)
 
 
 def _invalid(location: str, message: str, remedy: str, key: str = "") -> InvalidSpec:

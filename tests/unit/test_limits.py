@@ -41,6 +41,10 @@ REFUSED = [
     ({**MANY, "algorithm": "no_comm", "model": {"mlp": {"hidden": [10**6]}}}, "their models have"),
     ({**MANY, "algorithm": "learn"}, "each node sends to all"),
     ({**MANY, "num_workers": 10**6, "aggregator": "krum"}, "4,000 GB"),
+    ({**MANY, "num_workers": 10**7, "aggregator": "median", "f": 9 * 10**6}, "f can be at most 4999999;"),
+    ({"algorithm": "robust_gossip", "num_workers": 8, "topology": "ring", "aggregator": "median", "f": 10**12}, "`f: 1`"),
+    ({f"key{i}": 1 for i in range(1000)}, "more than 1000 keys"),
+    ({"num_workers": 100, "aggregator": "krum", "f": 90}, "f can be at most 48;"),
     ({"algorithm": "byzsgd", "num_servers": 10**9}, "num_servers"),
 ]
 
@@ -93,6 +97,7 @@ def test_the_docs_state_the_limits_of_the_code() -> None:
     assert {name: int(value.replace(",", "")) for name, value in rows} == {
         "Bytes in a spec file": source.MAX_BYTES,
         "Values in a spec, with aliases expanded": source.MAX_NODES,
+        "Keys in one mapping of a spec": source.MAX_KEYS,
         "Nesting depth of a spec": source.MAX_DEPTH,
         "Jobs in a study": study.MAX_CELLS,
         **{f"`{key}`": schema.VALUES[key].high for key in ("num_workers", "num_servers", "batch_size")},

@@ -84,7 +84,8 @@ def pairs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
         report("num_workers", message, "use fewer nodes, or robust_gossip on a sparse graph")
         return
     first, inputs = [*conf["pre_aggregator"], conf["aggregator"]][0], arrival(dict(conf)).rows
-    if inputs > MAX_COMPARED and "n^2" in first.get("_cost_", ""):
+    known = registry.table("pre_aggregator" if conf["pre_aggregator"] else "aggregator")
+    if inputs > MAX_COMPARED and "n^2" in known.get(first["_name_"], {}).get("_cost_", ""):
         report(
             "num_workers",
             f"is {nodes}, and {first['_name_']} compares {inputs:,} inputs in pairs, which needs at least "

@@ -41,13 +41,13 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
     missing = least - arriving.rows
     enough = conf[arriving.key] + missing if arriving.key in conf else least
     remedy = f"write `{arriving.key}: {enough}` or more"
-    fits = []
-    for lower in range(declared(conf)):
+
+    def fits(lower: int) -> bool:
         rows = _rows(conf, arriving, declared(conf) - lower)
-        if not registry.refusal(pres, rule, rows, expected(conf, lower, rows))[0]:
-            fits.append(lower)
-    if fits:
-        remedy = f"as it is, f can be at most {fits[-1]}; or {remedy}"
+        return registry.is_defined(pres, rule, rows, expected(conf, lower, rows))
+
+    if (most := registry.largest_f(declared(conf), fits)) is not None:
+        remedy = f"as it is, f can be at most {most}; or {remedy}"
     key = next((one for one in ("f", "num_byzantine") if one in spec.job_conf), "aggregator")
     fault = "is" if key == "aggregator" else "is too large for"
     composed = registry.names([*pres, rule])

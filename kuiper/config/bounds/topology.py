@@ -86,7 +86,7 @@ def _too_few_neighbours(conf: dict[str, Any], made: Topology) -> tuple[str, str]
     message, remedy = registry.refusal(pres, rule, rows, f)
     if not message:
         return "", ""
-    fits = [lower for lower in range(f) if not registry.refusal(pres, rule, rows, lower)[0]]
-    if fits:
-        remedy = f"write `f: {fits[-1]}` if a node has at most so many Byzantine neighbours, or choose a denser graph"
+    most = registry.largest_f(f, lambda lower: registry.is_defined(pres, rule, rows, lower))
+    if most is not None:
+        remedy = f"write `f: {most}` if a node has at most so many Byzantine neighbours, or choose a denser graph"
     return f"with {rows} rows in the smallest neighbourhood, the node's own among them, {message}", remedy
