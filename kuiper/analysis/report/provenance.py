@@ -30,7 +30,7 @@ def gap_grid(runs: Runs) -> Grid | None:
     if not rows:
         return None
     total = len(runs) + len(runs.gaps)
-    caption = f"{len(rows)} of {total} runs have no result, or one that means nothing."
+    caption = f"{len(rows)} of {total} runs failed, diverged or are missing."
     return Grid([*axes, "state", "first error"], rows, caption, keys=len(axes))
 
 
