@@ -67,8 +67,9 @@ class Table:
         return FileError(self.location(row), f"{name} is {value}, {cause}", remedy)
 
     def texts(self, name: str) -> list[str]:
-        """Return a column of free text with composed accents (NFC). A missing value is the empty string."""
-        return [unicodedata.normalize("NFC", cell) for cell in self._strings(name)]
+        """Return a column of free text with composed accents (NFC). A missing value is "", with a warning."""
+        texts = [unicodedata.normalize("NFC", cell) for cell in self._strings(name)]
+        return self._report_gap(name, texts, "such rows are kept, with an empty text")
 
     def paths(self, name: str) -> list[str]:
         """Return a column of file names without surrounding spaces. An empty cell is an error."""
@@ -85,10 +86,9 @@ class Table:
         cells = self._strings(name)
         cleaned = {cell: label(cell) for cell in set(cells)}
         labels = list(map(cleaned.__getitem__, cells))
-        if allow_empty and name not in self.origin.gaps and "" in cleaned.values():
-            self.origin.gaps.add(name)
-            warn(self.location(labels.index("")), f"{name} is empty; all rows without one count as having the same")
-        return labels if allow_empty else self._filled(name, labels)
+        if allow_empty:
+            return self._report_gap(name, labels, "all rows without one count as having the same")
+        return self._filled(name, labels)
 
     def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
         """Return a column of finite numbers. An empty cell becomes `missing`, or is an error if that is None."""
@@ -151,6 +151,12 @@ class Table:
             if isinstance(cell, list | dict | bytes):
                 raise self.error(row, name, "but must be text or a number")
         return ["" if cell is None or cell != cell else str(cell) for cell in cells]  # pandas writes NaN for missing
+
+    def _report_gap(self, name: str, values: list[str], effect: str) -> list[str]:
+        if name not in self.origin.gaps and not all(values):
+            self.origin.gaps.add(name)
+            warn(self.location(values.index("")), f"{name} is empty; {effect}")
+        return values
 
     def _filled(self, name: str, values: list[str]) -> list[str]:
         if not all(values):

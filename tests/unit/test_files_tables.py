@@ -76,7 +76,7 @@ def test_tsv_with_two_valid_readings(tmp_path: Path, caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.parametrize("name", ["t.CSV", "t.csv.gz", "t.parquet", "t.jsonl", "t.json"])
-def test_formats_that_pandas_writes(name: str, tmp_path: Path) -> None:
+def test_formats_that_pandas_writes(name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     texts, path = ['say "hi",\n\nplease', None, " NA"], tmp_path / name
     frame = pandas.DataFrame({"text": texts, "y": [1.0, 0.0, 2.0], "x": [0.5, -1, 3]}, index=[7, 3, 4])
     if "json" in name:
@@ -85,6 +85,7 @@ def test_formats_that_pandas_writes(name: str, tmp_path: Path) -> None:
         (frame.to_parquet if "parquet" in name else frame.to_csv)(path)
     table = read_table(path)
     assert list(table.columns) == ["text", "y", "x"] and table.texts("text") == [texts[0], "", " NA"]
+    assert "text is empty; such rows are kept" in caplog.text
     assert (table.labels("y"), table.integers("y"), table.numbers("x")) == (["1", "0", "2"], [1, 0, 2], [0.5, -1, 3])
     assert [len(batch) for batch in read_batches(path, ["Y"], rows=2)] == [2, 1]
 

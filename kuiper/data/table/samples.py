@@ -144,6 +144,7 @@ def _clients(train: Store, test: Store) -> dict[str, Any]:
     if "client" not in train:
         return {}
     names = _in_order(train.values("client"))
+    warn_of_similar(names, "dataset.client", train.layout.categories["client"])
     stores = {"train_clients": train, "test_clients": test}
     return {key: torch.from_numpy(one.numbered("client", names)) for key, one in stores.items() if "client" in one}
 
