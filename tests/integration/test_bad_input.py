@@ -79,10 +79,10 @@ TABLE: dict[str, tuple[str | bytes | None, tuple[str, ...]]] = {
     "key at the wrong level": (SPEC + "seed: 1\n", (
         "conf.yml:11: seed is not a key", "move it into job_conf")),
     "f too large for n": (conf("aggregator: multi_krum\nnum_workers: 6\nf: 2"), (
-        "job_conf.f is too large for multi_krum, which needs n >= 2 f + 3: 7 rows for f = 2, and 6 arrive",
+        "job_conf.f is too large for multi_krum, which needs n >= 2 f + 3: 7 inputs for f = 2, and 6 arrive",
         "f can be at most 1; or write `num_workers: 7`")),
     "f too large for q": (conf("aggregator: median\nnum_workers: 6\nquorum: 4\nf: 2"), (
-        "which needs n >= 2 f + 1: 5 rows for f = 2, and 4 arrive (quorum 4)", "write `quorum: 5`")),
+        "which needs n >= 2 f + 1: 5 inputs for f = 2, and 4 arrive (quorum 4)", "write `quorum: 5`")),
     "more processes than workers": (instead("'localhost:1'", "'localhost:5'"), (
         "job_conf.num_workers is 2, and worker_ips start 5 processes", "start fewer processes")),
     "log_path is a file": (instead("LOGS", "conf.yml"), (

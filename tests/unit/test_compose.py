@@ -209,7 +209,7 @@ def test_one_problem_at_its_line(job, tmp_path, conf, key, says):
          "write `algorithm.clients_per_round: 9`"),
         ({"algorithm": {"fedavg": {"clients_per_round": 5}}, "steps": ..., "rounds": 2, "f": 2}, None),
         ({"algorithm": {"fedavg": {"clients_per_round": 5}}, "steps": ..., "rounds": 2, "f": 3},
-         "7 rows for f = 2, the part of 3 in 5 of 10, and 5 arrive"),
+         "7 inputs for f = 2, the part of 3 in 5 of 10, and 5 arrive"),
     ],
 )
 def test_the_rule_gets_enough_rows(job, conf, says):
@@ -255,7 +255,7 @@ class TestGroupsBesideTheSpec:
         add("groups/aggregator/first.yaml", "_target_: mine.first\n_needs_: {plus: 1}\nrow: 0\n")
         config = job(head="allow: [mine]\n", aggregator={"first": {"row": 1}})
         assert config["conf"]["aggregator"]["row"] == 1 and config["job"]["allow"] == ["mine."]
-        assert "needs 1 rows" in "\n".join(summary(config))
+        assert "needs 1 inputs" in "\n".join(summary(config))
         [problem] = complaints(job, aggregator="first")
         assert "not in a module that may be built from" in problem.message and "allow" in problem.remedy
 

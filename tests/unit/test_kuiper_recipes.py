@@ -144,7 +144,7 @@ def test_the_stand_in_comes_with_a_warning(translate: Any, texts: Path, monkeypa
     config, notes = translate({**OORT, **NLP})
     assert [config["conf"]["model"][key] for key in ("_name_", "shared", "width")] == ["transformer", True, 768]
     assert config["conf"]["optimizer"]["_name_"] == "adamw" and "all parameters decay" in notes
-    assert "warning: albert-base-v2 is replaced" in notes and "kuiper[pretrained]" in notes
+    assert "warning: albert-base-v2 is replaced" in notes and ".[pretrained]" in notes
 
 
 def test_keys_of_the_published_files_are_accepted(translate: Any, tmp_path: Path) -> None:
