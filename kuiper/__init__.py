@@ -6,13 +6,19 @@ is first used.
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
+
+from kuiper.compat.names import MovedModules
 
 if TYPE_CHECKING:
     from kuiper.api import check, load, simulate, submit, table
 
 __version__ = "0.3.0"
 __all__ = ["check", "load", "simulate", "submit", "table"]
+
+# First, or Python would load the modules of a moved package a second time under their old names.
+sys.meta_path.insert(0, MovedModules())
 
 
 def __getattr__(name: str) -> Any:

@@ -1,13 +1,21 @@
-"""Released names that have moved or were renamed, and the two hooks that resolve them."""
+"""Released names that have moved or were renamed, and the hooks that resolve them."""
 
 from __future__ import annotations
 
 import functools
+import importlib
 import pkgutil
+import sys
 from collections.abc import Callable
+from importlib.machinery import ModuleSpec
 from operator import attrgetter
+from types import ModuleType
 from typing import Any, TypeVar, cast
 
+MODULES: dict[str, str] = {
+    "kuiper.link.profiles": "kuiper.devices.profiles",
+}
+"""Modules and packages: the released path, and today's. The modules of a package move with it."""
 MOVED = {
     "kuiper.analysis.Curve": "kuiper.analysis.curves:Curve",
     "kuiper.analysis.Run": "kuiper.analysis.runs:Run",
@@ -16,8 +24,6 @@ MOVED = {
     "kuiper.analysis.load_runs": "kuiper.analysis.runs:load_runs",
     "kuiper.analysis.plot_curves": "kuiper.analysis.plot:plot_curves",
     "kuiper.link.Neighbours": "kuiper.compat.retired:Neighbours",
-    "kuiper.link.profiles.lognormal": "kuiper.devices.profiles:lognormal",
-    "kuiper.link.profiles.uniform": "kuiper.devices.profiles:uniform",
     "kuiper.optim.Apart": "kuiper.optim.split:SplitOptimizer",
     "kuiper.record.environment": "kuiper.compat.retired:environment",
     "kuiper.topology.mutual": "kuiper.compat.retired:mutual",
@@ -51,9 +57,29 @@ def moved_names(package: str) -> Callable[[str], Any]:
     return resolve
 
 
+def current_module(name: str) -> str:
+    """Return today's path of a module, or of a name within it."""
+    moved = max((old for old in MODULES if f"{name}.".startswith(f"{old}.")), key=len, default=None)
+    return name if moved is None else MODULES[moved] + name.removeprefix(moved)
+
+
 def current_target(target: str) -> str:
     """Return today's dotted path of a `_target_`."""
-    return MOVED[target].replace(":", ".") if target in MOVED else target
+    return MOVED[target].replace(":", ".") if target in MOVED else current_module(target)
+
+
+class MovedModules:
+    """An import hook that makes each old path in `MODULES` another name of today's module."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        moved = name.startswith("kuiper.") and current_module(name) != name
+        return ModuleSpec(name, cast(Any, self)) if moved else None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Use a default module as the placeholder that `exec_module` replaces."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = importlib.import_module(current_module(module.__name__))
 
 
 def keeps_old_names(decorated: Decorated) -> Decorated:
