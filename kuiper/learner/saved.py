@@ -6,6 +6,7 @@ Nothing in either file is run. `load` builds only what is in a known module, or 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -145,6 +146,10 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
             return _load_pretrained(folder / EXPORT, group, offered, allow)
         if any(str(target).startswith(pretrained.__name__) for target in mentioned(group)):
             raise ValueError("it names a loader, which could run a model's own code")
+        for target in mentioned(group) if group.get("_inline_") else ():  # nested calls could combine helper functions
+            if not (_is_network(target) or target.startswith(tuple(allow))):
+                remedy = f"if you trust it, pass allow=[{target.rpartition('.')[0] + '.'!r}]"
+                raise SpecError(f"_target_: {target!r} is not on the allow-list", remedy)
         make = factory(group, allow, BUILDS)
     except (KeyError, TypeError, ValueError) as error:
         raise _damaged(folder / ABOUT, f"{type(error).__name__}: {error}") from error
@@ -156,6 +161,11 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         raise _damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
     built: torch.nn.Module = module.eval()
     return built
+
+
+def _is_network(target: str) -> bool:
+    """Return True for the name of a layer of torch or a model of torchvision."""
+    return re.fullmatch(r"torch\.nn\.[A-Z]\w*|torchvision\.models\.(?!get_|list_)[A-Za-z]\w*", target) is not None
 
 
 def _export(exporter: Exporter, folder: Path) -> None:

@@ -20,7 +20,8 @@ from kuiper.config.load import load
 from kuiper.config.sizes import warnings
 from kuiper.data.seeding import seed_globals
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner import FlatModel, saved
+from kuiper.learner import FlatModel
+from kuiper.learner.saved import load as load_model
 from kuiper.process import Process
 from kuiper.tasks import Classification
 from kuiper.trial import trial
@@ -218,7 +219,7 @@ def test_frozen_parameters_neither_change_nor_travel(conf, tmp_path):
         assert torch.equal(trained[name], initial) != initial.requires_grad, name
     builder = Builder(config)
     assert builder.learner(builder.adversary(), "cpu").size == 12 * 4 + 4
-    torch.testing.assert_close(saved.load(tmp_path, ["plain_pytorch."]).state_dict(), trained)
+    torch.testing.assert_close(load_model(tmp_path, ["plain_pytorch."]).state_dict(), trained)
 
 
 @pytest.mark.parametrize("method", ["losses", "loss"])
@@ -289,3 +290,13 @@ def test_a_relative_path_gets_a_warning(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     [warning] = warnings(configure(tmp_path, dataset=own("data", kind="./images"))["conf"])
     assert warning.startswith("dataset.kind") and warning.endswith(f"write {tmp_path / 'images'}")
+
+
+def test_a_saved_inline_model_is_rebuilt_from_layers_only(tmp_path):
+    layers = [of_torch("nn.Flatten"), of_torch("nn.Linear", _args_=[72, 4])]
+    trained = train(tmp_path, configure(tmp_path, model=of_torch("nn.Sequential", _args_=layers)))
+    torch.testing.assert_close(load_model(tmp_path).state_dict(), trained)
+    about = tmp_path / "ps" / "model.json"
+    about.write_text(about.read_text().replace("nn.Flatten", "nn.utils.skip_init"))
+    with pytest.raises(SpecError, match="skip_init' is not on the allow-list"):
+        load_model(tmp_path)
