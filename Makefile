@@ -91,7 +91,7 @@ test-slow: install
 	$(BIN)/python -m pytest -m slow
 
 test-cluster: install
-	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m cluster tests/cluster tests/integration -rs --durations=10
+	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m cluster tests/cluster tests/integration tests/compat -rs --durations=10
 
 test-slurm: install
 	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m slurm tests/cluster -rs --durations=10
