@@ -16,6 +16,8 @@ def resolve_named_files(dataset: dict[str, Any], spec_folder: Path) -> None:
     for entry in dataset.get("_files_", {}).get("root", ()):
         if isinstance(entry, list) and all(path in named for path in entry):
             entry[:] = [named[path] for path in entry]
+            if any(path.lower().endswith((".parquet", ".pq")) for path in entry):
+                dataset["_requires_"] = {"pyarrow": "parquet"}
             relative = [path for path in entry if not path.startswith(("/", "~", "$"))]
             if dataset["root"] is None and relative and all(os.path.isfile(spec_folder / path) for path in relative):
                 dataset["root"] = str(spec_folder)

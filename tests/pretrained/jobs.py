@@ -45,9 +45,9 @@ def image_folder(folder: Path) -> list[Image.Image]:
     return images
 
 
-def write_spec(folder: Path, **job_conf: Any) -> Path:
+def write_spec(folder: Path, allow: Any = (), **job_conf: Any) -> Path:
     spec = {"job_name": "job", "mode": "simulate", "log_path": str(folder / "logs"), "job_conf": JOB | job_conf}
-    (folder / "job.yml").write_text(yaml.safe_dump(spec))
+    (folder / "job.yml").write_text(yaml.safe_dump(spec | {"allow": list(allow)}))
     return folder / "job.yml"
 
 
@@ -55,11 +55,11 @@ def builder(folder: Path, *overrides: str, **job_conf: Any) -> Builder:
     return Builder(compose(load(write_spec(folder, **job_conf), list(overrides)), simulate=True))
 
 
-def simulate(folder: Path, **job_conf: Any) -> Path:
+def simulate(folder: Path, resume: Path | None = None, **job_conf: Any) -> Path:
     """Run a job to its end, and return its run directory."""
-    run_dir = Path(tempfile.mkdtemp(dir=folder))
-    (run_dir / "ps").mkdir()
-    process = Process(builder(folder, **job_conf).config, run_dir, 0)
+    run_dir = resume or Path(tempfile.mkdtemp(dir=folder))
+    (run_dir / "ps").mkdir(exist_ok=True)
+    process = Process(builder(folder, **job_conf).config, run_dir, 0, resume is not None)
     with process.recorder:
         process.run()
     return run_dir

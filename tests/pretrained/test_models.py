@@ -160,6 +160,58 @@ def test_lora_follows_a_peft_loop_and_only_the_adapter_travels(hf, peft, models,
     assert 4 * values <= events(run_dir, "step")[-1]["bytes_in"] <= 4 * values + 200
 
 
+@pytest.mark.parametrize("job", [
+    {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2}}, "steps": None, "rounds": 3, "scores": ["nodes"]},
+    {"algorithm": "d_psgd", "aggregator": None, "validation": 0.25, "precision": "bfloat16"},
+    {"aggregator": "median", "attack": "label_flip", "num_byzantine": 1, "save_model": "best", "eval_interval": 1},
+], ids=["federated", "gossip", "byzantine"])
+def test_every_family_saves_the_adapter_that_it_scored_and_resumes(hf, models, tmp_path, job) -> None:
+    job = job | {"model": model(models / "bert", lora={"dropout": 0.2}), "dataset": text_table(tmp_path),
+                 "num_workers": 3, "checkpoint_interval": 2}
+    run_dir = simulate(tmp_path, **job)
+    batch = hf.AutoTokenizer.from_pretrained(models / "bert")(TEXTS, padding=True, return_tensors="pt")
+    scores = json.loads((run_dir / "ps/model.json").read_text())["scores"]
+    assert load(run_dir)(**batch, labels=LABELS).loss.item() == pytest.approx(scores["loss"], rel=1e-5)
+    adapter = run_dir / "ps/pretrained/adapter_model.safetensors"
+    whole = adapter.read_bytes()
+    simulate(tmp_path, resume=run_dir, **job)
+    assert adapter.read_bytes() == whole
+
+
+OWN_DATA = """
+from torchvision.datasets import ImageFolder
+
+def images(root, preprocess):
+    return ImageFolder(f"{root}/train", preprocess), ImageFolder(f"{root}/test", preprocess)
+
+def texts(rows, labels, preprocessor):
+    samples = [{**preprocessor.tokenizer(row), "labels": label} for row, label in zip(rows, labels)]
+    return samples, samples
+"""
+
+
+@pytest.mark.parametrize("name", ["vit", "bert", "gpt2"])
+def test_a_users_dataset_gets_the_preprocessing(models, tmp_path, monkeypatch, name) -> None:
+    (tmp_path / "own_raw_data.py").write_text(OWN_DATA)
+    monkeypatch.syspath_prepend(tmp_path)
+    image_folder(tmp_path)
+    own, built_in = {"_target_": "own_raw_data.texts", "rows": TEXTS, "labels": LABELS.tolist()}, text_table(tmp_path)
+    if name == "vit":
+        own, built_in = {"_target_": "own_raw_data.images", "root": str(tmp_path)}, {"image_folder": {"root": str(tmp_path)}}
+    first, second = (simulate(tmp_path, model=model(models / name), dataset=each, allow=["own_raw_data"])
+                     for each in (own, built_in))
+    assert events(first, "evaluation")[-1]["loss"] == recorded_loss(second)
+
+
+def test_hosts_with_their_own_texts_agree_on_the_form_of_samples(models, tmp_path) -> None:
+    forms = []
+    for rows in (ROWS, ROWS[3:]):
+        made = builder(tmp_path, model=model(models / "bert"), dataset=text_table(tmp_path))
+        (tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, rows)))
+        forms.append((made.dataset().shape, made.form))
+    assert forms[0][0] != forms[1][0] and forms[0][1] == forms[1][1]
+
+
 def test_regression_has_one_output(hf, peft, models, tmp_path) -> None:
     dataset = text_table(tmp_path)
     Path(dataset["table"]["train"]).write_text("\n".join(json.dumps({"text": t, "label": len(t) / 10}) for t in TEXTS))

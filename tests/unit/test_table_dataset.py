@@ -120,6 +120,9 @@ def test_check_finds_files_in_the_home_folder_and_names_missing_ones(tmp_path, m
         compose_checked(load(spec, ["dataset.test=absent.csv"]), True)
     with pytest.raises(SpecError, match="mlp, which takes numbers, and table has tokens"):
         compose_checked(load(spec, ["model=mlp"]), True)
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    with pytest.raises(SpecError, match="not installed here: pyarrow"):
+        compose_checked(load(spec, ["dataset.test=test.parquet"]), True)
 
 
 @pytest.mark.parametrize("predict", ["next", "masked"])
@@ -152,6 +155,7 @@ def test_a_tokenizer_file_does_not_truncate_or_pad(tmp_path) -> None:
     ("model.lora.lora_alpha=16", "write `alpha`"),
     ("model.weights=false", "an adapter needs pretrained weights"),
     ("model.name=./bert", "relative path"),
+    ("model.name=/absent", "there is no folder /absent"),
     ("dataset=digits", "no raw texts or images"),
     ("dataset.tokenizer=/tokenizer.json", "brings its own preprocessing"),
 ])
