@@ -13,12 +13,13 @@ job_conf:
   model:
     pretrained:
       name: sentence-transformers/all-MiniLM-L6-v2
+      pooling: mean
       lora: {r: 8, alpha: 16, targets: [query, value]}
       config: {hidden_dropout_prob: 0, attention_probs_dropout_prob: 0}
   optimizer: {adamw: {lr: 0.005}}
   batch_size: 16
   rounds: 15
-  eval_interval: 5
-  eval_batch_size: 32
+  eval_interval: 15
+  eval_batch_size: 8
   join_timeout: 600  # each host downloads the model at its first start
   seed: 1

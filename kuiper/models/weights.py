@@ -13,7 +13,7 @@ from torch import Tensor, nn
 
 from kuiper.errors import SpecError
 from kuiper.models._shapes import fitted
-from kuiper.models.pretrained.tuning import in_adapter
+from kuiper.models.pretrained.tuning import has_adapter, in_adapter
 
 log = logging.getLogger(__name__)
 _NAMED = 3
@@ -35,7 +35,7 @@ def load_weights(module: nn.Module, file: Path, name: str = "") -> None:
     """
     name = name or str(file)
     given, own, unfit = _read(file, name), module.state_dict(), dict[str, str]()
-    if hasattr(module, "peft_config"):  # a run saves an adapter without its base model
+    if has_adapter(module):  # a run saves an adapter without its base model
         own = {key: tensor for key, tensor in own.items() if key in given or in_adapter(key)}
     for key, tensor in own.items():
         found = given.get(key)

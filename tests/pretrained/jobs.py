@@ -59,7 +59,7 @@ def simulate(folder: Path, resume: Path | None = None, **job_conf: Any) -> Path:
     """Run a job to its end, and return its run directory."""
     run_dir = resume or Path(tempfile.mkdtemp(dir=folder))
     (run_dir / "ps").mkdir(exist_ok=True)
-    process = Process(builder(folder, **job_conf).config, run_dir, 0, resume is not None)
+    process = Process(builder(folder, **job_conf).config, run_dir, 0, resume=resume is not None)
     with process.recorder:
         process.run()
     return run_dir

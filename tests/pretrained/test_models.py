@@ -59,6 +59,18 @@ def test_a_text_classifier_scores_the_same_without_kuiper(hf, peft, models, tmp_
         assert list(trained.config.id2label.values()) == CLASSES
 
 
+@pytest.mark.parametrize("name, options", [("bert", LORA), ("bert", {"freeze": ["backbone"]}), ("gpt2", {})])
+def test_mean_pooling_scores_the_same_without_kuiper(hf, peft, models, tmp_path, name, options) -> None:
+    job = {"model": model(models / name, pooling="mean", **options), "dataset": text_table(tmp_path)}
+    run_dir = simulate(tmp_path, **job)
+    tokenizer = hf.AutoTokenizer.from_pretrained(run_dir / "ps/pretrained")
+    backbone, head = exported(hf, peft, hf.AutoModel, run_dir), load_file(run_dir / "ps/pretrained/classifier.safetensors")
+    means = torch.cat([backbone(**tokenizer(text, return_tensors="pt")).last_hidden_state.mean(1) for text in TEXTS])
+    for logits in (means @ head["weight"].T + head["bias"], load(run_dir)(**tokenizer(TEXTS, padding=True, return_tensors="pt"))):
+        assert cross_entropy(logits, LABELS).item() == recorded_loss(run_dir)
+    assert events(simulate(tmp_path, init_from=str(run_dir), **job), "evaluation")[0]["loss"] == recorded_loss(run_dir)
+
+
 @pytest.mark.parametrize("name, options", [
     ("vit", {}), ("vit", {"lora": {"targets": "all-linear"}}), ("timm", {}), ("timm", {"freeze": ["*", "!*.fc"]}),
     ("timm", {"lora": {"targets": ["conv2"]}}),

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
+from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
 from kuiper.models.pretrained.checkpoint import Checkpoint, library, quiet
 from kuiper.models.pretrained.model import auto_class_of, load_checkpoint
+from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.models.pretrained.tuning import in_adapter
+from kuiper.models.pretrained.tuning import has_adapter, in_adapter
 
 BASE_CONFIG = "base_config.json"
 """The configuration of an adapter's base model. As config.json it would make the folder look like a whole model."""
+CLASSIFIER = "classifier.safetensors"
+"""The linear layer of `MeanPooled`, for which transformers has no class."""
 
 
 class Exporter:
@@ -30,7 +35,7 @@ class Exporter:
 
     def __init__(self, module: Any, preprocessor: Preprocessor, names: Sequence[str] = ()) -> None:
         self._module, self._preprocessor, self._names = module, preprocessor, names
-        self._adapter = hasattr(module, "peft_config")
+        self._adapter = has_adapter(module)
 
     def saves(self, name: str) -> bool:
         """Tell whether a tensor of the state dict is saved; those of an adapter's base model are not."""
@@ -39,6 +44,10 @@ class Exporter:
     def write(self, folder: Path) -> None:
         """Write the module with its current weights."""
         module, preprocessor = self._module, self._preprocessor
+        if isinstance(module, MeanPooled):
+            layer = {name: tensor.cpu().clone() for name, tensor in module.classifier.state_dict().items()}
+            save_file(layer, folder / CLASSIFIER)
+            module = module.backbone
         if self._names:
             module.config.id2label = dict(enumerate(self._names))
             module.config.label2id = {name: number for number, name in enumerate(self._names)}
@@ -63,20 +72,28 @@ class Exporter:
                 _without_batch_settings(preprocessor.tokenizer).save_pretrained(folder)
 
 
-def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool) -> nn.Module:
+def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool, pooling: str) -> nn.Module:
     """Load what `Exporter` wrote; only an adapter needs its `base` model.
 
     Raises:
         SpecError: the model or the base model cannot be loaded.
     """
+    module = _load_model(folder, base, partial(auto_class_of, per_token=per_token, causal=causal, pooling=pooling))
+    if pooling == "mean":
+        module = MeanPooled(module)
+        module.classifier.load_state_dict(load_file(folder / CLASSIFIER))
+    return module
+
+
+def _load_model(folder: Path, base: Checkpoint, auto_class: Callable[[Any], str]) -> nn.Module:
     if not (folder / BASE_CONFIG).exists():
         whole = Checkpoint(str(folder.absolute()), trust_remote_code=base.trust_remote_code)
-        module: nn.Module = whole.load(auto_class_of(whole.load("AutoConfig"), per_token, causal), use_safetensors=True)
+        module: nn.Module = whole.load(auto_class(whole.load("AutoConfig")), use_safetensors=True)
         return module
     settings = library("transformers").AutoConfig.from_pretrained(
         folder / BASE_CONFIG, trust_remote_code=base.trust_remote_code
     )
-    module, _ = load_checkpoint(base, auto_class_of(settings, per_token, causal), settings)
+    module, _ = load_checkpoint(base, auto_class(settings), settings)
     (folder / "adapter_model.safetensors").stat()  # without it, peft would try a pickle and then the Hub
     module = library("peft").PeftModel.from_pretrained(module, folder, torch_device="cpu")
     return module

@@ -12,6 +12,7 @@ from torch import nn
 
 from kuiper.errors import SpecError
 from kuiper.models.pretrained.checkpoint import Checkpoint, library
+from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor, supports
 from kuiper.models.pretrained.tuning import add_lora, freeze_parameters, head_modules
 
@@ -21,7 +22,8 @@ PRETRAINED = f"{__name__}.pretrained"
 """The `_target_` of a pretrained model."""
 IMAGES, TEXTS = "AutoModelForImageClassification", "AutoModelForSequenceClassification"
 CAUSAL, MASKED = "AutoModelForCausalLM", "AutoModelForMaskedLM"
-_PEFT_TASKS = {TEXTS: "SEQ_CLS", CAUSAL: "CAUSAL_LM"}
+BACKBONE = "AutoModel"
+_PEFT_TASKS = {BACKBONE: "FEATURE_EXTRACTION", TEXTS: "SEQ_CLS", CAUSAL: "CAUSAL_LM"}
 
 
 def pretrained(
@@ -36,6 +38,7 @@ def pretrained(
     freeze: Sequence[str] = (),
     lora: Mapping[str, Any] | None = None,
     trust_remote_code: bool = False,
+    pooling: str = "model",
 ) -> nn.Module:
     """Load a model from the Hugging Face Hub or a folder, in float32 and training mode.
 
@@ -49,9 +52,10 @@ def pretrained(
         config: values that replace those of the model's config.json.
         freeze: patterns of parameters that are not trained; see `freeze_parameters`.
         lora: options of a LoRA adapter; see `add_lora`.
+        pooling: of a text classifier: "model" for the head of transformers, or "mean".
 
     Returns:
-        A `transformers.PreTrainedModel`, or a `peft.PeftModel` with `lora`.
+        A `transformers.PreTrainedModel`, or a `peft.PeftModel` with `lora`; with mean pooling, a `MeanPooled` of it.
 
     Raises:
         SpecError: the model cannot be loaded or does not fit the task, or an option does not fit the model.
@@ -61,7 +65,7 @@ def pretrained(
     preprocessor = Preprocessor(name, revision, trust_remote_code)
     settings = preprocessor.config
     _override(settings, config or {})
-    auto_class = auto_class_of(settings, per_token, causal)
+    auto_class = auto_class_of(settings, per_token, causal, pooling)
     if not per_token:
         settings.num_labels = classes
         # timm saves the number a second time, and transformers would pass both to it.
@@ -71,21 +75,27 @@ def pretrained(
     if weights:
         module, new = load_checkpoint(preprocessor.checkpoint, auto_class, settings)
         if lora is not None:
-            module = add_lora(module, lora, new, _PEFT_TASKS.get(auto_class), revision, classifier=not per_token)
+            module = add_lora(module, lora, new, _PEFT_TASKS.get(auto_class), revision, auto_class in (IMAGES, TEXTS))
     else:
         build = getattr(library("transformers"), auto_class).from_config
         module = build(settings, dtype=torch.float32, trust_remote_code=trust_remote_code)
+    if auto_class == BACKBONE:
+        module = MeanPooled(module)
     freeze_parameters(module.train(), freeze)
     return module
 
 
-def auto_class_of(settings: Any, per_token: bool, causal: bool) -> str:
+def auto_class_of(settings: Any, per_token: bool, causal: bool, pooling: str) -> str:
     """Return the name of the auto class that puts the task's head on a model.
 
     Raises:
         SpecError: the architecture has no such head.
     """
     about = f"model.name: {settings.name_or_path} ({settings.model_type})"
+    if pooling == "mean":
+        if per_token or supports(settings, IMAGES) or getattr(settings, "is_encoder_decoder", False):
+            raise SpecError("model.pooling: mean is for classifying texts with an encoder or a decoder", "remove it")
+        return BACKBONE
     if not per_token:
         for auto_class in (IMAGES, TEXTS):
             if supports(settings, auto_class):
@@ -134,7 +144,9 @@ def load_checkpoint(checkpoint: Checkpoint, auto_class: str, settings: Any) -> t
     )
     absent = {*report["missing_keys"], *(key for key, *_ in report["mismatched_keys"])}
     new = [name for name, _ in module.named_parameters() if name in absent]
-    heads = tuple(f"{name}." for name in head_modules(module))
+    if auto_class == BACKBONE:
+        new = [name for name in new if not name.startswith("pooler.")]
+    heads = () if auto_class == BACKBONE else tuple(f"{name}." for name in head_modules(module))
     # A masked language model is saved without the pooler, which only classifiers use.
     if lost := [name for name in new if not name.startswith(heads) and ".pooler." not in name]:
         raise SpecError(

@@ -25,7 +25,7 @@ def freeze_parameters(module: nn.Module, patterns: Sequence[str]) -> None:
     Raises:
         SpecError: a pattern matches nothing, or nothing is left to train.
     """
-    named = {name.removeprefix(_PEFT_PREFIX): one for name, one in module.named_parameters(remove_duplicate=False)}
+    named = {name.replace(_PEFT_PREFIX, "", 1): one for name, one in module.named_parameters(remove_duplicate=False)}
     frozen: set[nn.Parameter] = set()
     for pattern in map(str, patterns):
         glob = pattern.removeprefix("!")
@@ -104,9 +104,14 @@ def add_lora(
     return adapted
 
 
+def has_adapter(module: nn.Module) -> bool:
+    """Tell whether a module is or contains a peft model."""
+    return any(hasattr(each, "peft_config") for each in module.modules())
+
+
 def in_adapter(name: str) -> bool:
-    """Tell whether a tensor of a peft model belongs to the adapter, as opposed to the base model."""
-    return "lora_" in name or ".modules_to_save." in name
+    """Tell whether a tensor of a peft model belongs to the adapter or the head, as opposed to the base model."""
+    return "lora_" in name or ".modules_to_save." in name or name.startswith("classifier.")
 
 
 def _is_trained(module: nn.Module, adapters: bool = True) -> bool:

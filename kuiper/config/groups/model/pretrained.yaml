@@ -5,6 +5,7 @@ _engine_: sequential
 _inputs_: raw
 _requires_: {transformers: pretrained, peft: pretrained, timm: pretrained}
 _losses_: [cross_entropy, mse, bce]
+_choices_: {pooling: [model, mean]}
 _types_: {name: str, revision: str, lora: dict}
 # a repository on the Hub, or the absolute path of a folder
 name: ???
@@ -14,6 +15,8 @@ revision: null
 weights: true
 # values that replace those of the model's config.json
 config: {}
+# of a text classifier: the head of transformers, or a linear layer on the mean token embedding
+pooling: model
 # patterns of parameter names that are not trained; '!pattern' exempts
 freeze: []
 # {r: 8, alpha: 8, dropout: 0, targets: [...]}: train a LoRA adapter and the head only
