@@ -16,7 +16,7 @@ import kuiper
 PACKAGES = (
     "kuiper", "torch", "torchvision", "numpy", "scikit-learn", "scipy", "hydra-core", "omegaconf",
     "PyYAML", "cryptography", "typer", "rich", "matplotlib", "wandb",
-    "tensorboard",
+    "tensorboard", "transformers", "tokenizers", "peft", "timm", "datasets",
 )  # fmt: skip
 NUMERIC = ("torch", "torchvision", "numpy")
 """Packages that compute."""

@@ -50,11 +50,12 @@ def peft_rounds(conf: Mapping[str, Any], rows: list[dict[str, str]]) -> tuple[li
     tokenize = transformers.AutoTokenizer.from_pretrained(name)
     options = {"padding": True, "truncation": True, "max_length": conf["dataset"]["length"], "return_tensors": "pt"}
     tokens, labels = tokenize([row["text"] for row in rows], **options), torch.from_numpy(numbers)
-    settings = {"num_labels": len(classes), **conf["model"]["config"]}
-    base = transformers.AutoModelForSequenceClassification.from_pretrained(name, **settings)
+    settings = {key: float(value) for key, value in conf["model"]["config"].items()}
+    base = transformers.AutoModel.from_pretrained(name, **settings)
+    head = torch.nn.Linear(base.config.hidden_size, len(classes))
     adapter = {"r": lora["r"], "lora_alpha": lora["alpha"], "target_modules": lora["targets"]}
-    model = peft.get_peft_model(base, peft.LoraConfig(task_type="SEQ_CLS", **adapter)).train()
-    trainable = [parameter for parameter in model.parameters() if parameter.requires_grad]
+    model = peft.get_peft_model(base, peft.LoraConfig(**adapter)).train()
+    trainable = [parameter for parameter in (*model.parameters(), *head.parameters()) if parameter.requires_grad]
     server = [parameter.detach().clone() for parameter in trainable]
     rng = np.random.default_rng(conf["seed"])
     shards, ends = np.array_split(rng.permutation(len(rows)), conf["num_workers"]), []
@@ -67,7 +68,9 @@ def peft_rounds(conf: Mapping[str, Any], rows: list[dict[str, str]]) -> tuple[li
             for batch in rng.choice(shards[client], (algorithm["local_steps"], conf["batch_size"]), replace=False):
                 longest = tokens["attention_mask"][batch].sum(1).max()
                 inputs = {key: value[batch, :longest] for key, value in tokens.items()}
-                model(**inputs, labels=labels[batch]).loss.backward()
+                mask = inputs["attention_mask"][..., None]
+                pooled = (model(**inputs).last_hidden_state * mask).sum(1) / mask.sum(1)
+                torch.nn.functional.cross_entropy(head(pooled), labels[batch]).backward()
                 optimizer.step()
                 optimizer.zero_grad()
             trained.append([parameter.detach().clone() for parameter in trainable])
@@ -78,7 +81,7 @@ def peft_rounds(conf: Mapping[str, Any], rows: list[dict[str, str]]) -> tuple[li
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=6, help="per run, at least 2; the first is not timed")
+    parser.add_argument("--rounds", type=int, default=5, help="per run, at least 2; the first is not timed")
     parser.add_argument("--repeats", type=int, default=3, help="runs of each side, in turns")
     parser.add_argument("--out", type=Path, default=HERE / "results.md")
     arguments = parser.parse_args()

@@ -196,12 +196,16 @@ class Builder:
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
         seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
-        group, extras = self.conf["dataset"], dict[str, Any]()
+        group, extras, defaults = self.conf["dataset"], dict[str, Any](), dict[str, Any]()
         if self.preprocessor is not None:
             extras |= {"preprocessor": self.preprocessor, "preprocess": self.preprocessor.image}
+            if not self.preprocessor.takes_images:
+                defaults = {"pad_value": self.preprocessor.tokenizer.pad_token_id, "tokens": self.preprocessor.size}
+                if self.conf["task"]["_targets_"] == "tokens":
+                    defaults["classes"] = self.preprocessor.size
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
-        data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras))
+        data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data
@@ -253,7 +257,7 @@ class Builder:
             running_buffers=conf.get("running_buffers", ()),
             unused_parameters=conf.get("unused_parameters", "zero"),  # older checkpoints have no room for flags
             accumulation=conf.get("grad_accumulation", 1),
-            eval_batch_size=conf.get("eval_batch_size"),
+            eval_batch_size=conf.get("eval_batch_size") or (conf["batch_size"] if self.preprocessor else None),
         )
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:

@@ -38,7 +38,9 @@ def digests(data: Dataset) -> dict[str, str]:
 def form(data: Dataset) -> str:
     """Shape and classes of the samples as a line: equal for data sets that one model can be trained on."""
     names = f" ({', '.join(data.names)})" if data.names else ""
-    return f"{data.classes} {UNITS[kind_of(data.targets)]}{names}, samples of shape {list(data.shape)}"
+    padded = data.vocabulary and not data.train.independent  # the length may differ from batch to batch
+    samples = f"texts over {data.vocabulary} tokens" if padded else f"samples of shape {list(data.shape)}"
+    return f"{data.classes} {UNITS[kind_of(data.targets)]}{names}, {samples}"
 
 
 def _digest(classes: int, x: Tensor, y: Tensor, clients: Tensor | None = None) -> str:

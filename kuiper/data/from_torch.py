@@ -22,8 +22,11 @@ _RETURN = "return (train, test), two map-style torch Datasets, or a kuiper.data.
 _SCANNED_AT_ONCE = 64
 
 
-def as_dataset(result: Any) -> Dataset:
+def as_dataset(result: Any, **defaults: Any) -> Dataset:
     """Convert the result of a dataset function: a Dataset, (train, test), or a dict of `from_torch`'s arguments.
+
+    Args:
+        defaults: arguments of `from_torch` for a result that does not give them.
 
     Raises:
         SpecError: the result is none of these.
@@ -31,7 +34,7 @@ def as_dataset(result: Any) -> Dataset:
     if isinstance(result, Dataset):
         return result
     if isinstance(result, tuple | list) and len(result) == 2:
-        return from_torch(*result)
+        return from_torch(*result, **defaults)
     if not isinstance(result, Mapping):
         raise SpecError(f"dataset: the function returns {type(result).__name__}", _RETURN)
     known = list(inspect.signature(from_torch).parameters)
@@ -40,7 +43,7 @@ def as_dataset(result: Any) -> Dataset:
             f"dataset: the function returns a dict with the keys {list(result)}",
             f"give train and test, and optionally {', '.join(known[2:])}",
         )
-    return from_torch(**result)
+    return from_torch(**{**defaults, **result})
 
 
 def from_torch(

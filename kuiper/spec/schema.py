@@ -332,7 +332,10 @@ VALUES: dict[str, Key] = {
         "float", "largest norm of the gradient that the optimizer steps on; empty: no clipping", above=0, null=True
     ),
     "eval_batch_size": Key(
-        "int", "samples per forward pass in evaluation; empty: 1000, or fewer for large samples", low=1, null=True
+        "int",
+        "samples per forward pass in evaluation; empty: 1000, fewer for large samples, batch_size if pretrained",
+        low=1,
+        null=True,
     ),
     "validation": Key("float", "fraction of the training set to hold out for validation", low=0, high=0.99),
     "partition_among": Key(

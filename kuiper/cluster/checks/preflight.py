@@ -19,7 +19,7 @@ from kuiper.config.public_data import download_command
 from kuiper.errors import ConflictError, SpecError
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.schema import InvalidSpec, Problem, shown
-from kuiper.user_paths import data_folder, in_full
+from kuiper.user_paths import data_folder, expanded, in_full, is_path
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -149,7 +149,17 @@ def _data_files(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     if all(process["host"] in HERE for process in config["processes"]):
         for group in ("dataset", "partition"):
             yield from _files_of(group, spec, config["conf"][group])
+        yield from _hub_folders(spec, config["conf"])
         yield from client_problems(spec, config)
+
+
+def _hub_folders(spec: Spec, conf: Mapping[str, Any]) -> Iterator[Problem]:
+    """Check a folder that is named in place of a repository on the Hugging Face Hub."""
+    for group, choice in (("model", "pretrained"), ("dataset", "huggingface")):
+        name = str(conf[group].get("name")) if conf[group]["_name_"] == choice else ""
+        if is_path(name) and not spec.setup_commands and not os.path.isdir(expanded(name)):
+            wrong = f"is {shown(name)}, and there is no folder {expanded(name)}"
+            yield Problem(spec.location("job_conf", group), f"job_conf.{group}.name", wrong, "correct the path")
 
 
 def _files_of(group: str, spec: Spec, conf: Mapping[str, Any]) -> Iterator[Problem]:
