@@ -65,10 +65,13 @@ nav:
       - communication.md
   - Models and data:
       - extending.md
+      - pytorch.md
       - models.md
       - data.md
+      - files.md
   - Migrating:
       - migrating.md
+      - kuiper-files.md
       - garfield.md
   - Reference:
       - spec.md
@@ -80,5 +83,6 @@ nav:
       - limits.md
   - Project:
       - evals/README.md
+      - compatibility.md
       - CHANGELOG.md
       - CONTRIBUTING.md
