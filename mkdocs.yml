@@ -67,7 +67,9 @@ nav:
       - extending.md
       - pytorch.md
       - models.md
+      - pretrained.md
       - data.md
+      - tables.md
       - files.md
   - Migrating:
       - migrating.md

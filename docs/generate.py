@@ -41,10 +41,21 @@ Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`,
 `aggregator: {multi_krum: {m: 5}}`. `pre_aggregator` takes a list. `kuiper choices GROUP` prints the same information.
 
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
-updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains the columns "acts on" and "attacks on".
+updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
 Parameters are shown with their defaults."""
-    tables = [f"## {group}\n\n{choices.group_markdown(group)}" for group in choices.groups()]
+    tables = [f"## {group}\n\n{choices_table(group)}" for group in choices.groups()]
     return "\n\n".join([GENERATED, head, choices.groups_markdown(), *tables]) + "\n"
+
+
+def choices_table(group: str) -> str:
+    """Return a group's choices in three columns; a column per fact would not fit the page."""
+    rows = []
+    for choice in choices.listed(group):
+        facts = [f"*{label}:* {text}" for label, text in {**choice.facts, "source": choice.source}.items() if text]
+        name = f"`{choice.name}`" + (" (default)" if choice.is_default else "")
+        parameters = [f"`{parameter}`: {parameter.values}" for parameter in choice.parameters]
+        rows.append([name, "<br>".join([choice.about, *facts]), "<br>".join(parameters)])
+    return table(["Name", "Description", "Parameters"], rows)
 
 
 def verbs_page() -> str:
