@@ -56,7 +56,8 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
     part = f", the part of {declared(conf)} in {arriving.rows} of {n}" if f < declared(conf) else ""
     report(
         key,
-        f"{fault} {composed}, which needs {needs} inputs for f = {f}{part}, and {arriving.rows} arrive ({arriving.why})",
+        f"{fault} {composed}, which needs {needs} inputs for f = {f}{part}, "
+        f"and {arriving.rows} arrive ({arriving.why})",
         remedy,
     )
 
