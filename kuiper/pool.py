@@ -70,7 +70,7 @@ def work(config: dict[str, Any], rank: int, memories: list[int], chunk_pipe: int
     torch.autograd.set_multithreading_enabled(False)  # as in kuiper.process
     builder = Builder(config)
     device = config["processes"][rank]["device"]  # the CPU: no other has a pool
-    learner = builder.learner(builder.adversary(), device, pool.samples(parent, memories))
+    learner = builder.learner(builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
     learner.gradients(learner.model.theta.clone(), np.arange(1), 1)  # the first call is slow
     gc.freeze()
     pool.serve(learner, builder.optimizer(learner), memories, chunk_pipe, parent)

@@ -68,7 +68,8 @@ class FixedMasks(Source):
         return len(self.tokens)
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
-        return hide(*self.tokens.take(indices), *self.settings, 0, 0, indices)
+        (inputs, targets), (part, vocabulary, seed) = self.tokens.take(indices), self.settings
+        return hide(inputs, targets, part, vocabulary, seed, 0, 0, indices)
 
     def digest(self) -> str:
         return digest_of(self.tokens.digest(), *self.settings)

@@ -14,7 +14,7 @@ import os
 import selectors
 import socket
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -226,11 +226,21 @@ def chunks(nodes: int, processes: int) -> Iterator[tuple[int, int]]:
         start = end
 
 
-def samples(parent: socket.socket, memories: Sequence[int]) -> Dataset | None:
-    """Map the parent's samples, in a process of its pool; None if they are on disk, where each process opens them."""
+def samples(parent: socket.socket, memories: Sequence[int], load: Callable[[], Dataset]) -> Dataset:
+    """Map the parent's samples, in a process of its pool; those on disk are opened again with `load`.
+
+    Raises:
+        JobFailed: `load` gives other samples than it gave the parent.
+    """
     said = json.loads(parent.recv(_MESSAGE_BYTES))
-    if not said:
-        return None
+    if "digest" in said:
+        data = load()
+        if data.train.digest() != said["digest"]:
+            raise JobFailed(
+                "the dataset function gives different training samples in each process",
+                "split and shuffle inside that function, with torch, numpy.random, random or a seeded generator",
+            )
+        return data
     memory = Shared(memories[0])
     tensors: dict[str, Any] = {
         name: memory.tensor(shape, getattr(torch, dtype), offset)
@@ -297,7 +307,7 @@ def _report(parent: socket.socket, done: slice) -> None:
 def _share(data: Dataset, memory: Shared) -> tuple[Dataset, dict[str, object]]:
     """Copy a dataset into shared memory; return it and the layout of its tensors there."""
     if not data.in_memory:
-        return data, {}
+        return data, {"digest": data.train.digest()}
     tensors: dict[str, Any] = {}
     layout: dict[str, tuple[int, list[int], str]] = {}
     offset = 0
