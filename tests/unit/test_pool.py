@@ -35,7 +35,7 @@ def pooled() -> Iterator[tuple[pool.PooledLearner, list[socket.socket]]]:
     threads = []
     for _, there in pairs:
         theirs = fresh()
-        theirs.batches.data = pool.samples(there, memories)
+        theirs.batches.data = pool.samples(there, memories, lambda: theirs.data)
         threads.append(threading.Thread(target=pool.serve, args=(theirs, SGD_, memories, take, there)))
         threads[-1].start()
     yield ours, [there for _, there in pairs]

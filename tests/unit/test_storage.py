@@ -21,6 +21,7 @@ from kuiper.data.npz import npz
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.tokens import MASK
 from kuiper.errors import SpecError
+from tests.emulated_gpu import emulated_gpu
 from tests.unit.test_layouts import LIBRARIES, builder_of
 
 HALF = {"mean": [0.5, 0.4, 0.3], "std": 0.25}
@@ -172,3 +173,19 @@ def test_validation_does_not_show_a_masked_model_its_targets() -> None:
     scored = data.validation_y != IGNORED
     assert scored.float().mean() == pytest.approx(0.2, abs=0.03)
     assert (data.validation_x[scored] == MASK).float().mean() == pytest.approx(0.8, abs=0.05)
+
+
+@pytest.mark.parametrize("engine", ["sequential", "batched"])
+def test_only_batches_move_to_a_gpu(engine: str, tmp_path: Path) -> None:
+    overrides = "dataset.storage=mmap", "dataset.augment=[random_crop]", "attack=label_flip", "num_byzantine=1"
+    builder = builder_of(make("femnist", tmp_path / "data"), *overrides, f"engine={engine}")
+
+    def results(device: str) -> Any:
+        learner = builder.learner(builder.adversary(), device)
+        theta, nodes = learner.model.theta.clone(), np.arange(CLIENTS)
+        assert learner.data.train_y.is_cpu and learner.batches.stacked(nodes, 1)[0].device == theta.device
+        return learner.gradients(theta, nodes, 1)[0].cpu(), learner.evaluate(theta), learner.evaluate_nodes(theta, nodes)[1]
+
+    with emulated_gpu():
+        found = results("cuda:0")
+    assert_close(found, results("cpu"))
