@@ -59,9 +59,12 @@ def erdos_renyi(nodes: int, seed: int, probability: float | None = None) -> Exch
 def _drawn_pairs(nodes: int, chance: float, rng: np.random.Generator) -> np.ndarray:
     """Return the pairs (e, 2) i < j that are drawn; memory is for these alone, not for all n^2."""
     total = nodes * (nodes - 1) // 2
-    index = np.unique(rng.integers(total, size=rng.binomial(total, chance)))  # few are drawn twice where pairs are many
+    count = rng.binomial(total, chance)
     if total <= 1 << 22:
+        rng.integers(total, size=count)  # unused, but a seed's graph depends on this draw
         index = np.flatnonzero(rng.random(total) < chance)
+    else:
+        index = np.sort(rng.choice(total, count, replace=False, shuffle=False))
     other = ((1 + np.sqrt(1 + 8.0 * index)) // 2).astype(np.int64)  # index = other (other - 1) / 2 + one
     other -= other * (other - 1) // 2 > index
     other += (other + 1) * other // 2 <= index

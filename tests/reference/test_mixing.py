@@ -81,3 +81,9 @@ def test_given_weights_are_those_of_the_receiver() -> None:
     topology = build("file", {"path": "edges.txt", "edges": [[0, 1, 0.1], [1, 2, 0.2], [2, 0, 0.3], [0, 2, 0.4]]}, 3, "given")
     expected = completed(np.array([[0, 0, 0.3], [0.1, 0, 0], [0.4, 0.2, 0]]))
     np.testing.assert_allclose(topology.mixing(1).matrix(3).toarray(), expected)
+
+
+def test_a_large_random_graph_has_the_density_that_was_asked_for():
+    from kuiper.topology.random_graphs import erdos_renyi
+
+    assert len(erdos_renyi(3000, 1, 0.05).senders) / (3000 * 2999) == pytest.approx(0.05, rel=0.008)  # four deviations

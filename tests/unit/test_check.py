@@ -217,7 +217,7 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
     "other classes": ({"model": "mine"}, "_engine_: sequential",
                       "import math\nfrom torch import nn\ndef mine(shape, classes):\n"
                       "    return nn.Sequential(nn.Flatten(), nn.Linear(math.prod(shape), 3))\n",
-                      "model", "3] for 2 samples of 10 classes"),
+                      "model", "3] for 32 samples of 10 classes"),
     "a rule that raises": ({"aggregator": "mine"}, "_needs_: {plus: 1}", "def mine(rows, f):\n    return rows.meen(0)\n",
                            "aggregator", "mine.mine raised AttributeError: 'Tensor' object has no attribute 'meen' (mine.py:2)"),
     "a rule of another shape": ({"aggregator": "mine"}, "_needs_: {plus: 1}", "def mine(rows, f):\n    return rows\n",
@@ -237,7 +237,8 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
                               "def mine(rows, count):\n    return 1 / 0\n", "attack", "ZeroDivisionError"),
     "an attack on the sender": ({"attack": "mine", "num_byzantine": 2}, "_acts_on_: rows",
                                 "def mine(rows):\n    return rows[:, :1]\n", "attack", "makes shape [2, 1]"),
-    "a dataset of another type": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2]\n", "dataset", "returns list"),
+    "a dataset of another type": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2, 3]\n", "dataset", "returns list"),
+    "a pair of other things": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2]\n", "dataset", "not a map-style Dataset"),
     "a partition of fewer": ({"partition": "mine"}, "", "def mine(labels, nodes, rng):\n    return [[0], [1]]\n", "partition",
                              "2 shards for 10 nodes"),
     "a schedule of words": ({"schedule": "mine"}, "", "def mine(step, steps):\n    return 'x'\n", "schedule", "gives 'x'"),

@@ -25,6 +25,7 @@ from kuiper.data.augment import augment, random_crop, random_flip
 from kuiper.data.mnist import fashion_mnist, mnist
 from kuiper.data.small import digits, iris
 from kuiper.data.synthetic import synthetic
+from kuiper.data.table.options import Options
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 
@@ -244,6 +245,11 @@ def test_yaml_and_function_agree_on_parameters_and_defaults(path: Path) -> None:
     }
     beside = content.get("_beside_", ())
     in_yaml = {key: value for key, value in content.items() if not key.startswith("_") and key not in beside}
+    if defaults.get("storage") == "memory":  # Python callers keep getting tensors, as released
+        defaults["storage"] = "auto"
+    if defaults.pop("columns", None):  # **columns are the fields of Options
+        defaults |= {key: value for key, value in vars(Options()).items() if key in in_yaml}
+        del defaults["targets"]  # given by the job's task
     assert in_yaml == {key: list(v) if isinstance(v, tuple) else v for key, v in defaults.items()}
     assert content["_doc_"] and set(content.get("_bounds_", {})) <= set(in_yaml)
 

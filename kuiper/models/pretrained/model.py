@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
+from types import MappingProxyType
 from typing import Any
 
 import torch
@@ -34,7 +35,7 @@ def pretrained(
     causal: bool = False,
     revision: str | None = None,
     weights: bool = True,
-    config: Mapping[str, Any] | None = None,
+    config: Mapping[str, Any] | None = MappingProxyType({}),
     freeze: Sequence[str] = (),
     lora: Mapping[str, Any] | None = None,
     trust_remote_code: bool = False,
