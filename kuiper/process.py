@@ -8,7 +8,6 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,17 +24,16 @@ from kuiper.errors import FINAL, JobFailed, QuorumLost
 from kuiper.learner.device import device_of, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
-from kuiper.link.clock import VirtualClock
-from kuiper.link.collective import CollectiveLink, announcements
-from kuiper.link.local import Switchboard
-from kuiper.link.mesh.attendance import FailurePolicy
-from kuiper.link.mesh.frames import NoFrames
-from kuiper.link.mesh.handshake import SILENCE_SECONDS
-from kuiper.link.mesh.peers import Mesh
+from kuiper.link import Link
+from kuiper.link.build import local_links, network_channels, network_link
+from kuiper.link.coordination import reduce_channels
 from kuiper.link.placement import Placement
-from kuiper.link.remote import CONSULT, RemoteLink, reduce_channels
-from kuiper.link.virtual_peers import VirtualPeers
-from kuiper.link.virtual_quorums import VirtualQuorums, stamped
+from kuiper.link.transport.attendance import Attendance, FailurePolicy
+from kuiper.link.transport.collective import CollectiveTransport, announcements
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.pool import Pool
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
@@ -61,7 +59,8 @@ def report_failure(config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
     tls = run_dir / names[rank] / "tls" if config["conf"]["security"] == "tls" else None
     endpoint = json.loads((run_dir / "ps" / "endpoint.json").read_text())
     nobody = Placement((np.empty(0, np.int64),) * len(names), (WORKER,) * len(names))
-    mesh = Mesh(rank, names, (), nobody, NoFrames(), about["run_id"], tls, about["retry"], about["retry"])
+    inbox = Inbox(rank, Attendance(nobody, names), ())
+    mesh = Mesh(rank, names, (), nobody, inbox, about["run_id"], tls, about["retry"], about["retry"])
     mesh.join(endpoint["host"], endpoint["port"], REPORT_SECONDS)
     mesh.close(failed=True)
 
@@ -202,7 +201,7 @@ class Process:
     async def simulate(self, builder: Builder, job: JobParts, adversary: Adversary) -> None:
         """Run all nodes in this process, over the local link."""
         self.data.keep()
-        serving, working = Switchboard(builder.n, adversary, builder.clock(), max(1, len(builder.servers))).links()
+        serving, working = local_links(builder.n, adversary, builder.clock(), max(1, len(builder.servers)))
         server, workers = (builder.algorithm(job, records) for records in (True, False))
         job.checkpoints.roles = frozenset({"serve", "work"} if server.stateful else {"serve"})
         if self.resume:
@@ -221,8 +220,9 @@ class Process:
         algorithm = builder.algorithm(job, records=True)
         serves = self.placement.roles[self.rank] != WORKER
         job.checkpoints.roles = frozenset({"serve"} if serves else {"work"} if algorithm.stateful else ())
-        link = self.link(builder, job, algorithm, adversary)
-        self.connect(link)
+        link, mesh = self.link(builder, job, algorithm, adversary)
+        self.connect(mesh)
+        await link.start()
         try:
             if self.resume:
                 self.continue_from(job, await self.agree(link, job, algorithm.stateful))
@@ -230,7 +230,8 @@ class Process:
                 await self.rejoin(link, job)
             await (algorithm.serve(link) if serves else algorithm.work(link))
             if self.rolls_back:  # a rollback needs every process: none leaves before rank 0 has finished
-                await link.wait_for_first()
+                mesh.handler.shut()
+                await asyncio.to_thread(mesh.wait_gone, 0)
                 self.finish(job)
         except BaseException as error:
             if not self.rolls_back or isinstance(error, FINAL):  # else the others have to take it for a loss
@@ -238,39 +239,26 @@ class Process:
             raise
         await link.close()
 
-    def link(self, builder: Builder, job: JobParts, algorithm: Algorithm, adversary: Adversary) -> RemoteLink:
-        """Build the link to the other processes; it is not connected yet."""
+    def link(self, builder: Builder, job: JobParts, algorithm: Algorithm, adversary: Adversary) -> tuple[Link, Mesh]:
+        """Build the link to the other processes, and its mesh, which is not connected yet."""
         conf, about = self.conf, self.config["job"]
-        channels = (*algorithm.channels, *CONSULT)
-        if conf["clock"] == "virtual":  # nodes are also asked later, for a lost process or for an older model
-            channels = tuple(replace(channel, asynchronous=channel.reply is not None) for channel in channels)
-        common = (adversary, self.notify, job.theta.device)
+        clock, collective = builder.clock(), conf["transport"] == "collective"
+        channels = network_channels(algorithm.channels, clock, algorithm.several_quorums)
+        if collective:
+            channels = announcements(channels)
+        elif not self.has_server:
+            channels += reduce_channels(job.learner.size, len(self.placement.ranks(WORKER)), job.row_dtype)
         patience, reassigns = float(conf["join_timeout"]), self.has_server and algorithm.reassigns
         attempt, retry = (0, 0) if self.rolls_back else (self.attempt, about["retry"])  # a rollback makes a new mesh
         failures = FailurePolicy(about["tolerate"], retry, patience, self.ended, reassigns)
-        idle = self.has_server and algorithm.stateful
-        if conf["transport"] == "collective":
-            channels = announcements(channels)
-            link: RemoteLink = CollectiveLink(self.rank, self.placement, channels, *common, processes=self.plan)
-        else:
-            if not self.has_server:
-                channels += reduce_channels(job.learner.size, len(self.placement.ranks(WORKER)), job.row_dtype)
-            clock = builder.clock()
-            if isinstance(clock, VirtualClock) and algorithm.several_quorums:
-                channels = stamped(channels)
-                link = VirtualQuorums(clock, self.rank, self.placement, channels, *common, failures)
-            elif self.has_server or not isinstance(clock, VirtualClock):
-                first = clock if self.rank == 0 else None
-                link = RemoteLink(self.rank, self.placement, channels, *common, failures, idle, first)
-            else:
-                link = VirtualPeers(clock, self.rank, self.placement, channels, *common, failures)
+        names = [process["name"] for process in self.plan]
         tls = self.folder / "tls" if conf["security"] == "tls" else None
-        link.mesh = Mesh(
+        mesh = Mesh(
             self.rank,
-            [process["name"] for process in self.plan],
+            names,
             channels,
             self.placement,
-            link,
+            Inbox(self.rank, Attendance(self.placement, names, self.notify, failures), channels),
             about["run_id"],
             tls,
             attempt,
@@ -279,10 +267,12 @@ class Process:
             int(conf.get("silence", SILENCE_SECONDS)),
         )  # older runs do not have it
         if self.rolls_back:
-            link.mesh.on_end = self.rollback.ended
+            mesh.on_end = self.rollback.ended
         if self.rank and reassigns:
-            link.mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
-        return link
+            mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
+        device, idle = job.theta.device, self.has_server and algorithm.stateful
+        transport = CollectiveTransport(mesh, device, self.plan) if collective else MeshTransport(mesh, device, idle)
+        return network_link(transport, adversary, clock, algorithm.several_quorums), mesh
 
     def start(self, job: JobParts) -> None:
         """Write the first line of the record."""
@@ -338,7 +328,7 @@ class Process:
             )
         return 0
 
-    async def agree(self, link: RemoteLink, job: JobParts, stateful: bool) -> int:
+    async def agree(self, link: Link, job: JobParts, stateful: bool) -> int:
         """Agree on the newest step of which every process has an undamaged checkpoint; 0 before the first.
 
         A process without a part in a step (it was gone, or too slow for the quorum) needs no checkpoint of it.
@@ -369,14 +359,16 @@ class Process:
             return [self.first_step(), 0.0, restarts]
 
         offered = (mine + [-1] * KEPT)[:KEPT]
-        step, elapsed, self.rollback.restarts, _ = await link.consult(1, [self.rollback.restarts, *offered], choose)
+        step, elapsed, self.rollback.restarts, _ = await link.group.consult(
+            1, [self.rollback.restarts, *offered], choose
+        )
         link.set_times(np.full(len(link.nodes), elapsed))
         return int(step)
 
-    async def rejoin(self, link: RemoteLink, job: JobParts) -> None:
+    async def rejoin(self, link: Link, job: JobParts) -> None:
         """Take part again after the next checkpoint of all peers, with the newest state that this process has."""
         try:
-            step, now = await link.rejoin()
+            step, now = await link.group.rejoin()
         except QuorumLost:
             if link.lost(np.array([job.observer])).any():
                 raise
@@ -384,14 +376,14 @@ class Process:
         link.set_times(np.full(len(link.nodes), now))
         self.continue_from(job, step, now)
 
-    def connect(self, link: RemoteLink) -> None:
+    def connect(self, mesh: Mesh) -> None:
         """Connect to the others. A process that does not join in time is lost; the gathers decide if that matters.
 
         Raises:
             HostError: rank 0 cannot be reached.
             DifferentData: a process holds another data set than rank 0.
         """
-        timeout, mesh = float(self.conf["join_timeout"]), link.mesh
+        timeout = float(self.conf["join_timeout"])
         if self.listener is not None:
             mesh.accept(self.listener)
         if self.rank == 0:
@@ -399,13 +391,12 @@ class Process:
             self.data.require_same(mesh.different)
             self.data.keep()
             for rank in set(range(1, len(self.plan))) - connected:
-                link.gone(rank, self.ended(rank) or f"did not join within {timeout:g} s")
+                mesh.handler.gone(rank, self.ended(rank) or f"did not join within {timeout:g} s")
         else:
             endpoint = json.loads((self.run_dir / "ps" / "endpoint.json").read_text())
             mesh.join(endpoint["host"], endpoint["port"], timeout, self.queued)
         if not self.has_server or len(self.placement.ranks(SERVER)) > 1:
             mesh.connect_all(timeout)
-        link.start()
 
     def ended(self, rank: int) -> str:
         """Describe how a process has ended for good; '' if it has not, or runs on another host.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 
-from kuiper.link.mesh.frames import FAILED, LEFT
+from kuiper.link.transport.attendance import FAILED, LEFT
 
 log = logging.getLogger(__name__)
 

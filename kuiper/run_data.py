@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.errors import DifferentData
-from kuiper.link.mesh.holding import Holding, difference, pack, unpack
+from kuiper.link.transport.mesh.holding import Holding, difference, pack, unpack
 from kuiper.record.data import Digests, read_data, read_frozen, write_data
 from kuiper.user_paths import data_folder
 

@@ -27,7 +27,7 @@ from typing import NamedTuple
 import yaml
 
 from kuiper.link import EDGE, SHARED, Channel
-from kuiper.link.mesh.wire import HEADER_BYTES, index_bytes
+from kuiper.link.transport.wire import HEADER_BYTES, index_bytes
 from kuiper.record.metrics import read_metrics
 
 HERE = Path(__file__).parent

@@ -29,10 +29,15 @@ from mesh_report import TRANSPORTS, Load, Measured, draw, report, table
 
 from kuiper.attacks.adversary import Adversary
 from kuiper.certificates import issue
-from kuiper.link.collective import CollectiveLink, announcements
-from kuiper.link.mesh.peers import Mesh
+from kuiper.link import Link
+from kuiper.link.build import network_link
+from kuiper.link.clock import WallClock
 from kuiper.link.placement import Placement
-from kuiper.link.remote import RemoteLink
+from kuiper.link.transport.attendance import Attendance
+from kuiper.link.transport.collective import CollectiveTransport, announcements
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
 
@@ -42,7 +47,7 @@ KILL_ALL = 3
 """How many times the workers are killed, one after the other."""
 TIMEOUT = 300.0
 START = multiprocessing.get_context("forkserver")
-START.set_forkserver_preload(["kuiper.link.collective"])  # torch is imported once for all workers
+START.set_forkserver_preload(["kuiper.link.transport.collective"])  # torch is imported once for all workers
 LEAST_STEPS = 7
 WARM_UP = 2
 """The first steps take memory."""
@@ -55,21 +60,18 @@ def names(workers: int) -> list[str]:
 
 def link(
     transport: str, rank: int, load: Load, folder: Path, notify: Callable[..., None] = lambda event, **values: None
-) -> RemoteLink:
+) -> Link:
     """A link with its mesh, which has met nobody yet."""
     blocks = [np.array([load.workers]), *(np.array([node]) for node in range(load.workers))]
     placement = Placement(tuple(blocks), (SERVER, *[WORKER] * load.workers))
-    common = (Adversary(np.empty(0, np.int64)), notify, torch.device("cpu"))
-    declared = load.channels()
-    if transport.startswith("collective"):
-        declared = announcements(declared)
-        here = [{"host": "localhost", "device": "cpu"}] * len(blocks)
-        made = CollectiveLink(rank, placement, declared, *common, processes=here)
-    else:
-        made = RemoteLink(rank, placement, declared, *common)
+    collective, cpu = transport.startswith("collective"), torch.device("cpu")
+    declared = announcements(load.channels()) if collective else load.channels()
+    inbox = Inbox(rank, Attendance(placement, names(load.workers), notify), declared)
     tls = folder / names(load.workers)[rank] if transport.endswith("TLS") else None
-    made.mesh = Mesh(rank, names(load.workers), declared, placement, made, RUN, tls)
-    return made
+    mesh = Mesh(rank, names(load.workers), declared, placement, inbox, RUN, tls)
+    here = [{"host": "localhost", "device": "cpu"}] * len(blocks)
+    made = CollectiveTransport(mesh, cpu, here) if collective else MeshTransport(mesh, cpu)
+    return network_link(made, Adversary(np.empty(0, np.int64)), WallClock())
 
 
 def worker(rank: int, load: Load, folder: Path, ports: dict[str, int]) -> None:
@@ -78,7 +80,7 @@ def worker(rank: int, load: Load, folder: Path, ports: dict[str, int]) -> None:
     model, gradient = load.channels()
     rows, loss = torch.full((1, load.row), float(rank)), {"loss": np.zeros(1)}
 
-    async def answer(one: RemoteLink) -> None:
+    async def answer(one: Link) -> None:
         async for request in one.requests(model, 1):
             await one.send(gradient, request.step, request.nodes, rows, request.back, loss)
         await one.close()
@@ -88,15 +90,15 @@ def worker(rank: int, load: Load, folder: Path, ports: dict[str, int]) -> None:
 
     links = [link(transport, rank, load, folder) for transport in ports]
     for one, port in zip(links, ports.values(), strict=True):
-        one.mesh.join("127.0.0.1", port, TIMEOUT)
-        one.start()
+        one.transport.mesh.join("127.0.0.1", port, TIMEOUT)
+        asyncio.run(one.start())
     asyncio.run(answer_all())
     os._exit(0)
 
 
-def begin(links: dict[str, RemoteLink], load: Load, folder: Path) -> list[BaseProcess]:
+def begin(links: dict[str, Link], load: Load, folder: Path) -> list[BaseProcess]:
     """Start the workers; returns when all have joined every link."""
-    ports = {transport: one.mesh.listen()[1] for transport, one in links.items()}
+    ports = {transport: one.transport.mesh.listen()[1] for transport, one in links.items()}
     processes = [
         START.Process(target=worker, args=(rank, load, folder, ports), daemon=True)
         for rank in range(1, load.workers + 1)
@@ -104,8 +106,8 @@ def begin(links: dict[str, RemoteLink], load: Load, folder: Path) -> list[BasePr
     for process in processes:
         process.start()
     for one in links.values():
-        assert len(one.mesh.wait_joined(TIMEOUT)) == load.workers
-        one.start()
+        assert len(one.transport.mesh.wait_joined(TIMEOUT)) == load.workers
+        asyncio.run(one.start())
     return processes
 
 
@@ -123,7 +125,7 @@ def measure(load: Load, seconds: float, folder: Path) -> Measured:
     theta = torch.zeros(load.model)
     source, matrix = torch.ones(load.workers, load.row), torch.empty(load.workers, load.row)
 
-    async def step(one: RemoteLink, number: int) -> None:
+    async def step(one: Link, number: int) -> None:
         star = Exchange.complete(one.nodes, np.arange(load.workers))
         await one.send(model, number, one.nodes, theta[None], along=star)
         rows = (await one.gather(gradient, number, star.back)).of(load.workers).rows
@@ -135,7 +137,7 @@ def measure(load: Load, seconds: float, folder: Path) -> Measured:
                 source[row].copy_(theta)
             matrix[row].copy_(source[row])
 
-    def bound(one: RemoteLink) -> Callable:
+    def bound(one: Link) -> Callable:
         return lambda number: step(one, number)
 
     async def take_turns() -> Measured:

@@ -26,9 +26,9 @@ import numpy as np
 
 from evals.speed.peers import machine
 from kuiper.certificates import issue
-from kuiper.link.mesh import tls
-from kuiper.link.mesh.handshake import SILENCE_SECONDS, tune
-from kuiper.link.mesh.receive import receive_function
+from kuiper.link.transport.mesh import tls
+from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS, tune
+from kuiper.link.transport.mesh.receive import receive_function
 
 ROW, PIECE, RECORD = 100_000_000, 256 << 10, 16 << 10
 Move = Callable[[memoryview], object]

@@ -1,9 +1,10 @@
-"""Rows moved between nodes: transports and clocks behind one interface."""
+"""Rows moved between nodes: one link, made of a schedule and a transport."""
 
 from kuiper.compat.names import moved_names
-from kuiper.link.base import AsReceived, Link, Traffic
 from kuiper.link.channel import EDGE, NODE, SHARED, STEP, SUM, Channel
 from kuiper.link.gathered import Gathered, Received, Request
+from kuiper.link.link import AsReceived, Link
+from kuiper.link.transport.base import Traffic
 
 __all__ = [
     "EDGE",

@@ -11,7 +11,7 @@ import numpy as np
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles, transfer
 from kuiper.link.channel import Channel
-from kuiper.link.mesh.wire import frame_bytes, node_bytes
+from kuiper.link.transport.wire import frame_bytes, node_bytes
 from kuiper.topology import Exchange
 
 
@@ -43,6 +43,9 @@ class WallClock:
     def charge(self, nodes: np.ndarray, samples: float) -> None:
         """Do nothing."""
 
+    def all_reduce(self, width_bytes: int, nodes: np.ndarray) -> None:
+        """Do nothing."""
+
     def times_of(self, nodes: np.ndarray) -> np.ndarray:
         return np.full(len(nodes), self.now())
 
@@ -63,6 +66,7 @@ class VirtualClock:
 
     Attributes:
         times: (n + others,) seconds.
+        departed: by channel and step, the times at which rows left that are not gathered yet.
     """
 
     def __init__(self, profiles: Profiles, others: int = 1, availability: Availability | None = None) -> None:
@@ -70,6 +74,7 @@ class VirtualClock:
         self.availability = availability
         self.workers = len(profiles.ms_per_sample)
         self.times = np.zeros(self.workers + others)
+        self.departed: dict[tuple[int, int], np.ndarray] = {}
 
     def now(self) -> float:
         return float(self.times.max())
@@ -173,25 +178,6 @@ class VirtualClock:
         """
         return departed[exchange.senders] + self._seconds(channel, exchange)
 
-    def exchange(
-        self, channel: Channel, departed: np.ndarray, exchange: Exchange, deadline: float | None
-    ) -> np.ndarray:
-        """Let each receiver wait for its senders.
-
-        Args:
-            departed: by node, when its row left.
-            deadline: seconds that a receiver waits at most.
-        Returns:
-            (e,) mask of the edges whose row came in time.
-        """
-        to = exchange.receivers
-        if not len(to):
-            return np.ones(0, bool)
-        arrival = self.arriving(channel, departed, exchange)
-        until = self.times[to] + (np.inf if deadline is None else deadline)
-        np.maximum.at(self.times, to, np.minimum(arrival, until))
-        return arrival <= until
-
     @cached_property
     def _kbit_per_s(self) -> np.ndarray:
         others = len(self.times) - self.workers
@@ -209,5 +195,18 @@ class VirtualClock:
         self.times[nodes] = self.times[nodes].max() + 2 * (n - 1) * hop
 
 
+class InstantClock(VirtualClock):
+    """A virtual clock on which nothing takes time."""
+
+    def __init__(self, workers: int, others: int = 1) -> None:
+        super().__init__(Profiles(np.zeros(workers), np.full(workers, np.inf), np.zeros(workers), np.inf), others)
+
+    def answers(self, model: Channel, askers: np.ndarray, nodes: np.ndarray) -> np.ndarray:
+        return np.zeros(len(nodes))
+
+    def arriving(self, channel: Channel, departed: np.ndarray, exchange: Exchange) -> np.ndarray:
+        return np.zeros(len(exchange.senders))
+
+
 Clock = WallClock | VirtualClock
-"""The schedule of a job: what time it is, who is available, and how long things take."""
+"""The clock of a job: what time it is, who is available, and how long things take."""

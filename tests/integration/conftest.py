@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.remote import marker, processes
-from kuiper.link.mesh.peers import Mesh
+from kuiper.link.transport.mesh.peers import Mesh
 from tests.integration import fork_server, jobs
 from tests.integration.meshes import CHANNELS, NAMES, PLACEMENT, RUN, Recorder, write
 

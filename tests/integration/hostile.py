@@ -13,10 +13,10 @@ import yaml
 
 from kuiper.config.build import Builder
 from kuiper.link import EDGE, Channel
-from kuiper.link.mesh import wire
-from kuiper.link.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
-from kuiper.link.mesh.holding import pack
-from kuiper.link.mesh.wire import Header
+from kuiper.link.transport import wire
+from kuiper.link.transport.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
+from kuiper.link.transport.mesh.holding import pack
+from kuiper.link.transport.wire import Header
 
 
 def lie(rank: int, node: int, server: int, gradient: Channel) -> bytes:

@@ -13,11 +13,11 @@ import torch
 from kuiper.certificates import issue
 from kuiper.errors import ProtocolError
 from kuiper.link import SHARED, Channel
-from kuiper.link.mesh import wire
-from kuiper.link.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
-from kuiper.link.mesh.peers import Mesh
-from kuiper.link.mesh.wire import Header
 from kuiper.link.placement import Placement
+from kuiper.link.transport import wire
+from kuiper.link.transport.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.wire import Header
 from kuiper.roles import SERVER, WORKER
 
 RUN = "20260131-142501-7f3a"

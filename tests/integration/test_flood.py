@@ -16,9 +16,9 @@ import pytest
 import torch
 
 from kuiper.errors import HostError
-from kuiper.link.mesh import frames, handshake, rate_limit, stream
-from kuiper.link.mesh.handshake import SENDS, Handshaker, Hello
-from kuiper.link.mesh.wire import Header
+from kuiper.link.transport.mesh import frames, handshake, rate_limit, stream
+from kuiper.link.transport.mesh.handshake import SENDS, Handshaker, Hello
+from kuiper.link.transport.wire import Header
 from tests.integration.meshes import (
     BLOCKS,
     MODEL,
@@ -171,7 +171,7 @@ def test_a_handshake_has_its_time(mesh, tls: Path, told, monkeypatch: pytest.Mon
 def test_a_frame_has_its_time(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer that stalls or dribbles inside a frame is cut; between frames it may be silent for ever."""
     monkeypatch.setattr(stream, "FRAME_SECONDS", 0.5)
-    monkeypatch.setattr("kuiper.link.mesh.peers._WATCH_SECONDS", 0.05)
+    monkeypatch.setattr("kuiper.link.transport.mesh.peers._WATCH_SECONDS", 0.05)
     server, first = start(mesh, range(1, 2))
     for attempt, dribbles in enumerate((False, True)):
         raw = Raw(server, 2, attempt=attempt)

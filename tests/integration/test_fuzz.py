@@ -17,11 +17,15 @@ import torch
 
 from kuiper.attacks.adversary import Adversary
 from kuiper.link import EDGE, SHARED, Channel
-from kuiper.link.mesh import wire
-from kuiper.link.mesh.peers import Mesh
-from kuiper.link.mesh.stream import Peer, Receiver
+from kuiper.link.build import network_link
+from kuiper.link.clock import WallClock
 from kuiper.link.placement import Placement
-from kuiper.link.remote import RemoteLink
+from kuiper.link.transport import wire
+from kuiper.link.transport.attendance import Attendance
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.mesh.stream import Peer, Receiver
+from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
 from tests.integration.meshes import Raw, send_small, small_frame, start
@@ -109,9 +113,9 @@ async def fuzz(frames: int, watch: Callable[[], None] = lambda: None) -> Counter
     Args:
         watch: called after each round.
     """
-    link = RemoteLink(0, PLACEMENT, [MODEL, GRADIENT], Adversary(np.arange(0), "none"), lambda *a, **k: None,
-                      torch.device("cpu"))
-    mesh = link.mesh = Mesh(0, NAMES, [MODEL, GRADIENT], PLACEMENT, link, "run", None)
+    inbox = Inbox(0, Attendance(PLACEMENT, NAMES), [MODEL, GRADIENT])
+    mesh = Mesh(0, NAMES, [MODEL, GRADIENT], PLACEMENT, inbox, "run", None)
+    link = network_link(MeshTransport(mesh, torch.device("cpu")), Adversary(np.arange(0), "none"), WallClock())
     (true, received), dishonest = socket.socketpair(), Peer(mesh, LIAR, *socket.socketpair())
     honest = Peer(mesh, HONEST, outgoing=received, incoming=received)
     honest.start()

@@ -17,11 +17,12 @@ import pytest
 import torch
 
 from kuiper.errors import ConflictError, HostError
-from kuiper.link.mesh import handshake, wire
-from kuiper.link.mesh.handshake import Handshaker, Hello
-from kuiper.link.mesh.peers import Mesh
-from kuiper.link.mesh.tls import client_context, server_context
-from kuiper.link.mesh.wire import Header
+from kuiper.link.transport import wire
+from kuiper.link.transport.mesh import handshake
+from kuiper.link.transport.mesh.handshake import Handshaker, Hello
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.mesh.tls import client_context, server_context
+from kuiper.link.transport.wire import Header
 from tests.integration.meshes import (
     BLOCKS,
     GRADIENT,
@@ -245,7 +246,7 @@ def exactly(connection: socket.socket, size: int) -> bytes:
 
 
 def test_a_stopped_reader_does_not_hold_up_close(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kuiper.link.mesh.peers._CLOSE_SECONDS", 0.3)
+    monkeypatch.setattr("kuiper.link.transport.mesh.peers._CLOSE_SECONDS", 0.3)
     server, _ = start(mesh, range(1, 2))
     slow = Raw(server, 2)
     await_alive(server, {1, 2})
@@ -262,8 +263,8 @@ import sys, time
 sys.path[:0] = sys.argv[4].split(":")
 from pathlib import Path
 from meshes import CHANNELS, PLACEMENT, NAMES, RUN, Recorder
-from kuiper.link.mesh.peers import Mesh
-from kuiper.link.mesh.tls import client_context, server_context
+from kuiper.link.transport.mesh.peers import Mesh
+from kuiper.link.transport.mesh.tls import client_context, server_context
 mesh = Mesh(1, NAMES, CHANNELS, PLACEMENT, Recorder(), RUN, Path(sys.argv[3]) / "worker_1")
 mesh.join(sys.argv[1], int(sys.argv[2]), 30)
 time.sleep(600)

@@ -16,7 +16,7 @@ from kuiper.data.dataset import Dataset
 from kuiper.data.digest import digests, form
 from kuiper.data.npz import npz
 from kuiper.errors import DifferentData
-from kuiper.link.mesh.holding import Holding, difference, pack
+from kuiper.link.transport.mesh.holding import Holding, difference, pack
 from kuiper.process import Process
 from tests.integration.jobs import events, follow, manager, only, write_spec
 from tests.integration.meshes import Raw, start

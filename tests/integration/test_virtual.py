@@ -128,10 +128,11 @@ def test_clients_with_variates_are_taken_over_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_a_process_that_is_started_again_costs_no_bit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("retry", [1, 2], ids=["last-attempt", "attempts-left"])
+def test_a_process_that_is_started_again_costs_no_bit(retry: int, tmp_path: Path) -> None:
     conf = {**COMMON, **STARS["fedavg"], "rounds": 60, "eval_interval": 30, "schedule": "paced"}
     simulated = forked.follow(write_spec(tmp_path, "whole", conf, 0), simulate=True)
-    spec = write_spec(tmp_path, "again", {**conf, "clock": "virtual"}, 3, on_failure={"retry": 1})
+    spec = write_spec(tmp_path, "again", {**conf, "clock": "virtual"}, 3, on_failure={"retry": retry})
     job = start(spec)
     kill(job, "worker_2")
     assert manager("wait", "again", timeout=100).returncode == 0

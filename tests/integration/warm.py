@@ -23,7 +23,7 @@ import kuiper.cli.progress
 import kuiper.cluster.hosts.ssh
 import kuiper.cluster.launch
 import kuiper.config.compose
-import kuiper.link.mesh.tls
+import kuiper.link.transport.mesh.tls
 import kuiper.models
 import kuiper.optim
 import kuiper.run

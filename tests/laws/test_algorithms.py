@@ -31,9 +31,9 @@ from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import QuorumLost
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.link import Channel, Gathered, Received
+from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
-from kuiper.link.local import Switchboard
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.models.mlp import mlp
 from kuiper.optim import SGD, SplitOptimizer, constant
 from kuiper.record import Recorder
@@ -106,7 +106,7 @@ class Stage:
     def play(self, make: Callable[..., Algorithm]) -> list[Tensor]:
         """The models that were evaluated: one a step, or those of all peers and their average."""
         clock = VirtualClock(self.profiles or uniform(self.n, SEED), self.servers, self.availability)
-        hub, block = Switchboard(self.n, self.adversary, clock, self.servers).links()
+        hub, block = local_links(self.n, self.adversary, clock, self.servers)
         server, workers = (make(self.job, records=records) for records in (True, False))
 
         async def serve() -> None:

@@ -38,7 +38,7 @@ from kuiper.compression import (
     bfloat16,
     float16,
 )
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.selection import Random
 from kuiper.topology import Topology
 from kuiper.topology.graphs import chain, ring
@@ -341,12 +341,12 @@ def test_choco_finds_the_mean_whatever_the_compressor_loses(tmp_path: Path) -> N
 
 def test_an_attack_at_the_sender_comes_before_the_compressor(stage: partial[Stage]) -> None:
     """Its row has the bytes of any other, and node 2 keeps no error of the row that it never sent."""
+    from kuiper.link.build import local_links
     from kuiper.link.channel import Channel
     from kuiper.link.clock import WallClock
-    from kuiper.link.local import Switchboard
     from kuiper.topology import Exchange
 
-    _, block = Switchboard(3, Adversary(np.array([2]), "rows", sign_flip), WallClock()).links()
+    _, block = local_links(3, Adversary(np.array([2]), "rows", sign_flip), WallClock())
     channel = Channel("gradient", 1, 4, compressor=TopK(0.25))
     rows = torch.tensor([[1.0, 2.0, 3.0, 0.0]]).repeat(3, 1)
     along = Exchange.complete(np.arange(3), np.array([3]))

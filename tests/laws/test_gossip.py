@@ -21,8 +21,8 @@ from kuiper.cli.topology import topology as verb
 from kuiper.compression import QSGD
 from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import SpecError
-from kuiper.link.local import LocalLink
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link import Link
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.optim import SGD, constant
 from kuiper.record.metrics import read_metrics
 from kuiper.topology import Topology
@@ -333,14 +333,14 @@ def test_push_sum_keeps_its_mass(
     stage: Staged, method: type, deadline: float | None, live: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Node 5 falls ever further behind, and node 0 is lost. What osgp has on its way counts too."""
-    first, gather, topology = 6 - live, LocalLink.gather, graph("exponential", 6)
+    first, gather, topology = 6 - live, Link.gather, graph("exponential", 6)
 
     async def of_the_living(*given: Any, **more: Any) -> Any:
         got = await gather(*given, **more)
         return replace(got, gathered=got.gathered.only(got.gathered.nodes >= first))
 
-    monkeypatch.setattr(LocalLink, "lost", lambda link, nodes: nodes < first)
-    monkeypatch.setattr(LocalLink, "gather", of_the_living)
+    monkeypatch.setattr(Link, "lost", lambda link, nodes: nodes < first)
+    monkeypatch.setattr(Link, "gather", of_the_living)
     learner, _ = played(stage, watched(method, states := []), topology, 30, once, deadline=deadline, profiles=ONE_SLOW)
     assert any(line.get("late") for line in read_metrics(tmp_path / "metrics.jsonl")) == (deadline is not None)
     theta, shares = learner.evaluated[0], topology.shares(1)

@@ -49,10 +49,10 @@ def test_what_overflows_on_its_way_is_left_out(tmp_path: Path) -> None:
 
 
 def test_a_row_that_an_attacker_spoils_is_left_out() -> None:
+    from kuiper.link.build import local_links
     from kuiper.link.clock import WallClock
-    from kuiper.link.local import Switchboard
 
-    _, block = Switchboard(3, Adversary(np.array([1]), "rows", nan), WallClock()).links()
+    _, block = local_links(3, Adversary(np.array([1]), "rows", nan), WallClock())
     rows = torch.tensor([[1.0], [2.0], [6.0]])
     mean = partial(block.reduce, 1, block.nodes, rows, torch.float32)
     assert asyncio.run(mean(finite=True)).tolist() == [3.5]

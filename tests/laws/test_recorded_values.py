@@ -34,8 +34,8 @@ from kuiper.devices.profiles import Profiles
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.evaluate import evaluate
 from kuiper.link import Gathered, Received
+from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
-from kuiper.link.local import Switchboard
 from kuiper.optim import SGD, constant
 from kuiper.record import Recorder, load_perf, recorder
 from kuiper.record.metrics import read_metrics
@@ -90,7 +90,7 @@ def play(folder: Path, rows: list[tuple[float, float]], make: Callable[..., Algo
         "quorum": None, "deadline": None, "on_nan": None, "row_dtype": torch.float32, "theta": torch.zeros(2),
         "learner": Toy(torch.tensor(rows)), "rule": make_rule("average"), "averages": True, "trusted": None,
         "optimizer": SGD(1.0), "schedule": constant, "recorder": record, **changes})
-    hub, block = Switchboard(4, adversary, VirtualClock(profiles, servers), servers).links()
+    hub, block = local_links(4, adversary, VirtualClock(profiles, servers), servers)
 
     async def serve() -> None:
         await make(job, records=True).serve(hub)

@@ -15,9 +15,9 @@ from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles
 from kuiper.errors import QuorumLost
 from kuiper.link import EDGE, SHARED, STEP, Channel, Link
+from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock, WallClock
-from kuiper.link.local import Switchboard
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
 
@@ -51,7 +51,7 @@ def play(
     """A hub that asks every node at every step, and nodes that answer."""
     n = len(profiles.latency)
     clock = WallClock() if wall else VirtualClock(profiles)
-    hub, block = Switchboard(n, Adversary(np.array(byzantine, np.int64), timing="first"), clock).links()
+    hub, block = local_links(n, Adversary(np.array(byzantine, np.int64), timing="first"), clock)
     played = Played()
 
     async def serve() -> None:
@@ -150,7 +150,7 @@ async def star(profiles: Profiles, availability: Availability | None, serve: Cal
     """Run a server's coroutine against nodes whose row is the model that they got; return what they computed."""
     n, computed = len(profiles.latency), []
     clock = VirtualClock(profiles, availability=availability)
-    hub, block = Switchboard(n, Adversary(np.empty(0, np.int64)), clock).links()
+    hub, block = local_links(n, Adversary(np.empty(0, np.int64)), clock)
 
     async def work() -> None:
         async for request in block.requests(MODEL, 1):
@@ -224,7 +224,7 @@ def test_peers_wait_for_their_senders_only() -> None:
     rng = np.random.default_rng(1)
     n, ms, latency, kbit = 6, rng.uniform(1, 5, 6), rng.uniform(0, 2, 6), rng.uniform(1, 10, 6)
     clock = VirtualClock(Profiles(ms, kbit, latency, np.inf))
-    _, block = Switchboard(n, Adversary(np.empty(0, np.int64)), clock).links()
+    _, block = local_links(n, Adversary(np.empty(0, np.int64)), clock)
     exchanges = [Exchange.of(np.arange(n), (np.arange(n) + hop) % n) for hop in (1, 2, 3)]
     exchanges += [Exchange.of(np.array([0, 1, 5]), np.array([4, 4, 1])), Exchange.of(*np.empty((2, 0), int))]
     expected = np.zeros(n)
@@ -254,7 +254,7 @@ def test_peers_wait_for_their_senders_only() -> None:
 def test_a_peer_waits_no_longer_than_the_deadline() -> None:
     """Node 0 hears node 1 in time and node 2, whose row takes 10 s, not."""
     clock = VirtualClock(Profiles(np.ones(3), np.full(3, np.inf), np.array([0.0, 1.0, 10.0]), np.inf))
-    _, block = Switchboard(3, Adversary(np.empty(0, np.int64)), clock).links()
+    _, block = local_links(3, Adversary(np.empty(0, np.int64)), clock)
     exchange = Exchange.of(np.array([0, 0]), np.array([1, 2]))
 
     async def step() -> list[tuple[list[int], list[float]]]:
@@ -273,7 +273,7 @@ def test_a_peer_waits_no_longer_than_the_deadline() -> None:
 def test_all_reduce_is_a_ring_at_the_pace_of_the_slowest() -> None:
     n, width = 4, 1000
     clock = VirtualClock(devices(1, 2, 3, 4, kbit=50.0, latency=0.5))
-    _, block = Switchboard(n, Adversary(np.empty(0, np.int64)), clock).links()
+    _, block = local_links(n, Adversary(np.empty(0, np.int64)), clock)
     block.charge(1000)
     asyncio.run(block.reduce(1, block.nodes, torch.zeros(n, width), torch.float32))
     hop = 0.5 + 8 * 4 * width / n / (1000 * 50.0)

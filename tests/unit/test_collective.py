@@ -9,8 +9,8 @@ import pytest
 from kuiper.config.compose import problems
 from kuiper.config.load import load
 from kuiper.errors import JobFailed, QuorumLost
-from kuiper.link.calls import Calls
-from kuiper.link.collective import backend
+from kuiper.link.transport.calls import Calls
+from kuiper.link.transport.collective import backend
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_a_failed_collective_waits_for_who_is_gone(calls: Calls) -> None:
 
 
 def test_a_collective_that_fails_by_itself(calls: Calls, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kuiper.link.calls._REASON_SECONDS", 0)
+    monkeypatch.setattr("kuiper.link.transport.calls._REASON_SECONDS", 0)
     with pytest.raises(JobFailed, match="pop from empty list"):
         calls.submit(lambda: [].pop()).result(5)
 

@@ -7,17 +7,27 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
 
+from kuiper.attacks.adversary import Adversary
 from kuiper.errors import JobFailed, ProtocolError, QuorumLost
-from kuiper.link import STEP, SUM, Channel, Gathered
-from kuiper.link.mesh.collected import CollectedMailbox
-from kuiper.link.mesh.mailbox import Mailbox
-from kuiper.link.mesh.newest import NewestMailbox
-from kuiper.link.mesh.wire import Header
+from kuiper.link import EDGE, SHARED, STEP, SUM, Channel, Gathered
+from kuiper.link.build import network_link
+from kuiper.link.clock import WallClock
+from kuiper.link.placement import Placement
+from kuiper.link.schedule.waiting import Quorum, first_to_arrive
+from kuiper.link.transport.attendance import Attendance
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mailbox import Mailbox, StepMailbox
+from kuiper.link.transport.network import Content, NetworkTransport
+from kuiper.link.transport.newest import NewestMailbox
+from kuiper.link.transport.wire import Header
+from kuiper.roles import SERVER, WORKER
+from kuiper.topology import Exchange
 
 WIDTH = 64
 CHANNEL = Channel("gradient", 2, width=WIDTH, columns=("loss",))
@@ -27,9 +37,11 @@ NODES = np.arange(6)
 class Mesh:
     """Delivers frames from threads. A row of node i at step t is filled with 1000 t + i."""
 
-    def __init__(self, channel: Channel = CHANNEL, kind: type[Mailbox] = Mailbox) -> None:
+    def __init__(self, channel: Channel = CHANNEL, kind: type[Mailbox] = StepMailbox) -> None:
         self.alive = np.ones(len(NODES), bool)
-        self.mailbox = kind(channel, lambda asked: self.alive[asked])
+        self.mailbox = kind(channel)
+        self.live = lambda asked: self.alive[asked]
+        self.ties = lambda nodes, step: nodes
         self.threads = ThreadPoolExecutor(12)
 
     def __enter__(self) -> Mesh:
@@ -63,7 +75,11 @@ class Mesh:
 
     def gather(self, step: int, quorum: int | None = None, deadline: float | None = None,
                minimum: int = 1) -> tuple[Gathered, np.ndarray]:
-        return asyncio.run(self.mailbox.gather(step, quorum, deadline, minimum))
+        return asyncio.run(self.gathered(step, Quorum(quorum, deadline, minimum)))
+
+    async def gathered(self, step: int, quorum: Quorum) -> tuple[Gathered, np.ndarray]:
+        nodes, late = await first_to_arrive(self.mailbox, step, quorum, self.live, self.ties)
+        return self.mailbox.take(step, nodes), late
 
 
 def check(gathered: Gathered, step: int, nodes: list[int]) -> None:
@@ -138,7 +154,7 @@ def test_of_more_than_a_quorum_exactly_the_first_count(mesh: Mesh) -> None:
     gathered, missing = mesh.gather(1, quorum=3)
     check(gathered, 1, [1, 2, 5])
     assert gathered.late == 3 and not len(missing)
-    mesh.mailbox._keys = lambda nodes, step: -nodes
+    mesh.ties = lambda nodes, step: -nodes
     for node in (3, 0, 5, 4, 2):
         assert mesh.send(2, node).result(5)
     check(mesh.gather(2, quorum=2, minimum=2)[0], 2, [0, 3])
@@ -151,7 +167,7 @@ def test_all_rows_that_are_due_count_whoever_has_died(mesh: Mesh) -> None:
     def nobody(nodes: np.ndarray) -> np.ndarray:
         raise QuorumLost("2 worker processes are gone", "")
 
-    mesh.mailbox._live = nobody
+    mesh.live = nobody
     assert mesh.send(1, *NODES).result(5)
     check(mesh.gather(1)[0], 1, NODES.tolist())
     assert mesh.send(2, 0, 1, 2).result(5)
@@ -163,7 +179,7 @@ def test_all_rows_that_are_due_count_whoever_has_died(mesh: Mesh) -> None:
     def alone(nodes: np.ndarray) -> np.ndarray:
         raise JobFailed("the server is gone", "")
 
-    mesh.mailbox._live = alone
+    mesh.live = alone
     with pytest.raises(JobFailed, match="the server"):  # nobody would hear of what is done without it
         mesh.gather(3, quorum=2)
 
@@ -189,7 +205,8 @@ def test_columns_alone_need_no_rows() -> None:
 def test_sums_are_added_and_keep_the_columns_of_each_sender() -> None:
     """A sum that was cut off is not in the total, and is when it is sent again."""
     channel = Channel("update", 4, 2, layout=SUM, columns=("loss",))
-    mailbox = Mailbox(channel, lambda nodes: np.ones(len(nodes), bool))
+    mesh = Mesh(channel)
+    mailbox = mesh.mailbox
     mailbox.ask(7, NODES)
 
     def begin(*nodes: int) -> tuple[Header, np.ndarray, list[memoryview]]:
@@ -208,7 +225,7 @@ def test_sums_are_added_and_keep_the_columns_of_each_sender() -> None:
     mailbox.forget(np.array([1, 2]))
     for value, nodes in ((4.0, (0, 4, 5)), (0.5, (3,)), (1e-12, (1, 2))):
         send(value, *nodes)
-    gathered, _ = asyncio.run(mailbox.gather(7, quorum=6, deadline=None, minimum=1))
+    gathered, _ = mesh.gather(7, quorum=6)
     assert gathered.rows.tolist() == [[4.5 + 1e-12, -4.5 - 1e-12]]
     np.testing.assert_array_equal(gathered.columns["loss"], NODES / 10)
     assert gathered.nodes.tolist() == NODES.tolist()
@@ -222,7 +239,7 @@ def test_the_dead_are_not_waited_for(mesh: Mesh) -> None:
 
     def die() -> None:
         mesh.alive[4:] = False
-        mesh.mailbox.wake()
+        mesh.mailbox.signal.set()
 
     threading.Timer(0.1, die).start()
     check(mesh.gather(1, minimum=4)[0], 1, [0, 1, 2, 3])
@@ -232,13 +249,23 @@ def test_the_dead_are_not_waited_for(mesh: Mesh) -> None:
     check(mesh.gather(2, quorum=5, minimum=4)[0], 2, [0, 1, 2, 3])
 
 
+def test_a_row_counts_whose_sender_leaves_while_the_gather_looks(mesh: Mesh) -> None:
+    def deliver_and_leave(nodes: np.ndarray) -> np.ndarray:
+        mesh.send(1, 5).result(5)
+        return nodes != 5
+
+    mesh.send(1, 0, 1, 2, 3, 4).result(5)
+    mesh.live = deliver_and_leave
+    check(mesh.gather(1)[0], 1, NODES.tolist())
+
+
 @pytest.mark.parametrize("quorum", [None, 6, 5])
 def test_too_few_alive_lose_the_quorum_at_once(mesh: Mesh, quorum: int | None) -> None:
     mesh.send(1, 0, 1).result(5)
 
     def die() -> None:
         mesh.alive[4:] = False
-        mesh.mailbox.wake()
+        mesh.mailbox.signal.set()
 
     threading.Timer(0.1, die).start()
     with pytest.raises(QuorumLost, match="gradient, step 1: 4 of 6 senders are alive, 5 are needed"):
@@ -377,7 +404,7 @@ def test_memory_is_used_again_but_never_under_the_rule(mesh: Mesh, varying: bool
     async def collect() -> set[int]:
         places = set()
         for step in range(1, steps + 1):
-            gathered, _ = await mesh.mailbox.gather(step, None, None, 1)
+            gathered, _ = await mesh.gathered(step, Quorum())
             check(gathered, step, senders(step).tolist())
             if step % 3 == 0:
                 await asyncio.sleep(0.002)  # others write to the steps ahead meanwhile
@@ -400,34 +427,46 @@ def test_memory_is_used_again_but_never_under_the_rule(mesh: Mesh, varying: bool
 
 def test_answers_are_collected_in_the_order_in_which_they_come() -> None:
     """An older one after a newer one too, unless it is too old by now; a lost node costs its own."""
-    with Mesh(CHANNEL, CollectedMailbox) as mesh:
-        mailbox, begun = mesh.mailbox, list[int]()
-        assert isinstance(mailbox, CollectedMailbox)
+    update, begun = replace(CHANNEL, layout=EDGE, collected=True), list[int]()
+    model = Channel("model", 1, 1, SERVER, WORKER, SHARED, reply=update, asynchronous=True)
+    placement = Placement((np.array([6]), *NODES[:, None]), (SERVER, *[WORKER] * 6))
+    inbox = Inbox(0, Attendance(placement, "0123456"), (model, update))
 
-        def collect(count: int, oldest: int = 0) -> Gathered:
-            def begin(nodes: np.ndarray) -> None:
-                begun.extend(nodes.tolist())
-                for node in {1, 4} & set(nodes.tolist()):  # these answer at once
-                    mesh.send(mailbox.asked_step, node)
+    class Workers(NetworkTransport):
+        def post(self, rank: int, content: Content, keep: int | None) -> None:
+            begun.append(rank - 1)
+            if rank - 1 in (1, 4):  # these answer at once
+                mesh.send(content.step, rank - 1)
 
-            return asyncio.run(mailbox.collect(count, 3, oldest, begin, lambda: 0.0))
+        async def close(self, failed: bool = False) -> None:
+            inbox.shut()
 
+    link = network_link(Workers(inbox, torch.device("cpu")), Adversary(NODES[:0]), WallClock())
+
+    def ask(step: int, nodes: np.ndarray) -> None:
+        asyncio.run(link.send(model, step, link.nodes, torch.zeros(1, 1), Exchange(nodes, np.full(len(nodes), 6))))
+
+    def collect(count: int, oldest: int = 0) -> Gathered:
+        return asyncio.run(link.collect(update, count, 3, oldest))
+
+    with Mesh() as mesh:
+        mesh.mailbox = inbox.mailbox(update, 6)
         with pytest.raises(ProtocolError, match="a row for step 1, asked for step 0"):
             mesh.send(1, 0).result(5)
-        mailbox.ask(1, np.array([3, 1, 0, 2, 4]))
+        ask(1, np.array([3, 1, 0, 2, 4]))
         first = collect(1)
-        assert begun == [3, 1, 0]  # as many as work at once, in the order of the request
+        assert begun == [0, 1, 3]  # as many as work at once, the first of the request
         check(first, 1, [1])
-        assert mailbox.working.tolist() == [0, 3] and not mesh.send(1, 2).result(5)  # it has not begun
-        mailbox.ask(2, np.array([4]))
+        assert link.in_flight.working.tolist() == [0, 3] and not mesh.send(1, 2).result(5)  # it has not begun
+        ask(2, np.array([4]))
         check(collect(1), 2, [4])
         assert mesh.send(1, 3).result(5) and not mesh.send(2, 0).result(5)  # it works on an answer of step 1
-        mailbox.ask(3, np.array([5, 1]))
+        ask(3, np.array([5, 1]))
         older = collect(2)
         assert older.nodes.tolist() == [1, 3] and older.columns[STEP].tolist() == [3, 1]
         assert older.rows[:, 0].tolist() == [3001, 1003]
-        mesh.alive[5] = False
-        mailbox.ask(4, np.array([4]))
+        inbox.gone(6, "was killed")
+        ask(4, np.array([4]))
         last = collect(3, oldest=2)
         assert last.nodes.tolist() == [4] and last.missing.tolist() == [0, 5]
         with pytest.raises(QuorumLost, match="step 4: no node works on an answer"):

@@ -8,7 +8,7 @@ import pytest
 from kuiper.devices.profiles import Profiles, lognormal, uniform
 from kuiper.link import EDGE, SHARED, Channel
 from kuiper.link.clock import VirtualClock, WallClock
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.roles import SERVER, WORKER
 
 NODES = np.arange(3)

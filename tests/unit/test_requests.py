@@ -8,7 +8,7 @@ import pytest
 
 from kuiper.errors import JobFailed
 from kuiper.link import Channel
-from kuiper.link.requests import Requests
+from kuiper.link.transport.requests import Requests
 
 
 def test_the_first_end_counts() -> None:

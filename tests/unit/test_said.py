@@ -31,7 +31,9 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.staging.own_environment import guarded, unguarded
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link import Channel
-from kuiper.link.choice import first
+from kuiper.link.clock import InstantClock
+from kuiper.link.schedule.choice import first
+from kuiper.link.schedule.waiting import Quorum
 from kuiper.record import Recorder
 from kuiper.selection import Random
 from tests.laws.test_algorithms import Stage
@@ -106,7 +108,7 @@ def test_errors_of_a_federated_job_say_round(tmp_path: Path) -> None:
     for unit in ("round", "step"):
         model = Channel("model", 1, 1, unit=unit, reply=Channel("update", 2, 1, unit=unit))
         with pytest.raises(QuorumLost, match=f"update, {unit} 7:"):
-            first(None, model, 7, 2, np.arange(2), np.zeros(2), None, -1.0, 3)
+            first(InstantClock(2), model, 7, 2, np.arange(2), np.zeros(2), Quorum(None, -1.0, 3))
     with Recorder(tmp_path, "ps") as recorder, pytest.raises(JobFailed, match="round 7: NaN or Inf"):
         NonFinitePolicy("stop", recorder, "round").passed(7, np.arange(1), torch.ones(1, 1), np.array([np.nan]))
 

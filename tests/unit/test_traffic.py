@@ -12,13 +12,15 @@ import torch
 
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import uniform
-from kuiper.link import EDGE, SHARED, Channel, Gathered
+from kuiper.link import EDGE, SHARED, Channel, Gathered, Link
+from kuiper.link.build import local_links, network_link
 from kuiper.link.clock import VirtualClock, WallClock
-from kuiper.link.local import ANY, Switchboard
-from kuiper.link.mesh.mailbox import Mailbox
-from kuiper.link.mesh.wire import Header
+from kuiper.link.coordination import reduce_channels
 from kuiper.link.placement import Placement
-from kuiper.link.remote import RemoteLink, reduce_channels
+from kuiper.link.transport.attendance import Attendance
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.network import Content, NetworkTransport
+from kuiper.link.transport.wire import Header
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
 
@@ -27,64 +29,55 @@ GRADIENT = Channel("gradient", 2, 6, layout=EDGE, columns=("loss",), work=1.0)
 MODEL = Channel("model", 1, 6, SERVER, WORKER, SHARED, reply=GRADIENT)
 PARAMETERS = Channel("parameters", 3, 6, WORKER, WORKER)
 REPORT = Channel("report", 100, 0, columns=("loss",), charged=False)
-REDUCE = reduce_channels(6, 2, torch.float32)
 PLACEMENT = Placement((np.array([4]), np.array([0, 1]), np.array([2, 3])), (SERVER, WORKER, WORKER))
 STAR = Exchange.complete(np.array([4]), np.arange(4))
 
 
-class Wires:
+class Wires(NetworkTransport):
     """What one link posts arrives at another, in a thread of the receiver's."""
 
-    names = ("ps", "worker_1", "worker_2")
+    def __init__(self, inbox: Inbox, inboxes: list[Inbox], pool: ThreadPoolExecutor, posted: list[Future]) -> None:
+        super().__init__(inbox, torch.device("cpu"))
+        self.inboxes, self.pool, self.posted = inboxes, pool, posted
 
-    def __init__(self, links: list[RemoteLink]) -> None:
-        self.links, self.pool = links, ThreadPoolExecutor(8)
-        self.posted: list[Future] = []
+    def post(self, rank: int, content: Content, keep: int | None) -> None:
+        self.posted.append(self.pool.submit(self.deliver, rank, content._replace(rows=content.rows.clone())))
 
-    def of(self, sender: int) -> Wires:
-        """The mesh of one process."""
-        own = object.__new__(Wires)
-        own.__dict__ = self.__dict__ | {"sender": sender}
-        return own
-
-    def post(self, rank: int, channel: Channel, step: int, nodes: np.ndarray, rows: torch.Tensor,
-             columns: np.ndarray | None, other: int = 0, keep: int | None = None) -> None:
-        self.posted.append(self.pool.submit(self.deliver, rank, channel, step, nodes, rows.clone(), columns, other))
-
-    def deliver(self, rank: int, channel: Channel, step: int, nodes: np.ndarray, rows: torch.Tensor,
-                columns: np.ndarray | None, other: int) -> None:
+    def deliver(self, rank: int, content: Content) -> None:
+        channel, step, nodes, rows, columns, other = content
         header = Header(channel.number, 1, step, len(nodes), other, 0)
-        data, at = rows.contiguous().numpy().tobytes(), 0
-        if (views := self.links[rank].buffers(self.sender, header, nodes, columns)) is None:
+        data, at = rows.numpy().tobytes(), 0
+        if (views := self.inboxes[rank].buffers(self.rank, header, nodes, columns)) is None:
             return
         for view in views:
             view.cast("B")[:] = data[at : at + view.nbytes]
             at += view.nbytes
-        self.links[rank].arrived(self.sender, header, nodes, columns)
+        self.inboxes[rank].arrived(self.rank, header, nodes, columns)
+
+    async def close(self, failed: bool = False) -> None:
+        self.inbox.shut()
 
 
 @pytest.fixture
-def links() -> Iterator[list[RemoteLink]]:
-    nobody = Adversary(np.empty(0, np.int64))
-    common = ((MODEL, GRADIENT, PARAMETERS, REPORT, *REDUCE), nobody, lambda *_, **__: None, torch.device("cpu"))
-    made = [RemoteLink(rank, PLACEMENT, *common) for rank in range(3)]
-    made.append(RemoteLink(0, PLACEMENT, *common, clock=VirtualClock(uniform(4, 1))))
-    wires = Wires(made)
-    for rank, link in enumerate(made):
-        link.mesh = wires.of(rank % 3)
-    yield made
-    for link in made:
-        for mailbox in link._mailboxes.values():
-            mailbox.shut()
-    wires.pool.shutdown()
+def links(request: pytest.FixtureRequest) -> Iterator[list[Link]]:
+    """Three processes on the wall clock, and a second server on the virtual one. The parameter is a reduce's width."""
+    channels = (MODEL, GRADIENT, PARAMETERS, REPORT, *reduce_channels(getattr(request, "param", 6), 2, torch.float32))
+    inboxes = [Inbox(rank, Attendance(PLACEMENT, ("ps", "worker_1", "worker_2")), channels) for rank in (0, 1, 2, 0)]
+    clocks, posted = [WallClock()] * 3 + [VirtualClock(uniform(4, 1))], []
+    with ThreadPoolExecutor(8) as pool:
+        made = [network_link(Wires(inbox, inboxes, pool, posted), Adversary(np.empty(0, np.int64)), clock)
+                for inbox, clock in zip(inboxes, clocks, strict=True)]
+        yield made
+        for link in made:
+            asyncio.run(link.close())
 
 
-def moved(link: RemoteLink) -> tuple[int, int, int, int]:
+def moved(link: Link) -> tuple[int, int, int, int]:
     taken = link.traffic.take()
     return taken["bytes_in"], taken["bytes_out"], taken["rows"], taken["late"]
 
 
-async def work(link: RemoteLink, only: list[int] | None = None) -> None:
+async def work(link: Link, only: list[int] | None = None) -> None:
     """Send gradients for the next model: of the nodes that are asked, or of these only."""
     async for request in link.requests(MODEL, 10):
         nodes = request.nodes.tolist() if only is None else only
@@ -95,7 +88,7 @@ async def work(link: RemoteLink, only: list[int] | None = None) -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_server_and_its_workers(links: list[RemoteLink], late: bool) -> None:
+def test_a_server_and_its_workers(links: list[Link], late: bool) -> None:
     """A model goes once to a process, with its nodes' ids; a late node is counted, its row when it comes; reports are
     free.
     """
@@ -116,11 +109,11 @@ def test_a_server_and_its_workers(links: list[RemoteLink], late: bool) -> None:
     assert moved(second) == (model, rows[1], 0, 0)
     if late:
         asyncio.run(second.send(GRADIENT, 1, np.array([3]), torch.ones(1, 6), STAR.back, {"loss": np.zeros(1)}))
-        wait(second.mesh.posted[-1:])
+        wait(second.transport.posted[-1:])
         assert moved(hub) == (*moved(second)[1::-1], 0, 0) == (HEAD + ID + COLUMN + 6 * VALUE, 0, 0, 0)
 
 
-def test_a_quorum_is_exact_however_many_have_arrived(links: list[RemoteLink]) -> None:
+def test_a_quorum_is_exact_however_many_have_arrived(links: list[Link]) -> None:
     """All four rows are there before the hub looks: the first process's two count, and one of the second's."""
     hub, first, second, _ = links
 
@@ -129,7 +122,7 @@ def test_a_quorum_is_exact_however_many_have_arrived(links: list[RemoteLink]) ->
         hub.expect(REPORT, lambda step: STAR.back)  # those that wait to be taken would never be there
         for process in (first, second):
             await work(process)
-            wait(process.mesh.posted)
+            wait(process.transport.posted)
         return (await hub.gather(GRADIENT, 1, STAR.back, 3)).of(4)
 
     gathered = asyncio.run(step())
@@ -138,7 +131,7 @@ def test_a_quorum_is_exact_however_many_have_arrived(links: list[RemoteLink]) ->
 
 
 @pytest.mark.parametrize("gone", [False, True])
-def test_peers_along_an_exchange(links: list[RemoteLink], gone: bool) -> None:
+def test_peers_along_an_exchange(links: list[Link], gone: bool) -> None:
     """0 hears 1, 2 and 3, and 1 hears 3: four edges for one process, of which two rows come over the wire."""
     _, first, second, _ = links
     exchange = Exchange.of(np.array([0, 0, 0, 1]), np.array([1, 2, 3, 3]))
@@ -149,7 +142,7 @@ def test_peers_along_an_exchange(links: list[RemoteLink], gone: bool) -> None:
             process.expect(PARAMETERS, lambda step: exchange)
         await first.send(PARAMETERS, 1, first.nodes, torch.zeros(2, 6), along=exchange)
         await second.send(PARAMETERS, 1, np.array(sent), torch.zeros(len(sent), 6), along=exchange)
-        wait(first.mesh.posted)
+        wait(first.transport.posted)
         await first.gather(PARAMETERS, 1, exchange, deadline=0.01 if gone else None, minimum=0)
 
     asyncio.run(step())
@@ -158,7 +151,7 @@ def test_peers_along_an_exchange(links: list[RemoteLink], gone: bool) -> None:
     assert moved(second)[:2] == (0, row)
 
 
-def test_a_reduce_counts_a_row_for_each_node(links: list[RemoteLink]) -> None:
+def test_a_reduce_counts_a_row_for_each_node(links: list[Link]) -> None:
     """Each process sends half of its rows' columns, and half of the mean."""
     _, first, second, _ = links
 
@@ -173,23 +166,19 @@ def test_a_reduce_counts_a_row_for_each_node(links: list[RemoteLink]) -> None:
     assert moved(first) == moved(second) == (half, half, 2, 0)
 
 
+@pytest.mark.parametrize("links", [7], indirect=True)
 @pytest.mark.parametrize("bad", [[], [1], [0, 3], [0, 1, 2, 3]], ids=str)
-def test_a_reduce_between_processes_leaves_out_what_a_simulation_does(links: list[RemoteLink], bad: list[int]) -> None:
+def test_a_reduce_between_processes_leaves_out_what_a_simulation_does(links: list[Link], bad: list[int]) -> None:
     """Rows of seven columns in two parts, the second padded; one value of a bad row is not finite."""
     _, first, second, _ = links
     rows = torch.arange(28.0).reshape(4, 7) ** 1.5
     rows[bad, 2] = torch.inf
-    wide = reduce_channels(7, 2, torch.float32)
-    for link in links[:3]:
-        for channel in wide:
-            link._channels[channel.number] = channel
-            link._mailboxes[channel.number, ANY] = Mailbox(channel, link.live)
 
     async def step() -> list[torch.Tensor]:
         return await asyncio.gather(*(link.reduce(1, link.nodes, rows[link.nodes], torch.float32, finite=True)
                                       for link in (first, second)))
 
-    _, block = Switchboard(4, Adversary(np.empty(0, np.int64)), WallClock()).links()
+    _, block = local_links(4, Adversary(np.empty(0, np.int64)), WallClock())
     expected = asyncio.run(block.reduce(1, block.nodes, rows, torch.float32, finite=True))
     by_hand = rows[[node for node in range(4) if node not in bad]].mean(0)
     torch.testing.assert_close(expected, by_hand, equal_nan=True)
@@ -197,12 +186,12 @@ def test_a_reduce_between_processes_leaves_out_what_a_simulation_does(links: lis
         torch.testing.assert_close(mean, expected, rtol=0, atol=0, equal_nan=True)
 
 
-def test_the_hub_of_a_virtual_clock_counts_as_a_simulation_does(links: list[RemoteLink]) -> None:
+def test_the_hub_of_a_virtual_clock_counts_as_a_simulation_does(links: list[Link]) -> None:
     """A frame a node, whatever processes they share; what is late has been sent all the same."""
     _, first, second, hub = links
 
     async def step() -> None:
-        first.mesh.links[0] = hub
+        first.transport.inboxes[0] = hub.transport.inbox
         await hub.send(MODEL, 1, hub.nodes, torch.zeros(1, 6), along=STAR)
         await asyncio.gather(work(first), work(second), hub.gather(GRADIENT, 1, STAR.back, 3))
 
@@ -211,7 +200,7 @@ def test_the_hub_of_a_virtual_clock_counts_as_a_simulation_does(links: list[Remo
 
 
 def test_rows_that_were_sent_are_decoded_only_for_who_asks(
-    links: list[RemoteLink], monkeypatch: pytest.MonkeyPatch
+    links: list[Link], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decoded: list[torch.Tensor] = []
     monkeypatch.setattr(Channel, "decoded", lambda channel, rows, *_: decoded.append(rows) or rows)

@@ -10,8 +10,8 @@ import torch
 
 from kuiper.errors import ProtocolError
 from kuiper.link.channel import EDGE, SHARED, SUM, Channel
-from kuiper.link.mesh import wire
-from kuiper.link.mesh.wire import Header
+from kuiper.link.transport import wire
+from kuiper.link.transport.wire import Header
 
 GRADIENT = Channel("gradient", 1, 6, layout=EDGE, columns=("loss", "samples"), last=2**40)
 MODEL = Channel("model", 2, 6, layout=SHARED, dtype=torch.bfloat16, columns=("weight",))

@@ -13,7 +13,7 @@ from kuiper.algorithms.gossip.events import Events
 from kuiper.devices.profiles import uniform
 from kuiper.link import Link
 from kuiper.link.clock import VirtualClock
-from kuiper.link.mesh.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes
 from kuiper.optim import State
 from kuiper.topology import Exchange, Mixing
 

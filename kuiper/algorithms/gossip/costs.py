@@ -9,7 +9,7 @@ import numpy as np
 
 from kuiper.link import Channel, Link
 from kuiper.link.clock import VirtualClock
-from kuiper.link.mesh.wire import node_bytes
+from kuiper.link.transport.wire import node_bytes
 from kuiper.record import Recorder
 from kuiper.topology import Exchange
 

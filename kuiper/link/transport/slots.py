@@ -8,7 +8,7 @@ import numpy as np
 import torch
 
 from kuiper.link.channel import Channel
-from kuiper.link.mesh.wire import byte_view
+from kuiper.link.transport.wire import byte_view
 
 ABSENT, ARRIVING, ARRIVED = range(3)
 """States of a sender's row."""
@@ -53,11 +53,6 @@ class Slot:
         self.frame[indices] = self.frame.max(initial=0) + 1
         self.time[indices] = time.monotonic()
         self.state[indices] = ARRIVED
-
-    def first(self, count: int, arrived: np.ndarray, keys: np.ndarray) -> np.ndarray:
-        """Mask (m,) of the `count` rows that arrived first; rows of one frame are ordered by their keys (m,)."""
-        order = np.lexsort((keys, self.frame, ~arrived))[:count]
-        return np.isin(np.arange(len(arrived)), order)
 
     def counted(self, mask: np.ndarray) -> torch.Tensor:
         """Return the rows of a mask (m,); all of them without a copy."""

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kuiper.errors import HostError, ProtocolError
-from kuiper.link.mesh import tls
-from kuiper.link.mesh.holding import HOLDING_BYTES, Holding
+from kuiper.link.transport.mesh import tls
+from kuiper.link.transport.mesh.holding import HOLDING_BYTES, Holding
 
 SENDS, RECEIVES = 0, 1
 """The direction of a connection, as seen from the side that dials."""

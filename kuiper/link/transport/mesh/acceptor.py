@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable, Iterable
 
 from kuiper.errors import ConflictError, KuiperError
-from kuiper.link.mesh import handshake
-from kuiper.link.mesh.handshake import Handshaker, Hello
-from kuiper.link.mesh.holding import NOTHING
-from kuiper.link.mesh.rate_limit import RateLimitedLog
+from kuiper.link.transport.mesh import handshake
+from kuiper.link.transport.mesh.handshake import Handshaker, Hello
+from kuiper.link.transport.mesh.holding import NOTHING
+from kuiper.link.transport.mesh.rate_limit import RateLimitedLog
 
 Admitted = Callable[[Hello, str, socket.socket, socket.socket], None]
 Barred = Callable[[int], None]

@@ -20,15 +20,17 @@ import torch
 
 from kuiper.errors import HostError, KuiperError, ProtocolError
 from kuiper.link.channel import Channel
-from kuiper.link.mesh import directory, handshake, wire
-from kuiper.link.mesh.acceptor import Acceptor
-from kuiper.link.mesh.frames import DIRECTORY, FAILED, LEFT, READY, Frame, FrameHandler, control_frame
-from kuiper.link.mesh.handshake import Handshaker, Hello
-from kuiper.link.mesh.holding import Holding
-from kuiper.link.mesh.stream import Peer
 from kuiper.link.placement import Placement
+from kuiper.link.transport import wire
+from kuiper.link.transport.attendance import FAILED, LEFT
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mesh import directory, handshake
+from kuiper.link.transport.mesh.acceptor import Acceptor
+from kuiper.link.transport.mesh.frames import DIRECTORY, READY, Frame, control_frame
+from kuiper.link.transport.mesh.handshake import Handshaker, Hello
+from kuiper.link.transport.mesh.holding import Holding
+from kuiper.link.transport.mesh.stream import Peer
 
-__all__ = ["LEFT", "FrameHandler", "Mesh"]
 _DIALS_AT_ONCE = 8
 _CLOSE_SECONDS = 5.0
 _WATCH_SECONDS = 1.0
@@ -67,7 +69,7 @@ class Mesh:
         names: Sequence[str],
         channels: Sequence[Channel],
         placement: Placement,
-        handler: FrameHandler,
+        handler: Inbox,
         run_id: str,
         credentials: Path | None,
         attempt: int = 0,

@@ -15,12 +15,14 @@ import numpy as np
 
 from kuiper.errors import ProtocolError
 from kuiper.link.channel import Channel
-from kuiper.link.mesh import wire
-from kuiper.link.mesh.frames import FAILED, FAILURE, FAREWELL, GOODBYE, LEFT, SILENT, Frame, FrameHandler
-from kuiper.link.mesh.handshake import shut
-from kuiper.link.mesh.receive import receive_function
-from kuiper.link.mesh.replay import ReplayGuard
-from kuiper.link.mesh.wire import Header
+from kuiper.link.transport import wire
+from kuiper.link.transport.attendance import FAILED, LEFT, SILENT
+from kuiper.link.transport.inbox import Inbox
+from kuiper.link.transport.mesh.frames import FAILURE, FAREWELL, GOODBYE, Frame
+from kuiper.link.transport.mesh.handshake import shut
+from kuiper.link.transport.mesh.receive import receive_function
+from kuiper.link.transport.mesh.replay import ReplayGuard
+from kuiper.link.transport.wire import Header
 
 _JOIN_BYTES = 16384
 """Rows up to this size are sent with their header in one piece (and one TLS record)."""
@@ -40,7 +42,7 @@ class PeerOwner(Protocol):
     roles: tuple[str, ...]
     rank: int
     silence: int
-    handler: FrameHandler
+    handler: Inbox
     bytes_in: dict[int, int]
     bytes_out: dict[int, int]
     drained: dict[int, int]

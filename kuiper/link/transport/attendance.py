@@ -1,20 +1,28 @@
-"""The state of the other processes of a mesh: connected, lost, restarted."""
+"""The state of the other processes of a job: connected, lost, restarted."""
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
-from kuiper.errors import JobFailed, QuorumLost
-from kuiper.link.mesh.frames import LEFT
+from kuiper.errors import JobFailed, KuiperError, QuorumLost
 from kuiper.link.placement import Placement
 from kuiper.roles import WORKER
 
 Notify = Callable[..., None]
+LEFT = "left"
+"""The reason that `gone` is given for an orderly goodbye."""
+FAILED = "ended with an error"
+"""The reason that `gone` is given when the process reports that it failed."""
+SILENT = "was silent for "
+"""The beginning of the reason that `gone` is given for a link that is cut; the seconds follow."""
+SEE_LOGS = "look for the first error: `kuiper logs JOB --errors`"
+_NAMED = 3
+"""Lost processes that an error names."""
 
 
 @dataclass(frozen=True)
@@ -37,10 +45,11 @@ class FailurePolicy:
 
 
 class Attendance:
-    """A list of the processes that are connected; the mesh's threads write it, the event loop reads it.
+    """A list of the processes that are connected; a transport's threads write it, the event loop reads it.
 
     Args:
         placement: the nodes of every rank.
+        names: of the processes, by rank.
         notify: called with (event, **values) for what a user should know.
         policy: for lost processes.
 
@@ -50,17 +59,31 @@ class Attendance:
         alive: (processes,) mask of those that are connected.
         losses: (nodes,) how often each node has lost its process.
         first_lost: set once process 0 is lost.
+        fatal: returns the error of a transport that cannot go on, or None.
+        on_reassign: called with the nodes that have moved to other processes.
+        on_readmit: called on process 0 with a restarted peer that all others have readmitted.
     """
 
-    def __init__(self, placement: Placement, notify: Notify, policy: FailurePolicy) -> None:
-        self.rank_of = placement.rank_of
+    def __init__(
+        self,
+        placement: Placement,
+        names: Sequence[str],
+        notify: Notify | None = None,
+        policy: FailurePolicy | None = None,
+    ) -> None:
+        self.placement = placement
+        self.names = names
+        self.fatal: Callable[[], KuiperError | None] = lambda: None
+        self.on_reassign: list[Callable[[np.ndarray], None]] = []
+        self.on_readmit: Callable[[int], None] = lambda rank: None
+        self.rank_of = placement.rank_of.copy()
         self.alive = np.ones(len(placement.blocks), bool)
         self.losses = np.zeros(len(self.rank_of), np.int64)
         self.first_lost = threading.Event()
         self.blocks = placement.blocks
-        self._workers = placement.nodes_of(WORKER)
-        self._notify = notify
-        self._policy = policy
+        self.workers = placement.nodes_of(WORKER)
+        self.notify: Notify = notify or (lambda event, **values: None)
+        self._policy = policy or FailurePolicy()
         self._lost: dict[int, float] = {}
         """When each was lost, on the monotonic clock; not those that said goodbye."""
         self._reasons: dict[int, str] = {}
@@ -92,7 +115,7 @@ class Attendance:
         if reason != LEFT:
             if rank == 0:
                 self.first_lost.set()
-            self._notify("gone", rank=rank, nodes=self.blocks[rank].tolist(), reason=reason)
+            self.notify("gone", rank=rank, nodes=self.blocks[rank].tolist(), reason=reason)
         return True
 
     def barred(self, rank: int, reason: str) -> None:
@@ -102,7 +125,7 @@ class Attendance:
                 return
             self._barred.add(rank)
             self._reasons[rank] += f", and was not let in again: it {reason}"
-        self._notify("barred", rank=rank, nodes=self.blocks[rank].tolist(), reason=reason)
+        self.notify("barred", rank=rank, nodes=self.blocks[rank].tolist(), reason=reason)
 
     def live(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the nodes whose process is connected.
@@ -111,37 +134,42 @@ class Attendance:
             QuorumLost: more processes are lost than the policy tolerates.
             JobFailed: process 0 is lost: nothing would be recorded without it.
         """
+        if error := self.fatal():
+            raise error
         if 0 in self._lost:
             raise JobFailed(f"the server is gone: it {self._reasons[0]}", "look at the log of ps")
         tolerate = self._policy.tolerate
         if tolerate is not None and len(self._lost) > tolerate:
-            raise QuorumLost(
-                f"{len(self._lost)} processes are gone, on_failure tolerates {tolerate}",
-                "look for the first error: `kuiper logs JOB --errors`",
-            )
-        return self.alive[self.rank_of[nodes]]
+            raise QuorumLost(f"{len(self._lost)} processes are gone, on_failure tolerates {tolerate}", SEE_LOGS)
+        return np.ones(len(nodes), bool) if self.alive.all() else self.alive[self.rank_of[nodes]]
 
     def expected(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the nodes whose process is connected or may rejoin; raises as `live` does."""
         before = self.may_return()
         live = self.live(nodes)
         returning = [*before, *self.may_return()]  # called twice: a process may leave or rejoin meanwhile
-        return live | np.isin(self.rank_of[nodes], returning)
+        return live | np.isin(self.rank_of[nodes], returning) if returning else live
 
-    def reassign(self) -> np.ndarray | None:
-        """Give the workers that are not expected to other processes; return them, or None if that is not possible."""
-        if not self._policy.reassigns:
-            return None
-        workers = self._workers
-        if self.alive.all():
-            return workers[:0]
+    def reassign(self) -> bool:
+        """Give the workers that are not expected to other processes; return False if that is not possible."""
+        if not self._policy.reassigns or self.alive.all():
+            return self._policy.reassigns
+        workers = self.workers
         expected = self.expected(workers) | np.isin(self.rank_of[workers], list(self._returned))
         lost, left = workers[~expected], np.unique(self.rank_of[workers[expected]])
         if len(lost) and len(left):
             self.rank_of[lost] = left[np.arange(len(lost)) % len(left)]
             self.blocks = tuple(np.flatnonzero(self.rank_of == rank) for rank in range(len(self.blocks)))
-            self._notify("reassigned", nodes=lost.tolist(), ranks=left.tolist())
-        return lost if len(left) else None
+            self.notify("reassigned", nodes=lost.tolist(), ranks=left.tolist())
+            for callback in self.on_reassign:
+                callback(lost)
+        return bool(len(left))
+
+    def explained(self, error: QuorumLost) -> QuorumLost:
+        """Return an error that also names the lost processes, each with the reason."""
+        lost = [f"{self.names[rank]} {reason}" for rank, reason in sorted(self.lost().items())]
+        more = [f"and {len(lost) - _NAMED} more"] if len(lost) > _NAMED else []
+        return QuorumLost("; ".join([error.message, *lost[:_NAMED], *more]), error.remedy)
 
     def lost(self) -> dict[int, str]:
         """Return the reason by rank for each process that is lost."""
@@ -158,11 +186,11 @@ class Attendance:
         with self._lock:
             returned = self._returned & (self._returned if only is None else {only})
             self._returned -= returned
-            self.alive[list(returned)] = True
             for rank in returned:
+                self.alive[rank] = True
                 self._lost.pop(rank, None)
         for rank in returned:
-            self._notify("joined", step=step, rank=rank, nodes=self.blocks[rank].tolist(), attempt=self._attempts[rank])
+            self.notify("joined", step=step, rank=rank, nodes=self.blocks[rank].tolist(), attempt=self._attempts[rank])
         return returned
 
     def may_return(self) -> dict[int, float]:
@@ -176,3 +204,7 @@ class Attendance:
                 and not self._policy.ended(rank)
             }
         return {rank: end for rank, end in until.items() if time.monotonic() < end}
+
+    def rejoin_deadline(self) -> float:
+        """Return until when any lost process may rejoin, on the monotonic clock; 0 if none may."""
+        return max(self.may_return().values(), default=0.0)

@@ -9,6 +9,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import Channel
 from kuiper.link.clock import VirtualClock
+from kuiper.link.schedule.waiting import Quorum
 from kuiper.topology import Exchange
 
 TIE = "tie"
@@ -17,7 +18,7 @@ _NODE_BITS = 32
 
 
 def answers(
-    clock: VirtualClock | None, adversary: Adversary, model: Channel, step: int, back: Exchange
+    clock: VirtualClock, adversary: Adversary, model: Channel, step: int, back: Exchange
 ) -> dict[int, tuple[np.ndarray, np.ndarray]]:
     """Return the nodes that each asker asks now, (m,), and when their answers arrive, (m,) in seconds.
 
@@ -26,16 +27,15 @@ def answers(
     with them. The answers of `adversary.early` arrive before all others.
 
     Args:
-        clock: None where nothing takes time.
         adversary: of the nodes that answer.
         model: the channel of the requests.
         back: the edges of the answers.
     """
     order = np.lexsort((_ties(adversary.seed, back, step), back.receivers))
     askers, nodes = back.receivers[order], back.senders[order]
-    arrival = clock.answers(model, askers, nodes) if clock else np.zeros(len(nodes))
+    arrival = clock.answers(model, askers, nodes)
     early = np.isin(nodes, adversary.early)
-    arrival[early] = clock.times[askers[early]] if clock else 0.0
+    arrival[early] = clock.times[askers[early]]
     first = np.lexsort((~early, arrival, askers))
     nodes, arrival = nodes[first], arrival[first]
     return {
@@ -51,15 +51,7 @@ def _ties(seed: int, edges: Exchange, step: int) -> np.ndarray:
 
 
 def first(
-    clock: VirtualClock | None,
-    model: Channel,
-    step: int,
-    asker: int,
-    to: np.ndarray,
-    arrival: np.ndarray,
-    quorum: int | None,
-    deadline: float | None,
-    minimum: int,
+    clock: VirtualClock, model: Channel, step: int, asker: int, to: np.ndarray, arrival: np.ndarray, quorum: Quorum
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Choose the answers that arrive first, and move the asker's clock to the last of them.
 
@@ -67,11 +59,7 @@ def first(
     that could has answered or gone, or for the deadline.
 
     Args:
-        clock: None where nothing takes time.
         to, arrival: from `answers`.
-        quorum: rows that count; None for all.
-        deadline: seconds after which the gather ends with the rows that have arrived.
-        minimum: fewer rows than this is an error.
 
     Returns:
         The nodes (k,) that answer, ascending, and the seconds (k,) until the answer of each is there. There are fewer
@@ -82,15 +70,15 @@ def first(
         QuorumLost: too few arrive by the deadline.
     """
     assert model.reply is not None
-    wanted = len(to) if quorum is None else min(quorum, len(to))
-    begun = clock.times[asker] if clock else 0.0
-    until = begun + (np.inf if deadline is None else deadline)
-    leaves = clock.leaves(to, begun) if clock else np.full(len(to), np.inf)
+    size, deadline, minimum = quorum
+    wanted = len(to) if size is None else min(size, len(to))
+    begun = clock.times[asker]
+    until = begun + quorum.timeout
+    leaves = clock.leaves(to, begun)
     counts = np.flatnonzero((arrival <= until) & (arrival < leaves))[:wanted]
     chosen, arrived = to[counts], arrival[counts]
-    if clock:
-        last = arrived if len(chosen) == wanted else np.minimum(np.minimum(arrival, leaves), until)
-        clock.times[asker] = last.max(initial=begun)
+    last = arrived if len(chosen) == wanted else np.minimum(np.minimum(arrival, leaves), until)
+    clock.times[asker] = last.max(initial=begun)
     if len(chosen) < max(minimum, 1) and (arrival < leaves).all():
         by = "" if deadline is None else f" by the deadline of {deadline:g} s"
         raise QuorumLost(
@@ -99,20 +87,18 @@ def first(
             "declare a larger `f`, raise `deadline`, or use faster `devices`",
         )
     order = np.argsort(chosen)
-    dropped = to[leaves <= np.minimum(arrival, clock.times[asker] if clock else 0.0)]
+    dropped = to[leaves <= np.minimum(arrival, clock.times[asker])]
     return chosen[order], arrived[order] - begun, np.sort(dropped)
 
 
 def first_of_each(
-    clock: VirtualClock | None,
+    clock: VirtualClock,
     adversary: Adversary,
     channel: Channel,
     step: int,
     departed: np.ndarray,
     edges: Exchange,
-    quorum: int | None,
-    deadline: float | None,
-    minimum: int,
+    quorum: Quorum,
 ) -> np.ndarray:
     """Mask (e,) of the edges whose row counts, and move the clock of each receiver to the last of its rows.
 
@@ -120,28 +106,30 @@ def first_of_each(
     those of `adversary.early`, and then the others, with ties as in `first`.
 
     Args:
-        clock: None where nothing takes time.
         adversary: of the senders.
         departed: by node, when its row left.
         edges: sorted by receiver.
-        quorum, deadline, minimum: as in `Link.gather`.
 
     Raises:
         QuorumLost: too few rows for a receiver.
     """
-    if quorum is None:
-        return clock.exchange(channel, departed, edges, deadline) if clock else np.ones(len(edges.senders), bool)
+    size, deadline, minimum = quorum
     to, by = edges.receivers, edges.senders
-    begun = clock.times[to] if clock else np.zeros(len(to))
-    arrival = clock.arriving(channel, departed, edges) if clock else begun.copy()
+    if not len(to):
+        return np.ones(0, bool)
+    begun, arrival = clock.times[to], clock.arriving(channel, departed, edges)
+    if size is None:
+        until = begun + quorum.timeout
+        np.maximum.at(clock.times, to, np.minimum(arrival, until))
+        return arrival <= until
     own, early = to == by, np.isin(by, adversary.early)
     arrival[own | early] = begun[own | early]
     arrival = np.maximum(arrival, begun)
     order = np.lexsort((_ties(adversary.seed, edges, step), ~early, ~own, arrival, to))
     nth = np.arange(len(order)) - np.searchsorted(to, to)
     counts = np.zeros(len(to), bool)
-    counts[order[nth < quorum]] = True
-    counts &= arrival <= begun + (np.inf if deadline is None else deadline)
+    counts[order[nth < size]] = True
+    counts &= arrival <= begun + quorum.timeout
     receivers, index = np.unique(to, return_inverse=True)
     rows = np.bincount(index, counts, len(receivers))
     if (rows < minimum).any():
@@ -151,8 +139,7 @@ def first_of_each(
             f"{minimum} are needed",
             "declare a larger `f`, raise `deadline`, or use faster `devices`",
         )
-    if clock:
-        late = rows < np.minimum(quorum, np.bincount(index))
-        until = np.where(late[index] & (deadline is not None), begun + (deadline or 0.0), begun)
-        np.maximum.at(clock.times, to, np.where(counts, arrival, until))
+    late = rows < np.minimum(size, np.bincount(index))
+    until = np.where(late[index] & (deadline is not None), begun + (deadline or 0.0), begun)
+    np.maximum.at(clock.times, to, np.where(counts, arrival, until))
     return counts

@@ -11,10 +11,10 @@ from typing import Any
 import torch
 
 from kuiper.errors import JobFailed, KuiperError
+from kuiper.link.transport.attendance import SEE_LOGS
 
 _REASON_SECONDS = 2.0
 """How long a failed collective waits for the mesh to report which process is gone."""
-REMEDY = "look for the first error: `kuiper logs JOB --errors`"
 
 
 class Calls(threading.Thread):
@@ -69,7 +69,7 @@ class Calls(threading.Thread):
             except Exception as error:  # of any kind: a coroutine waits for this call
                 with self._changed:
                     self._changed.wait_for(lambda: self.error is not None, _REASON_SECONDS)
-                self.fail(JobFailed(f"torch.distributed: {error}", REMEDY))
+                self.fail(JobFailed(f"torch.distributed: {error}", SEE_LOGS))
                 return
             with self._changed:
                 done = future in self._outstanding

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections import deque
 from dataclasses import dataclass, field
@@ -13,7 +12,8 @@ import torch
 from kuiper.errors import JobFailed, Unreachable
 from kuiper.link.channel import Channel
 from kuiper.link.gathered import Request
-from kuiper.link.mesh.frames import SILENT
+from kuiper.link.transport.attendance import SILENT
+from kuiper.link.transport.signal import Signal
 
 
 @dataclass
@@ -42,8 +42,7 @@ class Requests:
         """Those with a ready request are in order of arrival."""
         self._over = False
         self._reason: str | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._wake: asyncio.Event | None = None
+        self._signal = Signal()
 
     def buffer(self, asker: int) -> torch.Tensor:
         """Return memory (d,) for the row that arrives next from a node."""
@@ -65,7 +64,7 @@ class Requests:
             assert its.arriving is not None  # `buffer` comes before
             its.ready.append(Request(step, asker, nodes, its.arriving))
             self._askers[asker] = its  # the last to come
-        self._signal()
+        self._signal.set()
 
     def end(self, reason: str | None) -> None:
         """End the requests, once; a reason makes it a failure."""
@@ -76,7 +75,7 @@ class Requests:
             if self._channel.asynchronous:  # nobody waits for these answers any more
                 for its in self._askers.values():
                     its.ready = deque(request for request in its.ready if not len(request.nodes))
-        self._signal()
+        self._signal.set()
 
     def newer(self, asker: int) -> bool:
         """True if a request of a node has replaced the one that is worked on, or no more will come."""
@@ -90,10 +89,8 @@ class Requests:
             JobFailed: who asks is gone without a goodbye.
             Unreachable: its host, or the network to it, is down.
         """
-        self._loop, wake = asyncio.get_running_loop(), self._wake or asyncio.Event()
-        self._wake = wake
         while True:
-            wake.clear()
+            self._signal.clear()
             with self._lock:
                 its = next((one for one in self._askers.values() if one.ready), None)
                 if its is not None:
@@ -109,8 +106,4 @@ class Requests:
                     if self._reason.startswith(SILENT):  # the next attempt may reach it again
                         raise Unreachable(message, "see that the link is mended")
                     raise JobFailed(message, "look at the log of ps")
-            await wake.wait()
-
-    def _signal(self) -> None:
-        if self._loop is not None and self._wake is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._wake.set)
+            await self._signal.wait()

@@ -1,0 +1,331 @@
+"""The link: the methods that a role calls.
+
+Dimension letters: n nodes, k nodes of a block, m rows gathered, d parameters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+import torch
+
+from kuiper.link.channel import EDGE, NODE, SUM, Channel
+from kuiper.link.coordination import Group
+from kuiper.link.gathered import Gathered, Received, Request, Tamper
+from kuiper.link.schedule.base import Schedule
+from kuiper.link.schedule.waiting import Quorum
+from kuiper.link.transport.base import ANY, Message, Traffic
+from kuiper.link.transport.wire import node_bytes
+from kuiper.topology import Exchange
+
+AsReceived = Callable[[], torch.Tensor]
+"""Returns rows (k, d) float32 as their receivers get them: after an attack at the sender, rounding and compression."""
+
+
+class Link:
+    """The communication of the block of nodes that one role handles.
+
+    The link applies attacks and compression, and counts traffic. Its schedule decides which rows count and when, and
+    the schedule's transport moves them.
+
+    Attributes:
+        nodes: (k,) int64, the block.
+        clock: of the job.
+        traffic: bytes and rows of charged channels.
+        in_flight: answers that `collect` has not returned yet.
+        transport: moves the rows.
+        group: operations of all processes together.
+    """
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule = schedule
+        self.transport = schedule.transport
+        self._attendance = schedule.transport.attendance
+        self._adversary = schedule.adversary
+        self.nodes = self.transport.nodes
+        self.clock = schedule.clock
+        self.traffic = Traffic() if schedule.simulated else self.transport.traffic
+        self.in_flight = schedule.in_flight
+        self.group = Group(schedule)
+        self._requests: dict[int, Message] = {}
+        """Requests that were not gathered or collected yet, by the number of the channel of their answers."""
+        self._replies: set[int] = set()
+        """Numbers of the channels on which this block answers."""
+        self._own: dict[int, tuple[np.ndarray, AsReceived]] = {}
+        """By channel among equals, the nodes of this block and the rows that they sent last."""
+
+    async def start(self) -> None:
+        """Start the transport and the clock, once all processes have joined."""
+        await self.transport.start()
+        self.set_times(np.zeros(1))
+
+    def now(self) -> float:
+        """Seconds since the job began, on the job's clock."""
+        return self.clock.now()
+
+    def connected(self, nodes: np.ndarray) -> np.ndarray:
+        """Mask (m,) of the given nodes whose process is connected.
+
+        A server on the virtual clock also counts processes that may rejoin: the moment of a death decides nothing.
+        """
+        return self._attendance.expected(nodes) if self._schedule.simulated else self._attendance.live(nodes)
+
+    def lost(self, nodes: np.ndarray) -> np.ndarray:
+        """Mask (m,) of the given nodes whose process is lost; one that has ended in order is not."""
+        ranks = list(self._attendance.lost())
+        return np.isin(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
+
+    def losses(self, nodes: np.ndarray) -> np.ndarray:
+        """Return how often each of the given nodes (m,) has lost its process, and all state with it."""
+        losses = self._attendance.losses
+        return np.zeros(len(nodes), np.int64) if self.transport.in_process else losses[nodes]
+
+    def live(self, nodes: np.ndarray) -> np.ndarray:
+        """Mask (m,) of the given nodes that are connected, and available now on the virtual clock."""
+        self._attendance.reassign()
+        return self.connected(nodes) & self.clock.available(nodes)
+
+    async def wait_until(self, time: float) -> None:
+        """Wait for a time on the job's clock; the virtual clock jumps there."""
+        await self.clock.wait_until(self.nodes, time)
+
+    async def wait_for(self, nodes: np.ndarray, count: int) -> np.ndarray:
+        """Wait until `count` of the nodes are live, or until any is where there are never so many; return them."""
+        live = nodes[self.live(nodes)]
+        if len(live) >= count:
+            return live
+        await self.wait_until(self.clock.when(nodes[self.connected(nodes)], count))
+        return nodes[self.live(nodes)]
+
+    def free(self, nodes: np.ndarray, concurrency: int) -> np.ndarray:
+        """Return those of the nodes that may be asked for `collect`, where `concurrency` nodes work at once.
+
+        On the wall clock no process gets much more than its share, so that a slow one does not hold up the others.
+        """
+        return self.in_flight.free(nodes, concurrency)
+
+    def expected_seconds(self, channel: Channel, nodes: np.ndarray) -> np.ndarray:
+        """Return the seconds (m,) from a request on a channel to the answer of each node, by the device profiles.
+
+        The wall clock has none: nothing is known of a device before it answers, and 1 stands for each.
+        """
+        return self.clock.expected(channel, nodes)
+
+    async def send(
+        self,
+        channel: Channel,
+        step: int,
+        nodes: np.ndarray,
+        rows: torch.Tensor,
+        along: Exchange,
+        columns: dict[str, np.ndarray] | None = None,
+        keep: int | None = None,
+    ) -> AsReceived:
+        """Send the row of each node along its edges.
+
+        On a channel with a `reply`, each receiver is asked for an answer, which the sender gathers next.
+
+        Args:
+            nodes: (k,) ascending ids of the senders, all of this block.
+            rows: (k, d); not to be written to until the step after next. On a channel of layout EDGE there is one for
+                each edge that begins at `nodes`, in the order of `along`. With layout SUM it is one float64 sum (1, d)
+                of all nodes, for the one receiver that `along` has.
+            keep: newest steps whose rows are kept for a receiver that does not read; None: all.
+        Returns:
+            A function that decodes the rows that were sent, for who needs them. They may be `rows` themselves. With
+            layout SUM it is the sum.
+        """
+        senders = along.senders[np.isin(along.senders, nodes)] if channel.layout == EDGE else nodes
+        if channel.charged and channel.layout != SUM:
+            rows = self._adversary.of(channel.sender).leaving(senders, rows, step)
+        if channel.charged and self._schedule.simulated:
+            self.traffic.add(bytes_out=along.transfers * node_bytes(channel))
+        encoded = channel.encoded(rows, senders, step)
+        decode = partial(channel.decoded, encoded, senders, step, rows.device)
+        sent = decode() if self.transport.in_process else encoded  # once for all receivers
+        as_received: AsReceived = (lambda: sent) if self.transport.in_process else decode
+        if channel.among_equals and channel.layout == NODE:
+            self._own[channel.number] = (nodes, as_received)
+        message = Message(channel, step, nodes, sent, along, columns, keep)
+        if channel.reply is not None:
+            self._attendance.readmit(step)
+            self._requests[channel.reply.number] = message
+            if not (self._schedule.simulated or channel.reply.collected):  # else the schedule picks whom to ask
+                await self.transport.send(message)
+        elif channel.number in self._replies:
+            await self.transport.send(message)
+        else:
+            await self._schedule.publish(message)
+        return as_received
+
+    def requests(self, channel: Channel, chunk_size: int) -> AsyncIterator[Request]:
+        """Iterate over the rows of a channel with a reply that this block is asked to answer, until the askers leave.
+
+        Each goes to a cohort: nodes that are ready at one instant.
+        In real time a cohort has at most `chunk_size` nodes, so that rows that are ready earlier are sent
+        earlier; a newer request of the same asker replaces the rest of an older one.
+        """
+        assert channel.reply is not None
+        self._replies.add(channel.reply.number)
+        return self.transport.requests(channel, chunk_size)
+
+    def expect(self, channel: Channel, along: Callable[[int], Exchange], first: int = 1) -> None:
+        """Declare the edges on which this block gathers rows that it does not ask for: a pure function of the step.
+
+        Args:
+            first: the step of its first gather, where rows of that may come before others that it waits for.
+        """
+        self.transport.expect(channel, along, first)
+
+    async def gather(
+        self,
+        channel: Channel,
+        step: int,
+        along: Exchange,
+        quorum: int | None = None,
+        deadline: float | None = None,
+        minimum: int = 1,
+    ) -> Received:
+        """Wait for the rows that each node of the block receives along its edges.
+
+        Exactly the first `quorum` rows of a receiver count (None: those of all its live senders). Later rows do
+        not, even if they arrive before this process looks. Ties (one instant, or one frame) are broken by a draw
+        from seed and step. Dead senders are not waited for: fewer rows than `quorum` are then taken, down to
+        `minimum`. The rows are returned in node order.
+
+        Args:
+            deadline: seconds after which the gather ends with the rows that have arrived.
+            minimum: fewer rows than this for a receiver is an error.
+        Raises:
+            QuorumLost: too few senders are alive, or arrived by the deadline.
+        """
+        request, wanted = self._requests.pop(channel.number, None), Quorum(quorum, deadline, minimum)
+        if request is None:
+            return await self._gather_published(channel, step, along, wanted)
+        rows = await self._schedule.answers(request, along, wanted)
+        counted, late = sum(len(got.nodes) for got in rows.values()), sum(got.late for got in rows.values())
+        self._count(channel, request.along.transfers, counted, late)
+        apart = {node: self._attacked(channel, step, node, got) for node, got in rows.items()}
+        return Received(next(iter(apart.values())), along, apart=apart)
+
+    async def _gather_published(self, channel: Channel, step: int, along: Exchange, quorum: Quorum) -> Received:
+        """Gather rows that their senders send without being asked."""
+        mine = self._attendance.rank_of[along.receivers] == self.transport.rank
+        edges = along.where(mine)
+        receivers = np.unique(edges.receivers).tolist() if channel.to_one else [ANY]
+        rows, in_time = await self._schedule.published(channel, step, receivers, along, quorum)
+        counts = edges if in_time is None else edges.where(in_time[mine])
+        for node, got in rows.items():
+            if got.late:
+                others = channel.to_one & (counts.receivers != node)
+                counts = counts.where(others | np.isin(counts.senders, got.nodes))
+        if channel.charged:
+            self._count(channel, edges.transfers, len(counts.senders), len(edges.senders) - len(counts.senders))
+        if not channel.to_one:
+            return Received(rows[ANY], counts, self._tamper(channel, step), in_time=in_time)
+        for node, got in rows.items():
+            rows[node] = self._attacked(channel, step, node, got.only(np.isin(got.nodes, counts.senders_of(node))))
+        first = rows[receivers[0]] if rows and not self.transport.in_process else Gathered.none(channel)
+        return Received(first, counts, apart=rows, in_time=in_time)
+
+    async def collect(self, channel: Channel, count: int, concurrency: int | None = None, oldest: int = 0) -> Gathered:
+        """Wait for the first `count` answers that come, whatever the step of the model that they were made from.
+
+        An asynchronous server (FedBuff, Nguyen et al. 2022) asks, collects, and asks others while the rest go on:
+
+            for step in self.steps():
+                working = link.in_flight.working
+                free = link.free(await link.wait_for(clients, 1), concurrency)
+                asked = selector.select(step, concurrency - len(working) + buffer - 1, free, seed)
+                await link.send(MODEL, step, link.nodes, theta[None], along=Exchange.complete(link.nodes, asked))
+                got = await link.collect(UPDATE, buffer, concurrency, oldest=step - max_staleness)
+                theta = theta + weighted_mean(got.rows, 1 / np.sqrt(1 + step - got.columns[STEP]))
+
+        The nodes that were asked begin in their order, as many at once as `concurrency` allows: the next one begins
+        when another ends. Those that have not begun when others are asked never do. Only the rows that are returned are
+        computed, but on the wall clock between processes: there a lost process costs its own answers, and a job that
+        is resumed begins with new ones. Byzantine nodes take their time here like all others.
+
+        Args:
+            channel: of the answers, with `collected`.
+            count: there are fewer, and maybe none, where nobody works any more.
+            concurrency: nodes that work at once; None for all that were asked.
+            oldest: answers made from the model of an earlier step do not count, and are not waited for.
+        Returns:
+            The rows in node order, with the column STEP, the step whose model each was made from. `missing` has the
+            nodes that went offline or were lost, and those whose answer was too old.
+        """
+        if request := self._requests.pop(channel.number, None):
+            self.in_flight.ask(request, request.along.receivers[self.connected(request.along.receivers)])
+        got = await self.in_flight.collect(channel, count, concurrency, oldest)
+        self._count(channel, len(got.nodes) + got.late, len(got.nodes), got.late)
+        return self._attacked(channel, self.in_flight.request.step, int(self.nodes[0]), got)
+
+    async def reduce(
+        self, step: int, nodes: np.ndarray, rows: torch.Tensor, dtype: torch.dtype, finite: bool = False
+    ) -> torch.Tensor:
+        """Return the mean over the rows of all peers, (d,) float32, summed in float64 in node order.
+
+        Every node gets the same bits, whichever processes host the nodes.
+
+        Args:
+            dtype: to which the rows are rounded before they travel.
+            finite: leave out rows that are not finite when they are sent; NaN if none is left.
+        """
+        rows = self._adversary.leaving(nodes, rows, step).to(dtype)
+        self.clock.all_reduce(rows.shape[1] * dtype.itemsize, self._attendance.workers)
+        mean = await self.transport.all_reduce(rows, finite)
+        if mean is None:
+            mean = await self.group.all_reduce(step, nodes, rows, finite)
+        moved = (len(nodes) - 1) * (rows[0].nbytes + mean.nbytes) if self._schedule.simulated else 0
+        self.traffic.add(bytes_in=moved, bytes_out=moved, rows=len(nodes))
+        return mean
+
+    def charge(self, samples: float) -> None:
+        """Advance the clocks of this block's nodes: each has processed so many samples."""
+        self.clock.charge(self._schedule.timed, samples)
+
+    def times(self) -> np.ndarray:
+        """Return the seconds (k,) of each node of this block; of all nodes where processes copy the virtual clock."""
+        return self.clock.times_of(self._schedule.timed)
+
+    def set_times(self, times: np.ndarray) -> None:
+        """Continue from times that `times` returned, or from one time for all nodes."""
+        timed = self._schedule.timed
+        self.clock.set_times(timed, times if len(times) == len(timed) else times.max(keepdims=True))
+
+    async def meet(self, step: int) -> None:
+        """Wait until every process of the job has reached this step."""
+        if not self.transport.in_process:
+            await self.group.meet(step)
+
+    async def close(self, failed: bool = False) -> None:
+        """Say goodbye, or that this process has failed; nothing more is sent."""
+        await self.transport.close(failed)
+
+    def _count(self, channel: Channel, transfers: int, rows: int, late: int) -> None:
+        """Count the rows of a gather, and its bytes unless the transport measures them."""
+        received = transfers * node_bytes(channel) if self._schedule.simulated else 0
+        self.traffic.add(bytes_in=received, rows=rows, late=late)
+
+    def _attacked(self, channel: Channel, step: int, receiver: int, got: Gathered) -> Gathered:
+        """Apply an omniscient attack to the rows of one receiver."""
+        if not channel.charged:
+            return got
+        adversary = self._adversary.of(channel.sender)
+        rows = adversary.arriving(receiver, got.nodes, got.rows, step, shared=self.transport.in_process)
+        return got if rows is got.rows else replace(got, rows=rows)
+
+    def _tamper(self, channel: Channel, step: int) -> Tamper | None:
+        """Return the omniscient attack on rows that several receivers share; None without one."""
+        adversary = self._adversary.of(channel.sender)
+        if not channel.charged or adversary.acts_on not in ("gather", "neighbours"):
+            return None
+        if channel.number not in self._own:
+            return partial(adversary.arriving, step=step) if adversary.acts_on == "gather" else None
+        nodes, as_received = self._own[channel.number]
+        own = dict(zip(nodes.tolist(), as_received(), strict=True))
+        return lambda receiver, senders, rows: adversary.at_receiver(receiver, own[receiver], senders, rows)

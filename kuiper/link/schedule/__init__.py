@@ -1,0 +1,1 @@
+"""Schedules decide which rows count, and when."""

@@ -1,0 +1,145 @@
+"""The open requests of an asynchronous server on the virtual clock.
+
+They are data, so that a checkpoint holds them. When one arrives is known as soon as its node begins, so an answer is
+computed only when it counts.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from kuiper.link.channel import STEP, Channel
+from kuiper.link.clock import VirtualClock
+from kuiper.link.gathered import Gathered
+from kuiper.link.in_flight import Working
+
+Compute = Callable[[Channel, int, np.ndarray, torch.Tensor, int, int], Awaitable[Gathered]]
+"""(channel of the request, step, nodes (k,), row (d,), asker, minimum) -> the answers of the nodes.
+
+Where processes are lost there may be fewer, but not fewer than the minimum.
+"""
+
+
+class Task(NamedTuple):
+    """Work of one node; of tasks that end at one instant, the one that began first comes first.
+
+    Attributes:
+        end: when its answer arrives, or when the node goes offline before that, in seconds.
+        number: counts the tasks that have begun.
+        version: step at which the model was sent.
+        begun: when the node began, in seconds.
+        lost: 1 if the node goes offline first.
+    """
+
+    end: float
+    number: int
+    node: int
+    version: int
+    begun: float
+    lost: int
+
+
+class VirtualTasks(Working):
+    """The tasks of the nodes that one server asks; the server's time is that of the last answer."""
+
+    def __init__(self, clock: VirtualClock, server: int, compute: Compute) -> None:
+        self._clock = clock
+        self._server = server
+        self._compute = compute
+        self._running: list[Task] = []
+        """A heap: the next to end comes first."""
+        self._begun = 0
+        self._models: dict[int, torch.Tensor] = {}
+        """By version, the row (d,) that tasks began from."""
+
+    @property
+    def working(self) -> np.ndarray:
+        """Nodes that have begun and not ended, ascending."""
+        return np.sort(np.array([task.node for task in self._running], np.int64))
+
+    async def collect(self, channel: Channel, count: int, concurrency: int | None, oldest: int) -> Gathered:
+        [self._models[self.request.step]] = self.request.rows
+        tasks, missing = self._next(count, concurrency, oldest)
+        if not tasks and not missing:
+            raise self._nobody(channel)
+        by_version: dict[int, list[int]] = {}
+        for task in tasks:
+            by_version.setdefault(task.version, []).append(task.node)
+        parts = []
+        for version, nodes in sorted(by_version.items()):
+            part = await self._compute(
+                self.request.channel, version, np.sort(nodes), self._models[version], self._server, 0
+            )
+            parts.append(replace(part, rows=part.rows.clone()))  # the link may reuse its memory for the next
+        self._models = {task.version: self._models[task.version] for task in self._running}
+        got, task_of = Gathered.joined(parts or [Gathered.none(channel)]), {task.node: task for task in tasks}
+        counted = [task_of[node] for node in got.nodes.tolist()]
+        lost = np.setdiff1d(list(task_of), got.nodes).astype(np.int64)  # with their process
+        return replace(
+            got,
+            columns=got.columns | {STEP: np.array([task.version for task in counted], float)},
+            seconds=np.array([task.end - task.begun for task in counted]),
+            missing=np.union1d(np.array([task.node for task in missing], np.int64), lost),
+            dropped=np.unique(np.array([task.node for task in missing if task.lost], np.int64)),
+        )
+
+    def _next(self, count: int, concurrency: int | None, oldest: int) -> tuple[list[Task], list[Task]]:
+        """Go on until `count` answers have arrived, or nobody works any more; move the server's clock there.
+
+        Returns:
+            The tasks of the answers, and those that ended without an answer that counts.
+        """
+        arrived: list[Task] = []
+        missing: list[Task] = []
+        now = float(self._clock.times[self._server])
+        while len(arrived) < count:
+            if not self._running or self._running[0].end > now:  # all that end at one instant end before others begin
+                self._begin(self._dequeue(concurrency, len(self._running)), now)
+            if not self._running:
+                break
+            task = heapq.heappop(self._running)
+            now = max(now, task.end)
+            if task.lost or task.version < oldest:
+                missing.append(task)
+            else:
+                arrived.append(task)
+        self._clock.times[self._server] = now
+        return arrived, missing
+
+    def _begin(self, nodes: np.ndarray, now: float) -> None:
+        if not len(nodes):
+            return
+        arrival, leaves = now + self._clock.expected(self.request.channel, nodes), self._clock.leaves(nodes, now)
+        ends = np.maximum(np.minimum(arrival, leaves), now)
+        for node, end, lost in zip(nodes.tolist(), ends.tolist(), (leaves <= arrival).tolist(), strict=True):
+            self._begun += 1
+            heapq.heappush(self._running, Task(end, self._begun, node, self.request.step, now, int(lost)))
+
+    @property
+    def state(self) -> dict[str, torch.Tensor]:
+        """The running tasks, and the models that they began from; {} without any."""
+        if not self._running:
+            return {}
+        versions = sorted({task.version for task in self._running})
+        return {
+            "tasks": torch.tensor(sorted(self._running), dtype=torch.float64),
+            "versions": torch.tensor(versions),
+            "models": torch.stack([self._models[version] for version in versions]),
+        }
+
+    @state.setter
+    def state(self, state: dict[str, torch.Tensor]) -> None:
+        if not state:
+            return
+        self._running = [
+            Task(end, int(number), int(node), int(version), begun, int(lost))
+            for end, number, node, version, begun, lost in state["tasks"].tolist()
+        ]
+        self._begun = max(task.number for task in self._running)
+        self._models = dict(zip(state["versions"].tolist(), state["models"], strict=True))

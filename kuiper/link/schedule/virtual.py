@@ -1,0 +1,145 @@
+"""The virtual schedule: device profiles decide which rows count, however long the rows really take."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from functools import reduce
+
+import numpy as np
+import torch
+
+from kuiper.attacks.adversary import Adversary
+from kuiper.errors import QuorumLost
+from kuiper.link.channel import SUM, Channel
+from kuiper.link.clock import Clock, VirtualClock
+from kuiper.link.gathered import Gathered
+from kuiper.link.schedule import choice
+from kuiper.link.schedule.base import Rows, Schedule
+from kuiper.link.schedule.tasks import VirtualTasks
+from kuiper.link.schedule.waiting import Quorum
+from kuiper.link.transport.base import ANY, Message, Transport
+from kuiper.topology import Exchange
+
+DEPARTED = "departed"
+"""Column with the time at which a row left, for receivers of another role: they do not keep their senders' times."""
+_NO_ANSWERS = np.empty(0, np.int64), np.empty(0)
+
+
+class VirtualSchedule(Schedule):
+    """Arrival times are a pure function of profiles, edges and step, so they are known before anything is computed.
+
+    Args:
+        timeline: gives the arrival times.
+        replicated: False if this process alone keeps the time. It then chooses first, and requests only the answers
+            that count. True if every process keeps a copy of all times. Each then waits for all live senders and makes
+            the same choice for all receivers, so the copies agree without messages.
+        all_to_all: every sender sends to every receiver, so all copies know which senders are lost.
+        clock: the time that roles see, if that is not the timeline.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        timeline: VirtualClock,
+        adversary: Adversary,
+        replicated: bool = False,
+        all_to_all: bool = False,
+        clock: Clock | None = None,
+    ) -> None:
+        super().__init__(transport, clock or timeline, adversary)
+        self.simulated = not replicated
+        self.in_flight = VirtualTasks(timeline, int(transport.nodes[0]), self._compute)
+        if replicated:
+            self.timed = np.arange(len(timeline.times))
+        self._timeline = timeline
+        self._all_to_all = all_to_all
+        self._knows_departures = replicated or transport.in_process
+        """False on the only server of a cluster, whose workers have no virtual time of their own."""
+
+    async def answers(self, request: Message, along: Exchange, quorum: Quorum) -> Rows:
+        model, step, askers = request.channel, request.step, request.nodes.tolist()
+        assert model.reply is not None
+        rows: Rows = {}
+        if self.simulated:
+            along = request.along.back
+            live = self._attendance.expected(along.senders)
+        else:
+            rows = await self.receive_each(model.reply, step, askers, Quorum(minimum=quorum.minimum), request)
+            live = np.isin(along.senders, reduce(np.intersect1d, (got.nodes for got in rows.values())))
+        arrivals = choice.answers(self._timeline, self.adversary.of(model.reply.sender), model, step, along.where(live))
+        for asker, (nodes, times) in (dict.fromkeys(askers, _NO_ANSWERS) | arrivals).items():
+            chosen, seconds, dropped = choice.first(self._timeline, model, step, asker, nodes, times, quorum)
+            if asker not in askers:
+                continue
+            begun = time.monotonic()
+            if self.simulated:
+                got = await self._compute(model, step, chosen, request.rows[askers.index(asker)], asker, quorum.minimum)
+            else:
+                got = rows[asker].only(np.isin(rows[asker].nodes, chosen))
+            if self.clock is not self._timeline:
+                seconds = np.full(len(chosen), time.monotonic() - begun)
+            seconds = seconds[np.searchsorted(chosen, got.nodes)]
+            missing = np.setdiff1d(along.senders_of(asker), got.nodes, assume_unique=True)
+            rows[asker] = replace(got, seconds=seconds, missing=missing, dropped=dropped)
+        return rows
+
+    async def _compute(
+        self, model: Channel, step: int, nodes: np.ndarray, row: torch.Tensor, asker: int, minimum: int
+    ) -> Gathered:
+        """Request answers and wait for all. The nodes of a lost process are asked again if others take them over."""
+        assert model.reply is not None
+        parts: list[Gathered] = []
+        sender = np.array([asker])
+        while len(nodes):
+            request = Message(model, step, sender, row[None], Exchange(nodes, sender.repeat(len(nodes))))
+            await self.transport.send(request)
+            try:
+                parts.append(await self.receive(model.reply, step, asker, Quorum(minimum=len(nodes)), request))
+                break
+            except QuorumLost:
+                part = await self.receive(model.reply, step, asker, Quorum(minimum=0))
+                reassigned = self._attendance.reassign()
+                if not reassigned and len(part.nodes) < minimum:
+                    raise
+                parts.append(replace(part, rows=part.rows.clone()))  # the mailbox reuses its memory
+                nodes = np.setdiff1d(nodes, part.nodes) if reassigned else nodes[:0]
+        return Gathered.joined(parts or [Gathered.none(model.reply)], summed=model.reply.layout == SUM)
+
+    async def publish(self, message: Message) -> None:
+        channel, times = message.channel, self._timeline.times
+        if self._all_to_all and needs_departures(channel):
+            message = message._replace(columns={**(message.columns or {}), DEPARTED: times[message.nodes]})
+        elif channel.charged and self._knows_departures:
+            self._timeline.departed[channel.number, message.step] = times.copy()
+        if message.keep is not None and self._knows_departures:
+            message = message._replace(keep=None)  # receivers wait for every row
+        await self.transport.send(message)
+
+    async def published(
+        self, channel: Channel, step: int, receivers: list[int], along: Exchange, quorum: Quorum
+    ) -> tuple[Rows, np.ndarray | None]:
+        if not self._knows_departures:
+            return await super().published(channel, step, receivers, along, quorum)
+        rows, timeline = (
+            await self.receive_each(channel, step, receivers, Quorum(minimum=quorum.minimum)),
+            self._timeline,
+        )
+        if not channel.charged:
+            return rows, None
+        in_time = np.ones(len(along.senders), bool)
+        if self._all_to_all and ANY in rows:
+            in_time = np.isin(along.senders, rows[ANY].nodes)
+            if needs_departures(channel):
+                timeline.times[rows[ANY].nodes] = np.nan_to_num(rows[ANY].columns[DEPARTED], posinf=0.0)
+        departed = timeline.departed.pop((channel.number, step), timeline.times)
+        adversary, edges = self.adversary.of(channel.sender), along.where(in_time)
+        in_time[np.flatnonzero(in_time)] = choice.first_of_each(
+            timeline, adversary, channel, step, departed, edges, quorum
+        )
+        return rows, in_time
+
+
+def needs_departures(channel: Channel) -> bool:
+    """True for a channel between two roles whose rows are neither requests nor answers."""
+    return channel.charged and not (channel.among_equals or channel.reply or channel.to_one)

@@ -1,0 +1,1 @@
+"""Transports move rows and report lost processes."""
