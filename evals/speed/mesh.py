@@ -17,6 +17,7 @@ import gc
 import multiprocessing
 import os
 import re
+import socket
 import tempfile
 import time
 from collections.abc import Callable
@@ -98,7 +99,11 @@ def worker(rank: int, load: Load, folder: Path, ports: dict[str, int]) -> None:
 
 def begin(links: dict[str, Link], load: Load, folder: Path) -> list[BaseProcess]:
     """Start the workers; returns when all have joined every link."""
-    ports = {transport: one.transport.mesh.listen()[1] for transport, one in links.items()}
+    ports = {}
+    for transport, one in links.items():
+        listener = socket.create_server(("127.0.0.1", 0))
+        ports[transport] = listener.getsockname()[1]
+        one.transport.mesh.accept(listener)
     processes = [
         START.Process(target=worker, args=(rank, load, folder, ports), daemon=True)
         for rank in range(1, load.workers + 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 
 import numpy as np
+import torch
 
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import Channel
@@ -22,7 +23,7 @@ class Working(ABC):
     """
 
     request: Message
-    state: dict
+    state: dict[str, torch.Tensor]
     _waiting = np.empty(0, np.int64)
 
     @property

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 
 from kuiper.certificates import issue
+from kuiper.cluster.remote import ports
 from kuiper.errors import ProtocolError
 from kuiper.link import SHARED, Channel
 from kuiper.link.placement import Placement
@@ -85,10 +86,17 @@ def write(folder: Path, run: str, lifetime: float) -> Path:
     return folder
 
 
+def listen(mesh: Mesh, port_range: str | None = None) -> tuple[str, int]:
+    """Hand a mesh a listening socket, as its agent does, and return the address."""
+    listener = ports.listen("127.0.0.1", port_range)
+    mesh.accept(listener)
+    return listener.getsockname()
+
+
 def start(mesh: Callable[..., Mesh], ranks: range, folder: Path | None = None) -> list[Mesh]:
     """Rank 0 and others that have joined it."""
     meshes = [mesh(0, folder), *(mesh(rank, folder) for rank in ranks)]
-    endpoint = meshes[0].listen()
+    endpoint = listen(meshes[0])
     for one in meshes[1:]:
         one.join(*endpoint, timeout=20)
     await_alive(meshes[0], set(ranks))

@@ -27,6 +27,7 @@ from tests.integration.meshes import (
     SMALL,
     Raw,
     await_alive,
+    listen,
     send_small,
     small_frame,
     start,
@@ -68,7 +69,7 @@ def test_a_flood_of_frames_ends_with_its_first(flood: str, mesh, told) -> None:
 
 def test_who_was_cut_cannot_come_back_for_ever(mesh, tls: Path, told) -> None:
     server = mesh(0, tls, retry=2)
-    server.endpoint = server.listen()
+    server.endpoint = listen(server)
     first = mesh(1, tls)
     first.join(*server.endpoint, timeout=20)
     for attempt in range(3):
@@ -111,7 +112,7 @@ KNOCKS: dict[str, Callable[[socket.socket], None]] = {
 @pytest.mark.parametrize("kind", KNOCKS)
 def test_a_flood_of_connections_keeps_nobody_out(kind: str, mesh, tls: Path, told) -> None:
     server = mesh(0, tls)
-    server.endpoint = server.listen()
+    server.endpoint = listen(server)
     over = threading.Event()
     knockers = [threading.Thread(target=knock, args=(server.endpoint, KNOCKS[kind], over)) for _ in range(2)]
     for knocker in knockers:
@@ -138,7 +139,7 @@ def test_a_handshake_has_its_time(mesh, tls: Path, told, monkeypatch: pytest.Mon
     """Silent, half open and dribbling connections end after HANDSHAKE_SECONDS, and hold up nobody."""
     monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 1.0)
     server = mesh(0, tls)
-    endpoint = server.listen()
+    endpoint = listen(server)
     door = Handshaker(RUN, NAMES, tls / "worker_2")
     half_open = door.dial(0, *endpoint, Hello(2, 0, door.run, 0, SENDS), 20)  # its second half never comes
     others = [socket.create_connection(endpoint) for _ in range(20)]

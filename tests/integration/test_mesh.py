@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 import torch
 
-from kuiper.errors import ConflictError, HostError
+from kuiper.errors import HostError
 from kuiper.link.transport import wire
 from kuiper.link.transport.mesh import handshake
 from kuiper.link.transport.mesh.handshake import Handshaker, Hello
@@ -33,6 +33,7 @@ from tests.integration.meshes import (
     WIDTH,
     Raw,
     await_alive,
+    listen,
     send_small,
     small_frame,
     start,
@@ -50,7 +51,6 @@ def test_what_arrives_is_what_was_sent(mesh, tls: Path, secure: bool) -> None:
     first.post(0, GRADIENT, 5, np.array([0, 1], np.uint32), gradients, columns)
     second.post(0, SMALL, 6, np.array([3], np.uint32), torch.arange(8.0)[None])
     server.post(1, MODEL, 5, np.array([0, 1], np.uint32), model, other=6)
-    assert server.flush(20) and first.flush(20)
     server.handler.wait(lambda: len(server.handler.frames) == 2)
     first.handler.wait(lambda: len(first.handler.frames) == 1)
     by_sender = {frame[0]: frame for frame in server.handler.frames}
@@ -61,7 +61,7 @@ def test_what_arrives_is_what_was_sent(mesh, tls: Path, secure: bool) -> None:
     assert first.handler.frames[0][1].step == 5 and first.handler.frames[0][2] == [0, 1]
     for one in (server, first, second):
         one.close()
-    assert server.bytes_in[1] == first.bytes_out[0] == wire.frame_bytes(GRADIENT, 2)
+    assert wire.HEADER_BYTES + by_sender[1][1].length == wire.frame_bytes(GRADIENT, 2)
 
 
 def test_a_process_that_fails_says_so(mesh, tls: Path) -> None:
@@ -72,7 +72,7 @@ def test_a_process_that_fails_says_so(mesh, tls: Path) -> None:
 
 def test_nobody_is_waited_for_who_has_ended(mesh, tls: Path) -> None:
     server, worker = mesh(0, tls), mesh(1, tls)
-    endpoint = server.listen()
+    endpoint = listen(server)
     ends: list[int] = []
 
     def ended(rank: int) -> str:
@@ -109,7 +109,7 @@ def test_late_frames_are_drained_and_counted(mesh) -> None:
 
 def test_only_certificates_of_the_run_connect(mesh, tls: Path, tmp_path: Path) -> None:
     server = mesh(0, tls)
-    endpoint = server.listen()
+    endpoint = listen(server)
     stranger = write(tmp_path / "stranger", RUN, 3600)  # same names, same run id, another authority
     expired = write(tmp_path / "expired", RUN, -1)
     for folder in (stranger, expired, None):
@@ -153,7 +153,7 @@ def test_an_expired_certificate_is_named(mesh, tls: Path, tmp_path: Path) -> Non
     server = mesh(0, tls)
     expired = write(tmp_path / "expired", RUN, -1)
     with pytest.raises(HostError, match="certificate"):
-        mesh(1, expired).join(*server.listen(), timeout=5)
+        mesh(1, expired).join(*listen(server), timeout=5)
 
 
 def test_credentials_that_do_not_fit_are_an_error(tls: Path, tmp_path: Path) -> None:
@@ -225,14 +225,12 @@ def test_a_slow_peer_is_sent_the_newest_model(mesh) -> None:
         if step % 20 == 0:
             time.sleep(0.02)
     fast.handler.wait(lambda: fast.handler.frames and fast.handler.frames[-1][1].step == 199)
-    assert not server.flush(0.05)
     steps = []
     while not steps or steps[-1] < 199:
         header = wire.unpack(exactly(slow.receives, wire.HEADER_BYTES))
         exactly(slow.receives, header.length)
         steps.append(header.step)
     assert steps == sorted(steps) and len(steps) < 50
-    assert server.flush(20)
     slow.close()
 
 
@@ -273,7 +271,7 @@ time.sleep(600)
 
 def test_a_killed_peer_is_noticed_at_once(mesh, tls: Path) -> None:
     server = mesh(0, tls)
-    host, port = server.listen()
+    host, port = listen(server)
     second = mesh(2, tls)
     second.join(host, port, timeout=20)
     path = ":".join(str(folder) for folder in (Path(__file__).parent, Path(__file__).parents[2]))
@@ -319,7 +317,7 @@ def connect_all(meshes: list[Mesh], timeout: float) -> list[set[int]]:
 
 def test_every_pair_of_peers_connects(mesh, tls: Path) -> None:
     meshes = [mesh(rank, tls) for rank in range(4)]
-    endpoints = [one.listen() for one in meshes]
+    endpoints = [listen(one) for one in meshes]
     for one in meshes[1:]:
         one.join(*endpoints[0], timeout=20)
     assert meshes[0].wait_joined(20) == {1, 2, 3}
@@ -337,7 +335,7 @@ def test_every_pair_of_peers_connects(mesh, tls: Path) -> None:
 def test_peers_that_do_not_come_are_told_and_the_others_go_on(mesh) -> None:
     meshes = [mesh(rank) for rank in (0, 1, 3)]
     for one in meshes:
-        one.endpoint = one.listen()
+        one.endpoint = listen(one)
     for one in meshes[1:]:
         one.join(*meshes[0].endpoint, timeout=20)
     await_alive(meshes[0], {1, 3})
@@ -351,10 +349,10 @@ def test_peers_that_do_not_come_are_told_and_the_others_go_on(mesh) -> None:
 def test_listen_takes_the_first_free_port(mesh) -> None:
     taken = socket.create_server(("127.0.0.1", 0))
     port = taken.getsockname()[1]
-    with pytest.raises(ConflictError, match=f"ports {port}-{port}"):
-        mesh(0).listen(ports=range(port, port + 1))
+    with pytest.raises(OSError, match=f"ports {port}-{port}"):
+        listen(mesh(0), f"{port}-{port}")
     taken.close()
-    assert mesh(0).listen(ports=range(port, port + 1)) == ("127.0.0.1", port)
+    assert listen(mesh(0), f"{port}-{port}") == ("127.0.0.1", port)
 
 
 def test_nobody_there_is_an_error_with_a_remedy(mesh) -> None:

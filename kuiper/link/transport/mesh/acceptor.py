@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 
-from kuiper.errors import ConflictError, KuiperError
+from kuiper.errors import KuiperError
 from kuiper.link.transport.mesh import handshake
 from kuiper.link.transport.mesh.handshake import Handshaker, Hello
 from kuiper.link.transport.mesh.holding import NOTHING
@@ -67,29 +67,6 @@ class Acceptor:
         self._thread: threading.Thread | None = None
         self._closing = False
         self._changed = threading.Condition()
-
-    def listen(self, host: str, ports: range | None) -> None:
-        """Listen on the first of the ports that is free (None: on any).
-
-        Raises:
-            ConflictError: none is free.
-        """
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        problem: OSError | None = None
-        for port in ports or [0]:
-            listener = socket.socket(family, socket.SOCK_STREAM)
-            try:
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                listener.bind((host, port))
-                listener.listen(128)
-            except OSError as error:
-                listener.close()
-                problem = error
-                continue
-            self.accept(listener)
-            return
-        wanted = f"ports {ports.start}-{ports.stop - 1}" if ports else "any port"
-        raise ConflictError(f"cannot listen on {host}, {wanted}: {problem}", "give other ones with `ports`")
 
     def accept(self, listener: socket.socket) -> None:
         """Admit processes through a listening socket, which the acceptor owns from now on."""

@@ -1,7 +1,7 @@
 """The mesh: the streams between the processes of a run, and how the processes find each other.
 
 A process that dies, stalls or lies affects no other: each peer has threads and connections of its own,
-everything it sends is checked against its channel, and its end is reported once to the frame handler.
+everything it sends is checked against its channel, and its end is reported once to the inbox.
 """
 
 from __future__ import annotations
@@ -58,7 +58,6 @@ class Mesh:
         silence: seconds without a sign of life after which a peer's host, or the link to it, counts as dead.
 
     Attributes:
-        bytes_in, bytes_out: of the channels' frames, headers included, by rank of the peer.
         drained: frames that were received and thrown away, by rank of the peer.
         on_end: called with the name of a peer whose streams have ended, and the reason, before the handler is.
     """
@@ -85,8 +84,6 @@ class Mesh:
         self.roles = placement.roles
         self.handler = handler
         self.on_end: Callable[[str, str], None] = lambda name, reason: None
-        self.bytes_in = dict.fromkeys(range(len(names)), 0)
-        self.bytes_out = dict.fromkeys(range(len(names)), 0)
         self.drained = dict.fromkeys(range(len(names)), 0)
         for channel in channels:
             wire.dtype_code(channel)
@@ -108,19 +105,6 @@ class Mesh:
         self._closing = False
         self._watch: threading.Thread | None = None
         self._changed = threading.Condition()
-
-    def listen(self, host: str = "127.0.0.1", ports: range | None = None) -> tuple[str, int]:
-        """Let others connect, from now until `close`; return the host and the port.
-
-        Args:
-            host: address to bind.
-            ports: the first free one is taken; None: any.
-
-        Raises:
-            ConflictError: none of the ports is free.
-        """
-        self._acceptor.listen(host, ports)
-        return host, self._acceptor.port
 
     def accept(self, listener: socket.socket) -> None:
         """Let others connect to a socket that listens already; the mesh owns it from now on."""
@@ -228,7 +212,7 @@ class Mesh:
             step: step or round.
             nodes: (m,) uint32, strictly increasing; the senders, or the receivers on a shared channel.
             rows: (m, d), or one row on a shared channel: contiguous, on the CPU. It is sent from this
-                memory, so it must not change until `flush` has returned True.
+                memory, so it must not change while it is queued.
             columns: (m, len(channel.columns)) float64.
             other: the node at the other end, where the channel's layout has one.
             keep: frames of this channel and other end that stay in the queue for that peer, the newest ones; None: all.
@@ -241,14 +225,6 @@ class Mesh:
             peer = self._peers.get(rank)
         if peer is not None:
             peer.post(Frame((channel.number, other), prefix, wire.byte_view(rows)), keep)
-
-    def flush(self, timeout: float) -> bool:
-        """Wait until the operating system has all that was posted; False at the timeout (seconds)."""
-        deadline = time.monotonic() + timeout
-        with self._changed:
-            peers = list(self._peers.values())
-        flushed = [peer.flush(deadline) for peer in peers]  # all of them, also after one that is too slow
-        return all(flushed)
 
     def close(self, failed: bool = False) -> None:
         """Send what is queued, say goodbye and end all streams.

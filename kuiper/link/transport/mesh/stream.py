@@ -43,8 +43,6 @@ class PeerOwner(Protocol):
     rank: int
     silence: int
     handler: Inbox
-    bytes_in: dict[int, int]
-    bytes_out: dict[int, int]
     drained: dict[int, int]
 
     def control(self, peer: Peer, header: Header, read: Callable[[int], bytes]) -> None:
@@ -85,10 +83,6 @@ class Peer:
             keep: frames of this channel that stay in the queue, the newest ones; None: all.
         """
         self._sender.post(frame, keep)
-
-    def flush(self, deadline: float) -> bool:
-        """Wait until the operating system has everything queued, or the peer is gone; False at the deadline."""
-        return self._sender.flush(deadline)
 
     def leave(self, reason: str = LEFT) -> None:
         """Queue a goodbye, or the message that this process has failed."""
@@ -134,7 +128,6 @@ class Sender(threading.Thread):
         self._peer = peer
         self._connection = connection
         self._queue: deque[Frame] = deque()
-        self._busy = False
         self._changed = threading.Condition()
 
     def post(self, frame: Frame, keep: int | None = None) -> None:
@@ -148,13 +141,6 @@ class Sender(threading.Thread):
                     self._queue.remove(old)
             self._changed.notify_all()
 
-    def flush(self, deadline: float) -> bool:
-        with self._changed:
-            return self._changed.wait_for(
-                lambda: self._peer.cutting.is_set() or not (self._queue or self._busy),
-                max(deadline - time.monotonic(), 0),
-            )
-
     def stop(self) -> None:
         with self._changed:
             self._queue.clear()
@@ -165,8 +151,6 @@ class Sender(threading.Thread):
         try:
             while (frame := self._next()) is not None:
                 self._write(frame)
-                if frame.kind[0] != wire.CONTROL:
-                    peer.owner.bytes_out[peer.rank] += len(frame.prefix) + len(frame.rows)
                 if frame in FAREWELL.values():
                     socket.socket.shutdown(self._connection, socket.SHUT_WR)
                     return
@@ -177,12 +161,9 @@ class Sender(threading.Thread):
 
     def _next(self) -> Frame | None:
         with self._changed:
-            self._busy = False
-            self._changed.notify_all()
             self._changed.wait_for(lambda: self._queue or self._peer.cutting.is_set())
             if self._peer.cutting.is_set():
                 return None
-            self._busy = True
             return self._queue.popleft()
 
     def _write(self, frame: Frame) -> None:
@@ -238,9 +219,7 @@ class Receiver(threading.Thread):
                     if header == Header(wire.CONTROL, kind, 0, 0, 0, 0):
                         return reason
                 owner.control(peer, header, self._take)
-            elif self._rows(header):
-                owner.bytes_in[peer.rank] += wire.HEADER_BYTES + header.length
-            else:
+            elif not self._rows(header):
                 return f"was cut off inside a frame of channel {owner.channels[header.channel].name}"
             self.due = math.inf
 
