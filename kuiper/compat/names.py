@@ -13,6 +13,18 @@ from types import ModuleType
 from typing import Any, TypeVar, cast
 
 MODULES: dict[str, str] = {
+    "kuiper.link.base": "kuiper.link.link",
+    "kuiper.link.calls": "kuiper.link.transport.calls",
+    "kuiper.link.choice": "kuiper.link.schedule.choice",
+    "kuiper.link.collective": "kuiper.link.transport.collective",
+    "kuiper.link.local": "kuiper.link.transport.local",
+    "kuiper.link.mesh": "kuiper.link.transport.mesh",
+    "kuiper.link.mesh.attendance": "kuiper.link.transport.attendance",
+    "kuiper.link.mesh.mailbox": "kuiper.link.transport.mailbox",
+    "kuiper.link.mesh.newest": "kuiper.link.transport.newest",
+    "kuiper.link.mesh.slots": "kuiper.link.transport.slots",
+    "kuiper.link.mesh.wire": "kuiper.link.transport.wire",
+    "kuiper.link.requests": "kuiper.link.transport.requests",
     "kuiper.link.profiles": "kuiper.devices.profiles",
 }
 """Modules and packages: the released path, and today's. The modules of a package move with it."""
