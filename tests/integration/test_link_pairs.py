@@ -110,6 +110,15 @@ async def a_lost_process_costs_only_its_rows(link: Link, virtual: bool) -> None:
     assert link.lost(WORKERS).tolist() == [False, False, True, True]
 
 
+async def a_lost_peer_takes_no_place_in_a_quorum(link: Link, virtual: bool) -> None:
+    """On the virtual clock the lost nodes 2 and 3 would come before node 0."""
+    everyone = Exchange.complete(WORKERS, WORKERS)
+    link.expect(GOSSIP, lambda step: everyone)
+    link.charge(1000)
+    await link.send(GOSSIP, 1, link.nodes, rows_of(link.nodes), everyone)
+    assert (await link.gather(GOSSIP, 1, everyone, quorum=2)).of(1).nodes.tolist() == [0, 1]
+
+
 async def peers_hear_their_neighbours(link: Link, virtual: bool) -> None:
     link.expect(GOSSIP, lambda step: RING)
     link.charge(1000)
@@ -149,6 +158,7 @@ SCENARIOS: dict[Scenario, tuple[Channel, tuple[str, ...]]] = {  # the channel, a
     partial_sums_add_up: (SUMMED, ("collective",)),
     each_answer_is_collected_once: (COLLECTED, ("collective",)),
     a_lost_process_costs_only_its_rows: (MODEL, ("collective", "local")),
+    a_lost_peer_takes_no_place_in_a_quorum: (GOSSIP, ("collective", "local")),
     peers_hear_their_neighbours: (GOSSIP, ("collective",)),
     each_edge_has_its_own_row: (PER_EDGE, ("collective",)),
     a_reduce_gives_all_the_mean: (GOSSIP, ()),
@@ -157,17 +167,19 @@ SCENARIOS: dict[Scenario, tuple[Channel, tuple[str, ...]]] = {  # the channel, a
 
 async def play(scenario: Scenario, link: Link, virtual: bool) -> None:
     """Run a scenario on the server if its channel has a reply, else on the peers."""
-    channel, crashes = SCENARIOS[scenario][0], scenario is a_lost_process_costs_only_its_rows and 3 in link.nodes
+    channel, without = SCENARIOS[scenario]
     await link.start()
+    if "local" in without and 3 in link.nodes:  # the scenarios in which a process fails
+        return await link.close(failed=True)
     try:
         if (4 in link.nodes) == (channel.reply is not None):
             await scenario(link, virtual)
-        elif channel.reply is not None and not crashes:
+        elif channel.reply is not None:
             await answer(link, channel)
         if channel.reply is None:
             await link.meet(1)
     finally:
-        await link.close(failed=crashes)
+        await link.close()
 
 
 def clock_of(virtual: bool) -> Clock:

@@ -121,17 +121,14 @@ class VirtualSchedule(Schedule):
     ) -> tuple[Rows, np.ndarray | None]:
         if not self._knows_departures:
             return await super().published(channel, step, receivers, along, quorum)
-        rows, timeline = (
-            await self.receive_each(channel, step, receivers, Quorum(minimum=quorum.minimum)),
-            self._timeline,
-        )
+        rows = await self.receive_each(channel, step, receivers, Quorum(minimum=quorum.minimum))
         if not channel.charged:
             return rows, None
-        in_time = np.ones(len(along.senders), bool)
-        if self._all_to_all and ANY in rows:
-            in_time = np.isin(along.senders, rows[ANY].nodes)
-            if needs_departures(channel):
-                timeline.times[rows[ANY].nodes] = np.nan_to_num(rows[ANY].columns[DEPARTED], posinf=0.0)
+        timeline, in_time = self._timeline, np.ones(len(along.senders), bool)
+        if ANY in rows and rows[ANY].late and (self._all_to_all or quorum.size is not None):
+            in_time = ~np.isin(along.senders, rows[ANY].missing)  # a lost sender takes no place in a quorum
+        if self._all_to_all and needs_departures(channel):
+            timeline.times[rows[ANY].nodes] = np.nan_to_num(rows[ANY].columns[DEPARTED], posinf=0.0)
         departed = timeline.departed.pop((channel.number, step), timeline.times)
         adversary, edges = self.adversary.of(channel.sender), along.where(in_time)
         in_time[np.flatnonzero(in_time)] = choice.first_of_each(

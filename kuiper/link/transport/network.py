@@ -112,7 +112,7 @@ def _frames(message: Message, receivers: np.ndarray) -> Iterator[Content]:
     channel, step, nodes, rows, along, columns, _ = message
 
     def frame(named: np.ndarray, index: np.ndarray | slice, other: int) -> Content:
-        table = np.stack([columns[name][index] for name in channel.columns], axis=1) if columns else None
+        table = np.stack([columns[name] for name in channel.columns], axis=1)[index] if columns else None
         return Content(channel, step, named, rows[index], table, other)
 
     if channel.shared:
