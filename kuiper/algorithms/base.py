@@ -6,12 +6,12 @@ workers. Neither depends on the number of processes.
 
 from __future__ import annotations
 
-import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
-from typing import Any, Protocol
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
 
 import numpy as np
 import torch
@@ -20,104 +20,19 @@ from kuiper.aggregation.gram import combine
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.budgets import Budgets
+from kuiper.algorithms.checkpointing import BUDGETS, RULE, Checkpointer, Stateful
+from kuiper.algorithms.evaluation import Evaluator
 from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
-from kuiper.compat.configs import NEW_STATE
-from kuiper.compression import ERROR, Compressor
-from kuiper.errors import JobFailed, RecordError
-from kuiper.learner import Learner
-from kuiper.learner.saved import ModelWriter
-from kuiper.link import STEP, Channel, Gathered, Link
-from kuiper.optim import Optimizer, State
-from kuiper.record import Recorder
-from kuiper.record.checkpoints import CheckpointManager
+from kuiper.algorithms.parts import AttackState, JobParts, Nodes, Recording
+from kuiper.compat.names import moved_names
+from kuiper.compression import ERROR
+from kuiper.errors import JobFailed
+from kuiper.link import EDGE, Channel, Gathered, Link, Received
+from kuiper.optim import State
+from kuiper.roles import WORKER
+from kuiper.topology import Exchange
 
-RULE, ATTACK, SELECTOR, BUDGETS = "rule ", "attack ", "selector ", "budgets "
-"""Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
-
-
-class Stateful(Protocol):
-    """A part of a job with a state between steps, which a checkpoint holds."""
-
-    state: State
-
-
-@dataclass(frozen=True)
-class JobParts:
-    """The parts of one job, built from its resolved configuration.
-
-    Attributes:
-        nodes: (n,) all workers, peers or clients.
-        servers: (s,) nodes n, n + 1, ...; none in a job of peers.
-        observer: the node that observes a job of peers.
-        senders: (s,) nodes that are not silent.
-        byzantine: (b,) nodes that attack.
-        f, f_servers: declared number of Byzantine workers and servers.
-        quorum: rows that a gather waits for; None for all live senders.
-        deadline: seconds after which a gather ends with the rows that have arrived; None for never.
-        on_nan: 'stop', 'drop' or None, see `NonFinitePolicy`.
-        row_dtype: of gradients, updates and peers' parameters while they travel.
-        theta: (d,) the initial model, the same everywhere. Where rows also hold BatchNorm's statistics,
-            d is the width of a row, here and in all algorithms.
-        rule: (rows (m, d), f, step) -> (d,), with its state between steps; None for an algorithm without.
-        averages: True if the rule is the plain mean, which FedAvg may weight.
-        compressor: of gradients, updates and what peers send; None to send them as they are.
-        trusted: the node whose row the rule trusts, as the index of that row; None where it trusts none.
-        checkpoints: of this process; by default none are written.
-        scores_nodes: True to record the spread of the leading score over nodes.
-        saved: writes the trained model; by default none.
-        byzantine_servers, silent_servers: those that attack, and those of them that send nothing.
-        model_rule: rule for the models of several servers.
-        attack_states, server_attack_states: of attacks on gradients and on models, what they keep between the gathers
-            of each receiver, or the steps of each sender; replaced entry by entry.
-        attacked_rules, attacked_model_rules: rules for gradients and for models by the node that applies them, of
-            algorithms in which each node has its own; attacks that search against a rule look here.
-        unit: name of one iteration, step or round, in logs and errors.
-        counts_known: True if a gather knows which rows count before they are computed: in a simulation, and on the
-            virtual clock.
-        own_models: True if nodes keep models of their own, which differ.
-        local_statistics: True if peers do not send BatchNorm's statistics, where rows hold them.
-        eval_at_time, eval_at_bytes: budgets at which the model is evaluated too, see `Budgets`.
-    """
-
-    seed: int
-    steps: int
-    eval_interval: int
-    nodes: np.ndarray
-    servers: np.ndarray
-    observer: int
-    senders: np.ndarray
-    byzantine: np.ndarray
-    f: int
-    quorum: int | None
-    deadline: float | None
-    on_nan: str | None
-    row_dtype: torch.dtype
-    theta: torch.Tensor
-    learner: Learner
-    rule: Rule | SplitRule | None
-    averages: bool
-    trusted: int | None
-    optimizer: Optimizer
-    schedule: Callable[[int, int], float]
-    recorder: Recorder
-    checkpoints: CheckpointManager = field(default_factory=CheckpointManager)
-    scores_nodes: bool = False
-    saved: ModelWriter = field(default_factory=ModelWriter)
-    unit: str = "step"
-    counts_known: bool = False
-    own_models: bool = False
-    local_statistics: bool = False
-    attack_states: dict[int, State] = field(default_factory=dict)
-    server_attack_states: dict[int, State] = field(default_factory=dict)
-    attacked_rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
-    attacked_model_rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
-    byzantine_servers: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
-    silent_servers: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
-    f_servers: int = 0
-    model_rule: Rule | SplitRule | None = None
-    compressor: Compressor | None = None
-    eval_at_time: tuple[float, ...] = ()
-    eval_at_bytes: tuple[float, ...] = ()
+__getattr__ = moved_names(__name__)
 
 
 class Algorithm(ABC):
@@ -138,7 +53,11 @@ class Algorithm(ABC):
         self.records = records
         self.policy = NonFinitePolicy(job.on_nan, job.recorder, job.unit)
         self.budgets = Budgets(job.eval_at_time, job.eval_at_bytes)
-        self._counted = np.zeros(len(job.nodes) + len(job.servers), bool)
+        self._checkpointer = Checkpointer(Nodes.of(job), Recording.of(job), AttackState.of(job), job.theta.device)
+
+    @cached_property
+    def _evaluator(self) -> Evaluator:
+        return Evaluator.of(self.job)
 
     @property
     @abstractmethod
@@ -205,27 +124,7 @@ class Algorithm(ABC):
         Raises:
             RecordError: the checkpoint is of another shape, or of other nodes.
         """
-        saved = self.job.checkpoints.saved(role)
-        if saved is None:
-            return fresh
-        values, state = saved
-        parts = self._saved_parts(role, link.nodes)
-        kept = {name for name in state if name.startswith((RULE, ATTACK, *parts))}
-        for prefix, part in parts.items():
-            part.state = self._with_prefix(state, prefix)
-        if role == "serve":
-            for prefix, attack_state in self._attack_states(link.nodes):
-                attack_state.update(self._with_prefix(state, prefix))
-        state = {name: each for name, each in state.items() if name not in kept}
-        state |= {name: fresh[name] for name in NEW_STATE if name in fresh and name not in state}
-        shapes = [{name: each.shape for name, each in one.items()} for one in (state, fresh)]
-        if shapes[0] != shapes[1] or values["nodes"] != link.nodes.tolist():
-            raise RecordError(
-                f"the checkpoint of {self.job.unit} {self.job.checkpoints.step} is not of this job's {role}",
-                "resume with the configuration that it was made with",
-            )
-        link.set_times(np.array(values["times"]))
-        return {name: each.to(fresh[name].device) for name, each in state.items()}
+        return self._checkpointer.restore(role, link, fresh, self._saved_parts)
 
     def keep(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None) -> bool:
         """Hand in a role's state after a step; it is written when a checkpoint is due.
@@ -238,36 +137,32 @@ class Algorithm(ABC):
         Returns:
             True if a checkpoint was due.
         """
-        checkpoints = self.job.checkpoints
-        if nodes is not None:
-            self._counted[nodes] = True
-        due = checkpoints.due(role, step)
-        if due is None:
-            return False
-        for prefix, part in self._saved_parts(role, link.nodes).items():
-            state = state | {f"{prefix}{name}": each.clone() for name, each in part.state.items()}
-        if role == "serve":
-            for prefix, attack_state in self._attack_states(link.nodes):
-                state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
-        values = {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
-        if nodes is not None:
-            values |= {"present": np.flatnonzero(self._counted).tolist(), "record": self.job.recorder.state()}
-            self._counted[:] = False
-        checkpoints.give(role, due, values, state)
-        return True
+        return self._checkpointer.save(role, link, step, state, nodes, self._saved_parts)
 
-    def _attack_states(self, nodes: np.ndarray) -> Iterator[tuple[str, State]]:
-        """Iterate over what attacks keep of some servers, with its prefix; the only server of a job needs no id."""
-        for node in nodes.tolist():
-            several = len(self.job.servers) > 1
-            yield f"{ATTACK}{node} " if several else ATTACK, self.job.attack_states.setdefault(node, {})
-            if several:
-                yield f"{ATTACK}on models {node} ", self.job.server_attack_states.setdefault(node, {})
+    def gradient_channel(self, receiver: str, layout: str = EDGE, **changes: Any) -> Channel:
+        """Return the channel on which workers send a gradient and its loss, encoded as the job says."""
+        job = self.job
+        channel = Channel("gradient", 2, job.learner.size, WORKER, receiver, layout, job.row_dtype, job.compressor)
+        return replace(channel, **{"columns": ("loss",), "work": job.learner.batch_size, **changes})
 
-    def _with_prefix(self, state: Mapping[str, torch.Tensor], prefix: str) -> State:
-        """Return the part of a checkpoint's state under a prefix, without the prefix; selectors work on the CPU."""
-        device = "cpu" if prefix == SELECTOR else self.job.theta.device
-        return {name.removeprefix(prefix): each.to(device) for name, each in state.items() if name.startswith(prefix)}
+    async def send_and_gather(
+        self,
+        link: Link,
+        channel: Channel,
+        step: int,
+        rows: torch.Tensor,
+        along: Exchange,
+        quorum: int | None,
+        minimum: int = 1,
+        senders: np.ndarray | None = None,
+    ) -> Received:
+        """Send rows (k, d) of the block, or of `senders`. Gather the replies, or the others' rows if there are none."""
+        with self.job.recorder.phase("communicate"):
+            await link.send(channel, step, link.nodes if senders is None else senders, rows, along=along)
+        if channel.reply is not None:
+            channel, along = channel.reply, along.back
+        with self.job.recorder.phase("wait"):
+            return await link.gather(channel, step, along, quorum, self.job.deadline, minimum)
 
     def lr_scale(self, step: int) -> float:
         """Return the factor of the learning rate at a step."""
@@ -295,7 +190,7 @@ class Algorithm(ABC):
 
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
         """Evaluate what was given to `Budgets.hold` at a step."""
-        self._evaluate(clock, step, held["models"])
+        self._evaluator.evaluate(clock, step, held["models"])
 
     def record_model(self, link: Link, step: int, theta: torch.Tensor, **values: Any) -> None:
         """Record a line for a step, after which the server holds the model theta (d,)."""
@@ -312,14 +207,7 @@ class Algorithm(ABC):
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
         """Evaluate the model theta (d,) and record its scores."""
-        self._evaluate(link.now(), step, theta)
-
-    def _evaluate(self, clock: float, step: int, theta: torch.Tensor) -> None:
-        with self.job.recorder.phase("evaluate"):
-            scores = self.job.learner.evaluate(theta)
-            scores |= scores_of_nodes(self.job, theta, [scores[self.job.learner.model.task.leading.name]])
-        self.job.recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
-        save_model(self.job, step, theta, scores, "the server")
+        self._evaluator.evaluate(link.now(), step, theta)
 
     @contextmanager
     def received(self, link: Link, step: int, gathered: Gathered) -> Iterator[tuple[Gathered, float | None]]:
@@ -413,42 +301,3 @@ class Algorithm(ABC):
     def honest(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the nodes that do not attack."""
         return ~np.isin(nodes, self.job.byzantine) & ~np.isin(nodes, self.job.byzantine_servers)
-
-
-def reached(step: int, gathered: Gathered, own: np.ndarray, f: int) -> int:
-    """Return the step that the senders of a gather have all reached; later than `step` for a block that is behind.
-
-    Args:
-        own: nodes of the block itself, which do not count.
-        f: senders that may lie; of so few `step` is returned.
-    """
-    if STEP not in gathered.columns:
-        return step
-    others = gathered.columns[STEP][~np.isin(gathered.nodes, own)]
-    return max(step, int(others.min())) if len(others) > f else step
-
-
-def scores_of_nodes(job: JobParts, theta: torch.Tensor, values: list[float]) -> dict[str, Any]:
-    """Return the spread of the leading score over honest nodes, if the job asks for it.
-
-    Args:
-        theta: (d,) the model that all nodes have, which is scored on the samples of each.
-        values: of the nodes' own models on the test set, where each has its own.
-    """
-    if not job.scores_nodes:
-        return {}
-    part = "test"
-    if not job.own_models:
-        part, values = job.learner.evaluate_nodes(theta, np.setdiff1d(job.nodes, job.byzantine))
-    return {**job.learner.model.task.leading.spread(values), "nodes_set": part}
-
-
-def save_model(job: JobParts, step: int, theta: torch.Tensor, scores: Mapping[str, Any], source: str) -> None:
-    """Write the model theta (d,) of an evaluation, if the job keeps it."""
-    with job.recorder.phase("evaluate"):
-        job.saved.offer(step, step == job.steps, scores, source, lambda: job.learner.state(theta, job.saved.saves))
-
-
-def digest(models: torch.Tensor) -> str:
-    """Return a short hash of the bits of one model (d,) or several (m, d)."""
-    return hashlib.sha256(models.detach().cpu().contiguous().numpy().tobytes()).hexdigest()[:16]

@@ -14,8 +14,7 @@ import numpy as np
 import torch
 
 from kuiper.algorithms.base import Algorithm
-from kuiper.algorithms.non_finite import finite_models
-from kuiper.algorithms.panel import MOVED, evaluate_models
+from kuiper.algorithms.reports import MOVED, report_columns, traffic_of
 from kuiper.errors import JobFailed
 from kuiper.link import Channel, Gathered, Link
 from kuiper.optim import State
@@ -92,8 +91,7 @@ class PeerAlgorithm(Algorithm):
             for name, each in spent.items():
                 each.numpy()[reports.nodes] += columns[f"own {name}"]
             if self.records:
-                moved = {name: round(columns[name].sum()) for name in MOVED}
-                self.record_step(step, clock, loss=self.honest_loss(reports), **moved, **self.about(step))
+                self.record_step(step, clock, loss=self.honest_loss(reports), **traffic_of(reports), **self.about(step))
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
                 if len(bad):
                     more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
@@ -103,14 +101,14 @@ class PeerAlgorithm(Algorithm):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
                 if self.evaluates(step):
                     peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
-                    evaluate_models(job, clock, step, models.gathered.rows, peers=peers)
+                    self._evaluator.evaluate_models(clock, step, models.gathered.rows, peers=peers)
                 else:
                     self.budgets.hold(models.gathered.rows)
             if self.keep("serve", link, step, spent, reports.nodes):
                 await link.meet(step)
 
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
-        evaluate_models(self.job, clock, step, held["models"])
+        self._evaluator.evaluate_models(clock, step, held["models"])
 
     def each(self, models: Gathered, reports: Gathered) -> dict[str, list[float]]:
         """Return the ids of the evaluated peers, and of each the training loss and the clock of this step."""
@@ -141,9 +139,8 @@ class PeerAlgorithm(Algorithm):
             await link.meet(step)
 
     async def _report(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray) -> None:
-        moved, k = link.traffic.take(), len(link.nodes)
-        columns = {"loss": losses, "finite": finite_models(thetas).astype(float), **self.own_columns(link)}
-        columns |= {name: np.full(k, moved[name] / k) for name in MOVED}  # the traffic of the block, shared out
+        moved = link.traffic.take()
+        columns = {"loss": losses, **report_columns(thetas, moved), **self.own_columns(link)}
         if self.records:
             self.job.recorder.step(step, clock=link.now(), loss=float(losses.mean()), **moved)
         await link.send(self.report, step, link.nodes, thetas[:, :0], along=self.reports, columns=columns)

@@ -25,10 +25,28 @@ MODULES: dict[str, str] = {
     "kuiper.link.mesh.slots": "kuiper.link.transport.slots",
     "kuiper.link.mesh.wire": "kuiper.link.transport.wire",
     "kuiper.link.requests": "kuiper.link.transport.requests",
+    "kuiper.algorithms.answers": "kuiper.algorithms.byzantine.answers",
+    "kuiper.algorithms.byzsgd": "kuiper.algorithms.byzantine.byzsgd",
+    "kuiper.algorithms.client_states": "kuiper.algorithms.federated.client_states",
+    "kuiper.algorithms.control_variates": "kuiper.algorithms.federated",
+    "kuiper.algorithms.decentralized": "kuiper.algorithms.byzantine",
+    "kuiper.algorithms.fedbuff": "kuiper.algorithms.federated.fedbuff",
+    "kuiper.algorithms.federated_variants": "kuiper.algorithms.federated",
+    "kuiper.algorithms.gossip.compressed": "kuiper.algorithms.gossip",
+    "kuiper.algorithms.gossip.decentralized_sgd": "kuiper.algorithms.gossip",
+    "kuiper.algorithms.gossip.heterogeneous": "kuiper.algorithms.gossip",
+    "kuiper.algorithms.momentum": "kuiper.algorithms.synchronous.momentum",
+    "kuiper.algorithms.panel": "kuiper.compat.evaluation",
     "kuiper.link.profiles": "kuiper.devices.profiles",
 }
 """Modules and packages: the released path, and today's. The modules of a package move with it."""
 MOVED = {
+    "kuiper.algorithms.base.ATTACK": "kuiper.algorithms.checkpointing:ATTACK",
+    "kuiper.algorithms.base.SELECTOR": "kuiper.algorithms.checkpointing:SELECTOR",
+    "kuiper.algorithms.base.digest": "kuiper.algorithms.evaluation:digest",
+    "kuiper.algorithms.base.reached": "kuiper.algorithms.byzantine.lag:reached",
+    "kuiper.algorithms.base.save_model": "kuiper.compat.evaluation:save_model",
+    "kuiper.algorithms.base.scores_of_nodes": "kuiper.compat.evaluation:scores_of_nodes",
     "kuiper.analysis.Curve": "kuiper.analysis.curves:Curve",
     "kuiper.analysis.Run": "kuiper.analysis.runs:Run",
     "kuiper.analysis.compare": "kuiper.analysis.summary:compare",
@@ -54,6 +72,14 @@ ARGUMENTS = {
     "Random.select": {"k": "count"},
     "bucketing": {"least": "min_rows"},
 }
+JOB_PARTS_ORDER = (
+    "seed", "steps", "eval_interval", "nodes", "servers", "observer", "senders", "byzantine", "f", "quorum", "deadline",
+    "on_nan", "row_dtype", "theta", "learner", "rule", "averages", "trusted", "optimizer", "schedule", "recorder",
+    "checkpoints", "scores_nodes", "saved", "unit", "counts_known", "own_models", "local_statistics", "attack_states",
+    "server_attack_states", "attacked_rules", "attacked_model_rules", "byzantine_servers", "silent_servers",
+    "f_servers", "model_rule", "compressor",
+)  # fmt: skip
+"""The positional arguments of `JobParts`."""
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 

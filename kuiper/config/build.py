@@ -15,7 +15,8 @@ import torch
 from kuiper import random, registry
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
-from kuiper.algorithms.base import Algorithm, JobParts
+from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config import torch_objects
@@ -355,50 +356,68 @@ class Builder:
         checkpoints: CheckpointManager,
         saved: ModelWriter | None = None,
     ) -> JobParts:
-        conf, nodes, servers = self.conf, np.arange(self.n), adversary.of(SERVER)
+        servers = adversary.of(SERVER)
         servers.rule = self.model_rule(learner, adversary.rule)
-        quorum = self.n - self.f if conf["quorum"] == "n-f" else conf["quorum"]
-        rule, optimizer = conf.get("aggregator"), self.optimizer(learner)
-        return JobParts(
-            seed=self.seed,
-            steps=self.steps(learner),
-            eval_interval=conf["eval_interval"],
-            eval_at_time=tuple(conf.get("eval_at_time") or ()),
-            eval_at_bytes=tuple(conf.get("eval_at_bytes") or ()),
-            nodes=nodes,
+        return JobParts.of(
+            self.nodes(adversary),
+            self.training(learner),
+            self.messaging(learner),
+            self.aggregation(adversary.rule, servers.rule),
+            self.recording(recorder, checkpoints, saved or ModelWriter()),
+            AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
+        )
+
+    def nodes(self, adversary: Adversary) -> Nodes:
+        return Nodes(
+            nodes=np.arange(self.n),
             servers=self.servers,
             observer=self.n,
-            senders=np.setdiff1d(nodes, adversary.silent),
+            senders=np.setdiff1d(np.arange(self.n), adversary.silent),
             byzantine=adversary.byzantine,
             f=self.f,
-            quorum=quorum,
-            deadline=conf["deadline"],
-            on_nan=conf["on_nan"],
-            f_servers=registry.f_servers(conf),
-            row_dtype=getattr(torch, conf["row_dtype"]),
+            f_servers=registry.f_servers(self.conf),
+            byzantine_servers=adversary.of(SERVER).byzantine,
+            silent_servers=adversary.of(SERVER).silent,
+        )
+
+    def training(self, learner: Learner) -> Training:
+        optimizer = self.optimizer(learner)
+        return Training(
+            seed=self.seed,
+            steps=self.steps(learner),
             theta=learner.model.theta.clone(),
             learner=learner,
-            rule=adversary.rule,
-            model_rule=servers.rule,
-            averages=rule is not None and rule["_name_"] == "average" and not conf["pre_aggregator"],
-            trusted=registry.trusted(rule) if rule else None,
             optimizer=optimizer,
             schedule=self.schedule(learner, optimizer),
-            recorder=recorder,
-            checkpoints=checkpoints,
-            saved=saved or ModelWriter(),
-            unit=registry.unit(conf),
-            counts_known=self.config["job"]["mode"] == "simulate" or conf["clock"] == "virtual",
-            scores_nodes="nodes" in conf.get("scores", ()),
-            own_models=bool(conf["algorithm"].get("_own_models_")),
-            local_statistics=conf["buffers"] == "local",
-            attack_states=adversary.states,
-            attacked_rules=adversary.rules,
-            byzantine_servers=servers.byzantine,
-            silent_servers=servers.silent,
-            server_attack_states=servers.states,
-            attacked_model_rules=servers.rules,
+            own_models=bool(self.conf["algorithm"].get("_own_models_")),
+            local_statistics=self.conf["buffers"] == "local",
+        )
+
+    def messaging(self, learner: Learner) -> Messaging:
+        conf = self.conf
+        return Messaging(
+            quorum=self.n - self.f if conf["quorum"] == "n-f" else conf["quorum"],
+            deadline=conf["deadline"],
+            row_dtype=getattr(torch, conf["row_dtype"]),
             compressor=self.compressor(learner),
+            counts_known=self.config["job"]["mode"] == "simulate" or conf["clock"] == "virtual",
+        )
+
+    def aggregation(self, rule: Rule | SplitRule | None, model_rule: Rule | SplitRule | None) -> Aggregation:
+        group = self.conf.get("aggregator")
+        averages = group is not None and group["_name_"] == "average" and not self.conf["pre_aggregator"]
+        return Aggregation(rule, averages, registry.trusted(group) if group else None, self.conf["on_nan"], model_rule)
+
+    def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:
+        return Recording(
+            recorder=recorder,
+            eval_interval=self.conf["eval_interval"],
+            checkpoints=checkpoints,
+            saved=saved,
+            scores_nodes="nodes" in self.conf.get("scores", ()),
+            unit=registry.unit(self.conf),
+            eval_at_time=tuple(self.conf.get("eval_at_time") or ()),
+            eval_at_bytes=tuple(self.conf.get("eval_at_bytes") or ()),
         )
 
     def algorithm(self, job: JobParts, records: bool) -> Algorithm:

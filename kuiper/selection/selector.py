@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 import numpy as np
 
@@ -13,6 +14,13 @@ if TYPE_CHECKING:
 
 _LARGEST = 1e30
 """Of a utility or a duration that can be true; sums of some of them are still finite in float32."""
+_Update = TypeVar("_Update", bound=Callable[..., None])
+
+
+def needs_no_feedback(update: _Update) -> _Update:
+    """Declare that a selector's `update` need not be called, so clients neither compute nor send utilities."""
+    vars(update)["needs_feedback"] = False
+    return update
 
 
 class Selector:
@@ -43,6 +51,7 @@ class Selector:
         """
         raise NotImplementedError
 
+    @needs_no_feedback
     def update(
         self, round: int, nodes: np.ndarray, utility: np.ndarray, seconds: np.ndarray, finished: np.ndarray
     ) -> None:

@@ -36,6 +36,7 @@ LAYERS: dict[str, str] = {
     "registry": "errors yaml_text",
     "arguments": "errors",
     "compat": "errors registry",
+    "compat.evaluation": "algorithms",
     "compat.retired": "environment topology link.gathered cluster.staging.checkout",  # reached by old names only
     "user_paths": "errors",
     # pure packages: maths on tensors, no I/O but the files of a dataset

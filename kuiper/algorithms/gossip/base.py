@@ -12,9 +12,9 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper.algorithms.base import JobParts
 from kuiper.algorithms.gossip.block import Block
 from kuiper.algorithms.gossip.costs import COSTS
+from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link import NODE, Channel, Link

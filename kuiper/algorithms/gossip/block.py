@@ -9,9 +9,9 @@ from typing import Protocol
 import numpy as np
 import torch
 
-from kuiper.algorithms.base import JobParts
 from kuiper.algorithms.gossip.costs import Costs
 from kuiper.algorithms.non_finite import NonFinitePolicy
+from kuiper.algorithms.parts import JobParts
 from kuiper.link import AsReceived, Channel, Link, Received
 from kuiper.optim import State
 from kuiper.topology import Exchange, Mixing

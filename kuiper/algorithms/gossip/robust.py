@@ -11,9 +11,10 @@ import torch
 from kuiper import registry
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
-from kuiper.algorithms.base import RULE, JobParts, Stateful
+from kuiper.algorithms.checkpointing import RULE, Stateful
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
+from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
 from kuiper.link import Gathered, Received
 from kuiper.optim import State

@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.byzsgd.ByzSGD
+_target_: kuiper.algorithms.byzantine.byzsgd.ByzSGD
 _doc_: replicated servers that robustly aggregate both gradients and each other's models
 _source_: El Mhamdi et al. 2020
 _uses_: [aggregator, pre_aggregator, quorum, deadline, servers, compressor]

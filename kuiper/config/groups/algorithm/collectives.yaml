@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.decentralized.Collectives
+_target_: kuiper.algorithms.byzantine.Collectives
 _doc_: every node all-gathers the gradients and applies the aggregator
 _source_: Garfield (Guerraoui et al. 2021)
 _uses_: [aggregator, pre_aggregator, quorum, deadline, compressor]

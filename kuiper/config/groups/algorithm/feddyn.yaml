@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.control_variates.FedDyn
+_target_: kuiper.algorithms.federated.FedDyn
 _doc_: FedAvg with dynamic regularisation of the client objectives
 _source_: Acar et al. 2021, algorithm 1
 _uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]

@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.federated_variants.FedNova
+_target_: kuiper.algorithms.federated.FedNova
 _doc_: fedavg over normalised updates, for clients that take different numbers of steps
 _source_: Wang et al. 2020 (FedNova), equation 6
 _uses_: [aggregator, pre_aggregator, compressor, selector, availability, server_optimizer, local_dp, deadline]

@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.federated_variants.FedProx
+_target_: kuiper.algorithms.federated.FedProx
 _doc_: FedAvg with a proximal term in the client loss
 _source_: Li et al. 2020 (FedProx), equation 2
 _uses_: [aggregator, pre_aggregator, compressor, selector, availability, server_optimizer, local_dp, deadline]

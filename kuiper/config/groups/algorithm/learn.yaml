@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.decentralized.Learn
+_target_: kuiper.algorithms.byzantine.Learn
 _doc_: serverless robust training; each node aggregates all gradients at its own model, then all models
 _source_: Garfield (Guerraoui et al. 2021)
 _uses_: [aggregator, pre_aggregator, compressor]

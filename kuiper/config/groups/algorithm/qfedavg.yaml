@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.federated_variants.QFedAvg
+_target_: kuiper.algorithms.federated.QFedAvg
 _doc_: fedavg that gives clients with high losses more weight
 _source_: Li, Sanjabi, Beirami & Smith 2020, algorithm 2
 _uses_: [selector, availability, server_optimizer, local_dp, deadline, compressor]

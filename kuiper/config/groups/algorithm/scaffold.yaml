@@ -1,4 +1,4 @@
-_target_: kuiper.algorithms.control_variates.Scaffold
+_target_: kuiper.algorithms.federated.Scaffold
 _doc_: FedAvg with control variates that correct client drift
 _source_: Karimireddy et al. 2020, algorithm 1, option II
 _uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]

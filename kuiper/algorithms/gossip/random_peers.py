@@ -1,63 +1,16 @@
-"""Decentralised SGD and the methods of the elastic-gossip thesis: local steps, and a weighted mean of models."""
+"""Gossip with one random neighbour: elastic gossip, and its baseline gossiping SGD."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import numpy as np
-import torch
 
-from kuiper.algorithms.base import JobParts
-from kuiper.algorithms.gossip.base import GossipMethod
-from kuiper.algorithms.gossip.block import Block
-from kuiper.link import Channel
-from kuiper.optim import State
+from kuiper.algorithms.gossip.d_psgd import CombineThenAdapt
+from kuiper.algorithms.parts import JobParts
 from kuiper.topology import Exchange, Mixing
 from kuiper.topology.mixing import metropolis, uniform
 from kuiper.topology.random_peers import nearness, random_peers
-
-
-class NoComm(GossipMethod):
-    """x_i <- x_i - eta g_i: nodes that never exchange, against which the others are compared."""
-
-    sends = ()
-
-    def mixing(self, step: int) -> Mixing:
-        return Mixing.none()
-
-    @property
-    def channels(self) -> tuple[Channel, ...]:
-        return (self.report, self.snapshot)
-
-    async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
-        return block.descended(x), state
-
-
-class CombineThenAdapt(GossipMethod):
-    """x_i <- sum over j of W_ij x_j - eta g_i: models travel while gradients are computed."""
-
-    async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
-        if not self.exchanges(block.step):
-            return block.descended(x), state
-        await block.send(x)
-        return block.descended(x).add_(await block.pull(x)), state
-
-
-class DPSGD(CombineThenAdapt):
-    """D-PSGD (Lian et al. 2017, algorithm 1).
-
-    Args:
-        order: `combine_then_adapt`, as in the paper, or `adapt_then_combine`: x_i <- sum of W_ij (x_j - eta g_j).
-    """
-
-    def __init__(self, job: JobParts, *, order: str = "combine_then_adapt", **gossip: Any) -> None:
-        super().__init__(job, **gossip)
-        self.order = order
-
-    async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
-        if self.order == "combine_then_adapt":
-            return await super().step(block, x, state)
-        return await block.mixed(block.descended(x)), state
 
 
 class RandomPeers(CombineThenAdapt):

@@ -1,7 +1,8 @@
-"""Byzantine SGD with several servers (El Mhamdi et al. 2020, Genuinely Distributed Byzantine Machine Learning)."""
+"""The skeleton of training with several servers: channels, workers, reports, evaluation and checkpoints."""
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from functools import cached_property
 from typing import Any
 
@@ -11,12 +12,14 @@ import torch
 from kuiper.aggregation.median import median
 from kuiper.aggregation.rule import Rule, make
 from kuiper.aggregation.split import SplitRule
-from kuiper.algorithms.answers import Answers
-from kuiper.algorithms.base import RULE, Algorithm, JobParts, reached
-from kuiper.algorithms.non_finite import finite_models
-from kuiper.algorithms.panel import MOVED, evaluate_models
+from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.byzantine.answers import Answers
+from kuiper.algorithms.byzantine.lag import reached
+from kuiper.algorithms.checkpointing import RULE
+from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.reports import MOVED, report_columns, traffic_of
 from kuiper.errors import SpecError
-from kuiper.link import EDGE, NODE, SHARED, Channel, Gathered, Link
+from kuiper.link import EDGE, NODE, SHARED, Channel, Gathered, Link, Received
 from kuiper.optim import State
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
@@ -28,8 +31,8 @@ _MEASURES = ("deviation", "honest_norm", "influence")
 _NOBODY = np.empty(0, np.int64)
 
 
-class ByzSGD(Algorithm):
-    """Each server gathers gradients, applies its rule and steps; then servers gather models and apply a rule to them.
+class ReplicatedServers(Algorithm):
+    """Servers that each hold a model, and workers that send gradients to all of them. A method implements `step`.
 
     The first server's process records: losses and scores of each honest server, their spread, and their mean.
 
@@ -93,10 +96,8 @@ class ByzSGD(Algorithm):
 
     @cached_property
     def gradient(self) -> Channel:
-        learner, layout = self.job.learner, NODE if self.at_median else EDGE
-        common: dict[str, Any] = {"dtype": self.job.row_dtype, "columns": ("loss",), "work": learner.batch_size}
-        common |= {"newest": self.at_median and self.lag, "last": self.job.steps}
-        return Channel("gradient", 2, learner.size, WORKER, SERVER, layout, compressor=self.job.compressor, **common)
+        layout = NODE if self.at_median else EDGE
+        return self.gradient_channel(SERVER, layout, newest=self.at_median and self.lag, last=self.job.steps)
 
     @cached_property
     def model(self) -> Channel:
@@ -158,49 +159,50 @@ class ByzSGD(Algorithm):
             nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
+    @abstractmethod
     async def step(
         self, link: Link, step: int, mine: np.ndarray, thetas: torch.Tensor, state: State
     ) -> tuple[torch.Tensor, State, dict[str, np.ndarray]]:
         """One step of the servers `mine` (k,) at thetas (k, d): their models, state, and columns of their reports."""
-        job, phase = self.job, self.job.recorder.phase
-        with phase("communicate"):
-            await link.send(self.model, step, mine, thetas, along=self.star)
-        with phase("wait"):
-            received = await link.gather(self.gradient, step, self.star.back, self.quorum, job.deadline, self.fewest[0])
-        with phase("aggregate"):
-            directions, measured = [], []
-            for server in mine.tolist():
-                gathered, rule = received.of(server), self.rule_of[server]
-                usable = self.policy.gathered(step, gathered)
-                directions.append(self.aggregate(step, usable, job.f, rule))
-                attacked = self.under_attack(usable, directions[-1], rule=rule)
-                measured.append({"loss": self.honest_loss(gathered), **attacked})
-            thetas, state = job.optimizer.step(thetas, torch.stack(directions), state, self.lr_scale(step))
-        if self.exchanges(step):
-            with phase("communicate"):
-                await link.send(self.models, step, mine, thetas, along=self.among_servers)
-            with phase("wait"):
-                models = await link.gather(
-                    self.models, step, self.among_servers, self.models_wanted, job.deadline, self.fewest[1]
-                )
-            self.reached = reached(step, models.gathered, mine, job.f_servers)
-            with phase("aggregate"):
-                thetas = torch.stack([self.agreed(step, server, models.of(server)) for server in mine.tolist()])
-        seen = {name: np.array([one.get(name) for one in measured], float) for name in ("loss", *_MEASURES)}
-        return thetas, state, seen
 
-    def agreed(self, step: int, server: int, models: Gathered) -> torch.Tensor:
-        """Return what a server makes of the models (m, d) that it has gathered, its own among them."""
-        return self.model_rule_of[server](models.rows, self.job.f_servers, step)
+    async def gather_gradients(self, link: Link, step: int, mine: np.ndarray, thetas: torch.Tensor) -> Received:
+        """Send the models (k, d) to the workers, and wait for a quorum of gradients at each server."""
+        with self.job.recorder.phase("communicate"):
+            await link.send(self.model, step, mine, thetas, along=self.star)
+        with self.job.recorder.phase("wait"):
+            return await link.gather(
+                self.gradient, step, self.star.back, self.quorum, self.job.deadline, self.fewest[0]
+            )
+
+    async def gather_models(self, link: Link, step: int, mine: np.ndarray, thetas: torch.Tensor) -> Received:
+        """Send the models (k, d) to all servers, and wait for a quorum of theirs."""
+        models = await self.send_and_gather(
+            link, self.models, step, thetas, self.among_servers, self.models_wanted, self.fewest[1], mine
+        )
+        self.reached = reached(step, models.gathered, mine, self.job.f_servers)
+        return models
+
+    def aggregate_each(
+        self, step: int, mine: np.ndarray, gradients: Received
+    ) -> tuple[torch.Tensor, dict[str, np.ndarray]]:
+        """Apply each server's rule to its gradients. Return the aggregates (k, d) and the columns of the reports."""
+        directions, measured = [], []
+        for server in mine.tolist():
+            gathered, rule = gradients.of(server), self.rule_of[server]
+            usable = self.policy.gathered(step, gathered)
+            directions.append(self.aggregate(step, usable, self.job.f, rule))
+            attacked = self.under_attack(usable, directions[-1], rule=rule)
+            measured.append({"loss": self.honest_loss(gathered), **attacked})
+        seen = {name: np.array([one.get(name) for one in measured], float) for name in ("loss", *_MEASURES)}
+        return torch.stack(directions), seen
 
     async def record_servers(
         self, link: Link, step: int, mine: np.ndarray, thetas: torch.Tensor, seen: dict[str, np.ndarray]
     ) -> np.ndarray:
         """Report the servers `mine` to the first process; there, record the step. Returns those that have reported."""
         moved, k = link.traffic.take(), len(mine)
-        columns = {**seen, "clock": np.full(k, link.now()), "finite": finite_models(thetas).astype(float)}
-        columns |= {name: np.full(k, moved[name] / k) for name in MOVED if k}
         if k:
+            columns = {**seen, "clock": np.full(k, link.now()), **report_columns(thetas, moved)}
             await link.send(self.report, step, mine, thetas[:, :0], along=self.to_first, columns=columns)
             if self.observes(step):
                 await link.send(self.snapshot, step, mine, thetas, along=self.to_first)
@@ -218,26 +220,25 @@ class ByzSGD(Algorithm):
             clock = float(reports.columns["clock"].max())
             if len(honest.nodes):  # only liars may have been fast enough
                 if self.evaluates(step):
-                    evaluate_models(self.job, clock, step, honest.rows, honest.nodes)
+                    self._evaluator.evaluate_models(clock, step, honest.rows, honest.nodes)
                 else:
                     self.budgets.hold(honest.rows, honest.nodes)
         return reports.nodes
 
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
-        evaluate_models(self.job, clock, step, held["models"], held["nodes"].cpu().numpy())
+        self._evaluator.evaluate_models(clock, step, held["models"], held["nodes"].cpu().numpy())
 
     def record_reports(self, step: int, reports: Gathered) -> None:
         """Record a step from what the servers have reported."""
         columns, honest = reports.columns, self.honest(reports.nodes)
         losses = dict(zip(map(str, reports.nodes[honest]), columns["loss"][honest].tolist(), strict=True))
-        moved = {name: round(columns[name].sum()) for name in MOVED}
         loss = float(np.mean(list(losses.values()))) if losses else None
         each: dict[str, Any] = {"servers": losses} if len(self.job.servers) > 1 else {}
         deviations = np.where(honest, columns["deviation"], np.nan)
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
-        self.record_step(step, float(columns["clock"].max()), loss=loss, **moved, **each)
+        self.record_step(step, float(columns["clock"].max()), loss=loss, **traffic_of(reports), **each)
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):
             self.job.recorder.watch(step, fault=f"the model of server {bad[0]} has values that are not finite")

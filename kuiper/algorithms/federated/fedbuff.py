@@ -10,10 +10,10 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper.algorithms.base import JobParts, Stateful
-from kuiper.algorithms.federated import COHORTS, FedAvg, nobody
-from kuiper.link import Channel, Gathered, Link
-from kuiper.link.channel import STEP
+from kuiper.algorithms.checkpointing import Stateful
+from kuiper.algorithms.federated.fedavg import FedAvg
+from kuiper.algorithms.parts import JobParts
+from kuiper.link import STEP, Channel, Gathered, Link
 from kuiper.link.in_flight import Working
 from kuiper.topology import Exchange
 
@@ -62,25 +62,18 @@ class FedBuff(FedAvg):
         self.in_flight = link.in_flight
         await super().serve(link)
 
-    async def ask(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
+    async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
         """Let clients begin in place of those that are done, and return the first updates that come."""
-        phase, seed, so_far = self.job.recorder.phase, self.job.seed, Gathered.none(self.update)
-        for _ in range(COHORTS):
-            working = self.in_flight.working
-            free = link.free(await self.available(link, 1), self.concurrency)
-            now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
-            next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
-            asked = np.concatenate([now, next_ones])
-            with phase("communicate"):
-                star = Exchange(asked, np.repeat(link.nodes, len(asked)))
-                await link.send(self.model, step, link.nodes, row[None], along=star)
-            with phase("wait"):
-                oldest = step - self.max_staleness
-                answers = await link.collect(self.update, self.wanted, self.concurrency, oldest)
-            so_far = self.with_absent(link, answers, so_far)
-            if len(so_far.nodes):
-                return so_far
-        raise nobody(step)
+        phase, seed, working = self.job.recorder.phase, self.job.seed, self.in_flight.working
+        free = link.free(await self.available(link, 1), self.concurrency)
+        now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
+        next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
+        asked = np.concatenate([now, next_ones])
+        with phase("communicate"):
+            star = Exchange(asked, np.repeat(link.nodes, len(asked)))
+            await link.send(self.model, step, link.nodes, row[None], along=star)
+        with phase("wait"):
+            return await link.collect(self.update, self.wanted, self.concurrency, step - self.max_staleness)
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
         weights = super().weights(step, updates)

@@ -1,0 +1,99 @@
+"""The part of a checkpoint that belongs to one role: its own state, and that of aggregators, selectors and attacks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Protocol
+
+import numpy as np
+import torch
+
+from kuiper.algorithms.parts import AttackState, Nodes, Recording
+from kuiper.compat.configs import NEW_STATE
+from kuiper.errors import RecordError
+from kuiper.link import Link
+from kuiper.optim import State
+
+RULE, ATTACK, SELECTOR, BUDGETS = "rule ", "attack ", "selector ", "budgets "
+"""Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
+
+
+class Stateful(Protocol):
+    """A part of a job with a state between steps, which a checkpoint holds."""
+
+    state: State
+
+
+PartsOf = Callable[[str, np.ndarray], Mapping[str, Stateful]]
+"""(role, its nodes) -> the stateful parts that it uses, by prefix."""
+
+
+class Checkpointer:
+    """Saves and restores a role, see `Algorithm.begin` and `Algorithm.keep`."""
+
+    def __init__(self, nodes: Nodes, recording: Recording, attacks: AttackState, device: torch.device) -> None:
+        self._recording = recording
+        self._attacks = attacks
+        self._device = device
+        self._several_servers = len(nodes.servers) > 1
+        self._counted = np.zeros(len(nodes.nodes) + len(nodes.servers), bool)
+
+    def restore(self, role: str, link: Link, fresh: State, parts_of: PartsOf) -> State:
+        """Restore the parts, and return the state of the role; `fresh` without a checkpoint."""
+        saved = self._recording.checkpoints.saved(role)
+        if saved is None:
+            return fresh
+        values, state = saved
+        parts = parts_of(role, link.nodes)
+        kept = {name for name in state if name.startswith((RULE, ATTACK, *parts))}
+        for prefix, part in parts.items():
+            part.state = self._with_prefix(state, prefix)
+        if role == "serve":
+            for prefix, attack_state in self._attack_states(link.nodes):
+                attack_state.update(self._with_prefix(state, prefix))
+        state = {name: each for name, each in state.items() if name not in kept}
+        state |= {name: fresh[name] for name in NEW_STATE if name in fresh and name not in state}
+        shapes = [{name: each.shape for name, each in one.items()} for one in (state, fresh)]
+        if shapes[0] != shapes[1] or values["nodes"] != link.nodes.tolist():
+            unit, step = self._recording.unit, self._recording.checkpoints.step
+            raise RecordError(
+                f"the checkpoint of {unit} {step} is not of this job's {role}",
+                "resume with the configuration that it was made with",
+            )
+        link.set_times(np.array(values["times"]))
+        return {name: each.to(fresh[name].device) for name, each in state.items()}
+
+    def save(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None, parts_of: PartsOf) -> bool:
+        """Hand in the state of the role and its parts, and return True, if a checkpoint is due."""
+        checkpoints = self._recording.checkpoints
+        if nodes is not None:
+            self._counted[nodes] = True
+        due = checkpoints.due(role, step)
+        if due is None:
+            return False
+        for prefix, part in parts_of(role, link.nodes).items():
+            state = state | {f"{prefix}{name}": each.clone() for name, each in part.state.items()}
+        if role == "serve":
+            for prefix, attack_state in self._attack_states(link.nodes):
+                state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
+        values = {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
+        if nodes is not None:
+            values |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
+            self._counted[:] = False
+        checkpoints.give(role, due, values, state)
+        return True
+
+    def _attack_states(self, nodes: np.ndarray) -> Iterator[tuple[str, State]]:
+        """Iterate over what attacks keep of some servers, with its prefix; the only server of a job needs no id."""
+        for node in nodes.tolist():
+            yield (
+                f"{ATTACK}{node} " if self._several_servers else ATTACK,
+                self._attacks.attack_states.setdefault(node, {}),
+            )
+            if self._several_servers:
+                yield f"{ATTACK}on models {node} ", self._attacks.server_attack_states.setdefault(node, {})
+
+    def _with_prefix(self, state: Mapping[str, torch.Tensor], prefix: str) -> State:
+        """Return the part of a checkpoint's state under a prefix, without the prefix; selectors work on the CPU."""
+        device = "cpu" if prefix == SELECTOR else self._device
+        return {name.removeprefix(prefix): each.to(device) for name, each in state.items() if name.startswith(prefix)}

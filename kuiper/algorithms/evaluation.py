@@ -1,0 +1,111 @@
+"""Evaluation of one model, or of the models of several peers or servers."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper.aggregation.sums import ordered_mean
+from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
+
+
+@dataclass(frozen=True)
+class Evaluator:
+    """Scores models, records the scores, and saves the trained model."""
+
+    nodes: Nodes
+    training: Training
+    recording: Recording
+
+    @classmethod
+    def of(cls, job: JobParts) -> Evaluator:
+        return cls(Nodes.of(job), Training.of(job), Recording.of(job))
+
+    def evaluate(self, clock: float, step: int, theta: torch.Tensor) -> None:
+        """Record the scores of the server's model theta (d,)."""
+        learner, recorder = self.training.learner, self.recording.recorder
+        with recorder.phase("evaluate"):
+            scores = learner.evaluate(theta)
+            scores |= self.scores_of_nodes(theta, [scores[learner.model.task.leading.name]])
+        recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
+        self.save_model(step, theta, scores, "the server")
+
+    def evaluate_models(
+        self,
+        clock: float,
+        step: int,
+        models: torch.Tensor,
+        nodes: np.ndarray | None = None,
+        peers: Mapping[str, Sequence[float]] | None = None,
+    ) -> None:
+        """Record the mean scores of honest models (m, d), the best and the worst leading one, and their spread.
+
+        Args:
+            nodes: (m,) ids of the servers that hold them, whose scores are recorded each; None for peers.
+            peers: what is recorded of each peer beside its score and its distance from the mean model.
+        """
+        learner, recorder = self.training.learner, self.recording.recorder
+        with recorder.phase("evaluate"):
+            each = [learner.evaluate(theta) for theta in models]
+            mean = ordered_mean(models) if len(models) > 1 else models[0]
+            average = learner.evaluate(mean) if len(models) > 1 else each[0]
+            parameters = models[:, : learner.parameters]
+            squares = ((parameters - parameters.double().mean(0)) ** 2).sum(1)
+            leading = learner.model.task.leading
+            values = [score[leading.name] for score in each]
+            of_nodes = self.scores_of_nodes(models[0], values)
+        scores: dict[str, Any] = {key: np.mean([score[key] for score in each], axis=0).tolist() for key in each[0]}
+        servers: dict[str, Any] = (
+            {}
+            if nodes is None
+            else {"best": leading.best(values), "servers": dict(zip(map(str, nodes), values, strict=True))}
+        )
+        if peers is not None:
+            servers = {"peers": {**peers, "score": values, "distance": squares.sqrt().tolist()}}
+        recorder.evaluation(
+            step,
+            clock=clock,
+            **scores,
+            **of_nodes,
+            worst=leading.worst(values),
+            average_model=average[leading.name],
+            consensus_distance=float(squares.mean()),
+            **servers,
+            digest=digest(models),
+        )
+        if nodes is not None:
+            self.save_model(step, models[0], each[0], f"server {nodes[0]}, the first honest one")
+        else:
+            self.save_model(
+                step, mean, average, f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
+            )
+
+    def scores_of_nodes(self, theta: torch.Tensor, values: list[float]) -> dict[str, Any]:
+        """Return the spread of the leading score over honest nodes, if the job asks for it.
+
+        Args:
+            theta: (d,) the model that all nodes have, which is scored on the samples of each.
+            values: of the nodes' own models on the test set, where each has its own.
+        """
+        if not self.recording.scores_nodes:
+            return {}
+        learner, part = self.training.learner, "test"
+        if not self.training.own_models:
+            part, values = learner.evaluate_nodes(theta, np.setdiff1d(self.nodes.nodes, self.nodes.byzantine))
+        return {**learner.model.task.leading.spread(values), "nodes_set": part}
+
+    def save_model(self, step: int, theta: torch.Tensor, scores: Mapping[str, Any], source: str) -> None:
+        """Write the model theta (d,) of an evaluation, if the job keeps it."""
+        learner, saved = self.training.learner, self.recording.saved
+        with self.recording.recorder.phase("evaluate"):
+            saved.offer(step, step == self.training.steps, scores, source, lambda: learner.state(theta, saved.saves))
+
+
+def digest(models: torch.Tensor) -> str:
+    """Return a short hash of the bits of one model (d,) or several (m, d)."""
+    return hashlib.sha256(models.detach().cpu().contiguous().numpy().tobytes()).hexdigest()[:16]

@@ -1,0 +1,227 @@
+"""The server half of the federated skeleton: client selection, recovery, and the record of a round."""
+
+from __future__ import annotations
+
+import math
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper import registry
+from kuiper.algorithms.checkpointing import SELECTOR, Stateful
+from kuiper.algorithms.federated.clients import Clients
+from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.server import Server
+from kuiper.errors import JobFailed
+from kuiper.link import SHARED, Channel, Gathered, Link
+from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
+from kuiper.record.privacy import EPSILON_COVERS
+from kuiper.roles import SERVER, WORKER
+from kuiper.selection import Selector
+from kuiper.topology import Exchange
+
+_AVERAGE = SGD(1.0)
+COHORTS = 1000
+"""How often others are asked in a round when all have gone offline."""
+
+
+def nobody(step: int) -> JobFailed:
+    """Return the error of a round in which no client stays online for long enough."""
+    return JobFailed(
+        f"round {step}: clients were chosen {COHORTS} times, and each went offline before it had ended",
+        "give clients less to do (algorithm.local_steps, devices.ms_per_sample), or choose another availability",
+    )
+
+
+class FederatedMethod(Clients):
+    """Rounds in which ceil(K overcommit) clients are selected, and exactly the first K updates count.
+
+    Args:
+        selector: of the clients of a round.
+        server_optimizer: steps along the mean update; its gradient is that update, negated.
+        clients_per_round: K, the updates that count.
+        overcommit: ratio of the clients that are asked to those that are needed (Bonawitz et al. 2019).
+        base: see `Clients`.
+    """
+
+    def __init__(
+        self,
+        job: JobParts,
+        *,
+        selector: Selector,
+        server_optimizer: Optimizer = _AVERAGE,
+        clients_per_round: int = 10,
+        overcommit: float = 1.3,
+        **base: Any,
+    ) -> None:
+        super().__init__(job, **base)
+        parameters = job.learner.parameters
+        split = job.learner.size > parameters  # statistics are averages already
+        self.server_optimizer = SplitOptimizer(server_optimizer, parameters) if split else server_optimizer
+        self.selector = selector
+        self.guided = getattr(selector.update, "needs_feedback", True)
+        self.wanted = clients_per_round
+        self.asked = math.ceil(round(clients_per_round * overcommit, 9))  # 50 x 1.1 is 55
+        self.offline = 0  # when clients were last selected
+
+    @cached_property
+    def sums(self) -> bool:
+        """True if updates are only added, and those that are computed all count: a process may send their sum.
+
+        A rule, a Byzantine client, a compressor, `on_nan` and some variants need each update by itself. So does the
+        wall clock with more clients than count, or a deadline: each update counts or not, whatever process sends it.
+        """
+        job = self.job
+        linear = job.averages and all(getattr(each, "summable", False) for each in (self.weights, self.mean_update))
+        all_count = job.counts_known or (self.asked == self.wanted and job.deadline is None)
+        return linear and all_count and job.on_nan is None and not len(job.byzantine) and job.compressor is None
+
+    @cached_property
+    def model(self) -> Channel:
+        row = self.message(self.job.theta, self.server_state())
+        return Channel("model", 1, len(row), SERVER, WORKER, SHARED, reply=self.update, unit=self.job.unit)
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        return (self.model, self.update)
+
+    def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
+        parts = super().stateful_parts(role, nodes)
+        return {**parts, SELECTOR: self.selector} if role == "serve" else parts
+
+    def warm_up(self) -> None:
+        if self.job.rule is not None and not self.job.averages:
+            self._warm_up(self.wanted, self._declared(self.wanted))
+
+    def server_state(self) -> State:
+        """Return what the server keeps beside the model and the state of its optimiser."""
+        return {}
+
+    def renewed(self, step: int, losses: np.ndarray, state: State) -> State:
+        """Return those parts of the server's state that begin again before a round, because clients lost theirs.
+
+        Args:
+            losses: (n,) how often each client has lost its state by now.
+        """
+        return {}
+
+    def message(self, theta: torch.Tensor, state: State) -> torch.Tensor:
+        """Return the row that the server sends, from the model (d,) and its state."""
+        return theta
+
+    @abstractmethod
+    def mean_update(self, step: int, updates: Gathered, weights: np.ndarray) -> torch.Tensor:
+        """Return the aggregate (d,) of the updates."""
+
+    async def server_steps(self, link: Link, fresh: State) -> AsyncIterator[tuple[int, Server]]:
+        self.register(link)
+        if self.local_dp.epsilon(1) is not None:
+            self.job.recorder.log.warning("local_dp: epsilon covers %s", EPSILON_COVERS)
+        never = torch.zeros(len(self.job.nodes), dtype=torch.int64)
+        fresh = {"counted": never, "asked": never, **self.server_state(), **fresh}
+        async for step, server in super().server_steps(link, fresh):
+            self._times_lost = link.losses(self.job.nodes)
+            server.state |= self.renewed(step, self._times_lost, server.state)
+            yield step, server
+            server.state |= _participation(server.state, server.answers)
+
+    @contextmanager
+    def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
+        if self.guided:
+            self.report(server.step, answers)
+        with super().aggregating(server, answers) as updates:
+            yield updates
+
+    def _step_metrics(self, server: Server) -> dict[str, Any]:
+        return {
+            **self.described(server.step, server.usable),
+            **self.taken_over(server.link),
+            "stragglers": np.setdiff1d(server.answers.missing, server.answers.dropped).tolist(),
+            "dropped": server.answers.dropped.tolist(),
+            "offline": self.offline,
+            "participants": int(server.state["counted"].count_nonzero()),
+            **self.privacy(server.state),
+        }
+
+    def _changed_workers(self, server: Server) -> np.ndarray:
+        nodes = server.usable.nodes
+        return nodes[self._times_lost[nodes] == 0]  # the state of others begins again
+
+    async def ask(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
+        """Let clients train from a row (d,), and return the updates that count; ask others if all have gone offline."""
+        so_far = Gathered.none(self.update)
+        for _ in range(COHORTS):
+            so_far = self.with_absent(link, await self.ask_cohort(link, step, row), so_far)
+            if len(so_far.nodes):
+                return so_far
+        raise nobody(step)
+
+    async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
+        """Select clients, send them a row (d,), and return the first K updates."""
+        available = await self.available(link, self.asked)
+        star = Exchange.complete(link.nodes, self.selector.select(step, self.asked, available, self.job.seed))
+        received = await self.send_and_gather(link, self.model, step, row[None], star, self.wanted)
+        return received.of(int(link.nodes[0]))
+
+    async def available(self, link: Link, count: int) -> np.ndarray:
+        """Wait for `count` clients, return all that are live then, and count the others."""
+        live = await link.wait_for(self.job.senders, count)
+        self.offline = len(self.job.senders) - len(live)
+        return live
+
+    def with_absent(self, link: Link, answers: Gathered, earlier: Gathered) -> Gathered:
+        """Return answers with the missing and the dropped clients of the round's earlier cohorts too."""
+        missing = np.setdiff1d(np.union1d(earlier.missing, answers.missing), answers.nodes)
+        dropped = np.isin(missing, np.union1d(earlier.dropped, answers.dropped))
+        if not self.job.counts_known:  # else other processes answer for a lost one
+            dropped |= link.lost(missing)
+        return replace(answers, missing=missing, dropped=missing[dropped])
+
+    def register(self, link: Link) -> None:
+        """Tell the selector of all clients: the samples that each trains on in a round, and how long that may take."""
+        clients, learner = self.job.senders, self.job.learner
+        samples = np.minimum(learner.samples(clients), self.steps_of[clients] * learner.batch_size)
+        self.expected = np.zeros(len(self.job.nodes))
+        self.expected[clients] = link.expected_seconds(self.model, clients)
+        self.selector.register(clients, samples, self.expected[clients])
+
+    def report(self, step: int, answers: Gathered) -> None:
+        """Tell the selector of a round; a straggler takes at least as long as the slowest client that counts."""
+        nodes = np.union1d(answers.nodes, answers.missing)
+        finished = np.isin(nodes, answers.nodes)
+        utility = np.full(len(nodes), np.nan)
+        seconds = np.maximum(self.expected[nodes], answers.seconds.max(initial=0.0))
+        utility[finished], seconds[finished] = answers.columns["utility"], answers.seconds
+        seconds = np.where(seconds > 0, seconds, self.expected[nodes])  # `byzantine_timing: first` is no device speed
+        self.selector.update(step, nodes, utility, seconds, finished)
+
+    def described(self, step: int, updates: Gathered) -> dict[str, list[float]]:
+        """Return what is recorded of each client whose update counts."""
+        return {"clients": updates.nodes.tolist(), "client_seconds": updates.seconds.round(3).tolist()}
+
+    def taken_over(self, link: Link) -> dict[str, int]:
+        """Return how many clients have lost their state with their process, and go on in another; {} for none."""
+        moved = link.connected(self.job.nodes) & (link.losses(self.job.nodes) > 0)
+        return {"taken_over": int(moved.sum())} if moved.any() and self.stateful else {}
+
+    def privacy(self, state: State) -> dict[str, Any]:
+        """Return the epsilon of the client that was asked most often; {} where updates are not private."""
+        epsilon = self.local_dp.epsilon(int(state["asked"].max()))
+        return {} if epsilon is None else {"epsilon": epsilon, "epsilon_covers": EPSILON_COVERS}
+
+    def _declared(self, rows: int) -> int:
+        return registry.cohort_f(self.job.f, len(self.job.nodes), rows)
+
+
+def _participation(state: State, answers: Gathered) -> State:
+    """Return for each client (n,) the rounds in which its update has counted, and in which it was asked, by now."""
+    counted, asked = state["counted"].clone(), state["asked"].clone()
+    counted[answers.nodes] += 1
+    asked[np.union1d(answers.nodes, answers.missing)] += 1
+    return {"counted": counted, "asked": asked}

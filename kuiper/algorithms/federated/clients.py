@@ -1,0 +1,201 @@
+"""The client half of the federated skeleton: local training, client state and partial sums.
+
+Where updates are only ever added, a process sends the sum over its clients, and holds few updates at once. The bits are
+those of single updates, wherever the clients are: see `kuiper.aggregation.sums.partial_sum`.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import abstractmethod
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, TypeVar
+
+import numpy as np
+import torch
+
+from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.server import ServerAlgorithm
+from kuiper.compression import ErrorFeedback
+from kuiper.errors import SpecError
+from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
+from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
+from kuiper.optim.local_dp import LocalPrivacy
+from kuiper.roles import SERVER
+
+Updates = tuple[torch.Tensor, dict[str, np.ndarray]]
+"""Updates (k, d) of clients, and their columns (k,)."""
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+_PUBLIC = LocalPrivacy()
+
+
+def summable(method: _Method) -> _Method:
+    """Declare that `weights` or `mean_update` works with partial sums. An override without it gets every update.
+
+    Such a `weights` computes each weight from that client's columns alone. Such a `mean_update` reads the updates only
+    through `FedAvg.mean_update`, with the weights that it was given.
+    """
+    vars(method)["summable"] = True
+    return method
+
+
+class Clients(ServerAlgorithm):
+    """Clients that train from the server's model, and reply with their updates.
+
+    Args:
+        local_dp: what clients do to their updates before they send them.
+        local_steps: optimiser steps on each client.
+        local_epochs: passes of each client over its samples, rounded up to whole batches, in place of local_steps.
+        weighting: 'samples' or 'uniform'; only the plain average can weight, any other rule
+            takes the updates as they are, with f scaled to the cohort that arrived.
+
+    Attributes:
+        guided: True if clients report their utility, for a selector that learns from rounds.
+    """
+
+    guided: bool
+
+    def __init__(
+        self,
+        job: JobParts,
+        *,
+        local_dp: LocalPrivacy = _PUBLIC,
+        local_steps: int = 20,
+        local_epochs: float | None = None,
+        weighting: str = "samples",
+        **base: Any,
+    ) -> None:
+        super().__init__(job, **base)
+        self.local_dp = local_dp
+        self.steps_of = np.full(len(job.nodes), local_steps)
+        if local_epochs is not None:
+            batches = job.learner.samples(job.nodes) * local_epochs / job.learner.batch_size
+            self.steps_of = np.maximum(np.ceil(batches.round(9)), 1).astype(np.int64)
+        self.weighting = weighting
+        samples = job.learner.samples(job.nodes).mean() if weighting == "samples" else 1.0
+        self.unit_weight = 2.0 ** round(math.log2(samples))  # division by it is exact
+
+    @cached_property
+    @abstractmethod
+    def sums(self) -> bool:
+        """True if a process sends the sum of its clients' updates."""
+
+    @abstractmethod
+    def weights(self, step: int, updates: Gathered) -> np.ndarray:
+        """Return the weights (m,) of updates in the mean."""
+
+    @cached_property
+    def update(self) -> Channel:
+        columns = ("loss", "samples", "utility") if self.guided else ("loss", "samples")
+        layout, work = SUM if self.sums else EDGE, self.steps_of * self.job.learner.batch_size
+        return self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
+
+    @property
+    def stateful(self) -> bool:
+        return bool(self.client_state(0)) or self.corrects_errors
+
+    @property
+    def reassigns(self) -> bool:
+        return True
+
+    def warm_up_rows(self) -> None:
+        super().warm_up_rows()
+        if self.job.averages:
+            self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
+
+    def client_state(self, clients: int) -> State:
+        """Return what so many clients keep between their rounds, tensors with a row for each."""
+        return {}
+
+    def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
+        """Train clients from the row that the server sent.
+
+        Args:
+            own: state of these clients (k, ...), to be changed in place.
+            terms: of the loss, see `Learner.updates`.
+        """
+        how = (self.job.optimizer, self.lr_scale(step))
+
+        def updates(nodes: np.ndarray, steps: int) -> Updates:
+            first = (step - 1) * steps + 1
+            return self.job.learner.updates(row, nodes, first, steps, *how, utility=self.guided, **terms)
+
+        steps_of = self.steps_of[nodes]
+        if (steps_of == steps_of[0]).all():
+            return updates(nodes, int(steps_of[0]))
+        rows, columns = row.new_empty(len(nodes), self.job.learner.size), dict[str, np.ndarray]()
+        for steps in np.unique(steps_of).tolist():
+            index = np.flatnonzero(steps_of == steps)
+            rows[torch.from_numpy(index).to(rows.device)], values = updates(nodes[index], steps)
+            for name, each in values.items():
+                columns.setdefault(name, np.empty(len(nodes)))[index] = each
+        return rows, columns
+
+    def learn_from(self, rows: torch.Tensor, row: torch.Tensor, step: int, own: State) -> None:
+        """Change the state of clients (k, ...) in place, by the rows (k, d) that they send for the row they got."""
+
+    async def work(self, link: Link) -> None:
+        job, phase, clients = self.job, self.job.recorder.phase, len(link.nodes)
+        state, errors = self.client_state(clients), self.errors(clients)
+        if self.stateful:
+            saved = self.begin("work", link, state | errors)
+            state, errors = ({name: saved[name] for name in part} for part in (state, errors))
+        states = ClientStates(link.nodes, state, self.client_state)
+        left_out = ClientStates(link.nodes, errors, self.errors)
+        chunk_size = len(job.nodes) if self.sums else job.learner.chunk_size
+        async for request in self.worker_requests(link, state | errors, chunk_size):
+            with phase("compute"):
+                rows, columns = (self.summed if self.sums else self.answer)(request, states)
+            own = left_out.of(request.nodes)
+            await self.send_reply(link, request, rows, columns, ErrorFeedback(own, request.nodes))
+            left_out.keep(request.nodes, own)
+
+    def answer(self, request: Request, states: ClientStates) -> Updates:
+        """Return what the clients of a request send."""
+        own = states.of(request.nodes)
+        rows, columns = self.train(request.row, request.nodes, request.step, own)
+        rows = self.local_dp.privatise(rows, self.job.seed, request.nodes, request.step)
+        self.learn_from(self.counted(rows, request) if own else rows, request.row, request.step, own)
+        states.keep(request.nodes, own)
+        return rows, columns
+
+    def counted(self, rows: torch.Tensor, request: Request) -> torch.Tensor:
+        """Return what the server gets of updates (k, d): with error feedback all, sooner or later."""
+        if self.job.compressor is None or self.corrects_errors:
+            return rows
+        encoded = self.update.encoded(rows, request.nodes, request.step)
+        return self.update.decoded(encoded, request.nodes, request.step, rows.device)
+
+    def summed(self, request: Request, states: ClientStates) -> Updates:
+        """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""
+        learner, step = self.job.learner, request.step
+        total = request.row.new_zeros(1, learner.size, dtype=torch.float64)
+        parts: list[dict[str, np.ndarray]] = []
+
+        def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
+            rows, columns = self.answer(replace(request, nodes=nodes), states)
+            weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
+            learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
+            parts.append(columns)
+
+        for start in range(0, len(request.nodes), learner.block_size):
+            add(request.nodes[start : start + learner.block_size])
+        return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
+
+
+def plain_sgd(optimizer: Optimizer) -> SGD:
+    """Return the optimiser of the clients.
+
+    Raises:
+        SpecError: its updates are no weighted sums of gradients.
+    """
+    optimizer = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
+    if not isinstance(optimizer, SGD):
+        raise SpecError(
+            f"optimizer: an update of {type(optimizer).__name__} is no weighted sum of gradients, as needed here",
+            "write `optimizer: sgd`",
+        )
+    return optimizer

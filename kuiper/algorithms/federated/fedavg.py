@@ -1,0 +1,47 @@
+"""Federated averaging (McMahan et al. 2017, algorithm 1), with a server optimizer."""
+
+from __future__ import annotations
+
+import numpy as np
+import torch
+
+from kuiper.algorithms.federated.base import FederatedMethod
+from kuiper.algorithms.federated.clients import summable
+from kuiper.link import Gathered, Link
+from kuiper.optim import State
+
+
+class FedAvg(FederatedMethod):
+    """theta <- theta + sum over k of (n_k / n) (theta_k - theta), with theta_k trained on client k from theta.
+
+    A variant overrides `message` (what the server sends), `train` (what a client does), or one of the methods below.
+    """
+
+    async def serve(self, link: Link) -> None:
+        async for step, server in self.server_steps(link, self.server_optimizer.init(self.job.theta)):
+            answers = await self.ask(link, step, self.message(server.theta, server.state))
+            with self.aggregating(server, answers) as updates:
+                server.weights = self.weights(step, updates)
+                server.aggregate = self.mean_update(step, updates, server.weights)
+                change, corrected = self.correct(step, server.aggregate, len(updates.nodes), server.state)
+                server.theta, moved = self.server_optimizer.step(server.theta, -change, server.state)
+                server.state = {**server.state, **corrected, **moved}
+
+    @summable
+    def weights(self, step: int, updates: Gathered) -> np.ndarray:
+        """Return the weights (m,) of updates in the mean; equal ones where a rule is applied."""
+        by_samples = self.job.averages and self.weighting == "samples"
+        return updates.columns["samples"] if by_samples else np.ones(len(updates.nodes))
+
+    @summable
+    def mean_update(self, step: int, updates: Gathered, weights: np.ndarray) -> torch.Tensor:
+        """Return the mean update (d,), or the aggregate of the rule."""
+        if not self.job.averages:
+            return self.aggregate(step, updates, self._declared(len(updates.rows)))
+        weights = weights / self.unit_weight
+        total = updates.rows[0] if self.sums else self.job.learner.weighted_sum(updates.rows, weights)
+        return (total / weights.sum()).to(self.job.theta.dtype)
+
+    def correct(self, step: int, change: torch.Tensor, clients: int, state: State) -> tuple[torch.Tensor, State]:
+        """Return the change (d,) of the model, and the server's new state, from the mean update of so many clients."""
+        return change, {}

@@ -1,0 +1,27 @@
+"""The baseline without communication."""
+
+from __future__ import annotations
+
+import torch
+
+from kuiper.algorithms.gossip.base import GossipMethod
+from kuiper.algorithms.gossip.block import Block
+from kuiper.link import Channel
+from kuiper.optim import State
+from kuiper.topology import Mixing
+
+
+class NoComm(GossipMethod):
+    """x_i <- x_i - eta g_i: nodes that never exchange, against which the others are compared."""
+
+    sends = ()
+
+    def mixing(self, step: int) -> Mixing:
+        return Mixing.none()
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        return (self.report, self.snapshot)
+
+    async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
+        return block.descended(x), state

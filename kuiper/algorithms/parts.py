@@ -1,0 +1,164 @@
+"""The parts of a job: six values with one concern each, and `JobParts`, which joins them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields
+from typing import Any, Self
+
+import numpy as np
+import torch
+
+from kuiper.aggregation.rule import Rule
+from kuiper.aggregation.split import SplitRule
+from kuiper.compat.names import JOB_PARTS_ORDER
+from kuiper.compression import Compressor
+from kuiper.learner import Learner
+from kuiper.learner.saved import ModelWriter
+from kuiper.optim import Optimizer, State
+from kuiper.record import Recorder
+from kuiper.record.checkpoints import CheckpointManager
+
+
+@dataclass(frozen=True)
+class _Part:
+    @classmethod
+    def of(cls, *sources: _Part) -> Self:
+        """Take one value out of a job, as in `Nodes.of(job)`, or join values, as in `JobParts.of(nodes, ...)`."""
+        given = {name: value for source in sources for name, value in vars(source).items()}
+        return cls(**{each.name: given[each.name] for each in fields(cls) if each.name in given})
+
+
+@dataclass(frozen=True)
+class Nodes(_Part):
+    """The participants of a job.
+
+    Attributes:
+        nodes: (n,) all workers, peers or clients.
+        servers: (s,) nodes n, n + 1, ...; none in a job of peers.
+        observer: the node that observes a job of peers.
+        senders: workers that are not silent.
+        byzantine: workers that attack.
+        f, f_servers: declared number of Byzantine workers and servers.
+        byzantine_servers, silent_servers: servers that attack, and those of them that send nothing.
+    """
+
+    nodes: np.ndarray
+    servers: np.ndarray
+    observer: int
+    senders: np.ndarray
+    byzantine: np.ndarray
+    f: int
+    f_servers: int = 0
+    byzantine_servers: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
+    silent_servers: np.ndarray = field(default_factory=lambda: np.empty(0, np.int64))
+
+
+@dataclass(frozen=True)
+class Training(_Part):
+    """The model, its data and its optimizer.
+
+    Attributes:
+        theta: (d,) the initial model, without private tensors. Where rows also hold BatchNorm's statistics,
+            d is the width of a row, here and in all algorithms.
+        own_models: True if nodes keep models of their own, which differ.
+        local_statistics: True if peers do not send BatchNorm's statistics, where rows hold them.
+    """
+
+    seed: int
+    steps: int
+    theta: torch.Tensor
+    learner: Learner
+    optimizer: Optimizer
+    schedule: Callable[[int, int], float]
+    own_models: bool = False
+    local_statistics: bool = False
+
+
+@dataclass(frozen=True)
+class Messaging(_Part):
+    """The encoding of messages, and the time that receivers wait for them.
+
+    Attributes:
+        quorum: rows that a gather waits for; None for all live senders.
+        deadline: seconds after which a gather ends with the rows that have arrived; None for never.
+        row_dtype, compressor: of gradients, updates and peers' parameters while they travel.
+        counts_known: True if a gather knows which rows count before they are computed: in a simulation, and on the
+            virtual clock.
+    """
+
+    quorum: int | None
+    deadline: float | None
+    row_dtype: torch.dtype
+    compressor: Compressor | None = None
+    counts_known: bool = False
+
+
+@dataclass(frozen=True)
+class Aggregation(_Part):
+    """The aggregators.
+
+    Attributes:
+        rule: (rows (m, d), f, step) -> (d,), with its state between steps; None for an algorithm without.
+        averages: True if the rule is the plain mean, which FedAvg may weight.
+        trusted: the node whose row the rule trusts, as the index of that row; None where it trusts none.
+        on_nan: 'stop', 'drop' or None, see `NonFinitePolicy`.
+        model_rule: rule for the models of several servers.
+    """
+
+    rule: Rule | SplitRule | None
+    averages: bool
+    trusted: int | None
+    on_nan: str | None
+    model_rule: Rule | SplitRule | None = None
+
+
+@dataclass(frozen=True)
+class Recording(_Part):
+    """The outputs of this process. By default it writes no checkpoint and no model.
+
+    Attributes:
+        scores_nodes: True to record the spread of the leading score over nodes.
+        unit: name of one iteration, step or round, in logs and errors.
+        eval_at_time, eval_at_bytes: budgets at which the model is evaluated too, see `Budgets`.
+    """
+
+    recorder: Recorder
+    eval_interval: int
+    checkpoints: CheckpointManager = field(default_factory=CheckpointManager)
+    saved: ModelWriter = field(default_factory=ModelWriter)
+    scores_nodes: bool = False
+    unit: str = "step"
+    eval_at_time: tuple[float, ...] = ()
+    eval_at_bytes: tuple[float, ...] = ()
+
+
+@dataclass(frozen=True)
+class AttackState(_Part):
+    """Tables that are shared with the adversary, by node.
+
+    Attributes:
+        attack_states, server_attack_states: of attacks on gradients and on models, what they keep between the gathers
+            of each receiver, or the steps of each sender; replaced entry by entry.
+        attacked_rules, attacked_model_rules: rules for gradients and for models by the node that applies them, of
+            algorithms in which each node has its own; attacks that search against a rule look here.
+    """
+
+    attack_states: dict[int, State] = field(default_factory=dict)
+    server_attack_states: dict[int, State] = field(default_factory=dict)
+    attacked_rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
+    attacked_model_rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
+
+
+class _ReleasedOrder:
+    """A dataclass takes the order of its fields from its last base, and their definitions from the earlier ones."""
+
+    __annotations__ = dict.fromkeys(JOB_PARTS_ORDER, Any)
+
+
+dataclass(frozen=True)(_ReleasedOrder)
+
+
+@dataclass(frozen=True)
+class JobParts(Nodes, Training, Messaging, Aggregation, Recording, AttackState, _ReleasedOrder):
+    """The attributes of all six values in one object, which the constructor of an algorithm takes."""

@@ -1,0 +1,25 @@
+"""The report of a step that peers, or several servers, send to the recording process."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+import torch
+
+from kuiper.algorithms.non_finite import finite_models
+from kuiper.link import Gathered
+
+MOVED = ("bytes_in", "bytes_out", "rows", "late")
+"""Columns of a report: the traffic of its nodes."""
+
+
+def report_columns(thetas: torch.Tensor, moved: Mapping[str, int]) -> dict[str, np.ndarray]:
+    """Return the columns (k,) of every report: which models (k, d) are finite, and equal shares of the traffic."""
+    shares = {name: np.full(len(thetas), moved[name] / len(thetas)) for name in MOVED}
+    return {"finite": finite_models(thetas).astype(float), **shares}
+
+
+def traffic_of(reports: Gathered) -> dict[str, int]:
+    """Return the total traffic of the nodes that have reported."""
+    return {name: round(reports.columns[name].sum()) for name in MOVED}

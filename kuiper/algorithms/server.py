@@ -1,0 +1,102 @@
+"""The skeleton of algorithms with one server. It records, evaluates and checkpoints around the loop of a method."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper.algorithms.base import Algorithm
+from kuiper.compression import ErrorFeedback
+from kuiper.link import Channel, Gathered, Link, Request
+from kuiper.optim import State
+
+
+@dataclass
+class Server:
+    """The server during a step. A method replaces `theta` and `state`, and sets `aggregate` for the record.
+
+    Attributes:
+        theta: (d,) the model.
+        state: all other tensors that are checkpointed, such as those of the optimizer.
+        aggregate: (d,) of this step's gradients or updates.
+        weights: (m,) of these in the aggregate; None for equal ones.
+        answers, usable, loss: all that arrived, those that `on_nan` lets through, and the mean honest loss.
+    """
+
+    link: Link
+    theta: torch.Tensor
+    state: State
+    step: int = 0
+    aggregate: torch.Tensor = field(init=False)
+    weights: np.ndarray | None = None
+    answers: Gathered = field(init=False)
+    usable: Gathered = field(init=False)
+    loss: float | None = None
+
+
+class ServerAlgorithm(Algorithm):
+    """A server that sends requests on the channel `model`, and workers that reply."""
+
+    @cached_property
+    @abstractmethod
+    def model(self) -> Channel:
+        """The channel of the requests."""
+
+    async def server_steps(self, link: Link, fresh: State) -> AsyncIterator[tuple[int, Server]]:
+        """Iterate over the remaining steps, from the checkpoint or else from the initial model and `fresh` state."""
+        state = self.begin("serve", link, {"theta": self.job.theta, **fresh})
+        server = Server(link, state.pop("theta"), state)
+        self.evaluate_first(link, server.theta)
+        for step in self.steps():
+            server.step = step
+            yield step, server
+            attacked = self.under_attack(server.usable, server.aggregate, server.weights)
+            self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **attacked)
+            if self.evaluates(step):
+                await self._evaluate_step(server)
+            self.keep("serve", link, step, {"theta": server.theta, **server.state}, self._changed_workers(server))
+
+    @contextmanager
+    def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
+        """Give a `with` block the usable answers of a step, see `received`."""
+        with self.job.recorder.phase("aggregate"), self.received(server.link, server.step, answers) as (usable, loss):
+            server.answers, server.usable, server.loss = answers, usable, loss
+            yield usable
+
+    def _step_metrics(self, server: Server) -> dict[str, Any]:
+        return {}
+
+    async def _evaluate_step(self, server: Server) -> None:
+        self.evaluate(server.link, server.step, server.theta)
+
+    def _changed_workers(self, server: Server) -> np.ndarray:
+        """Return the workers whose state after this step is needed to resume."""
+        return server.answers.nodes
+
+    async def worker_requests(self, link: Link, state: State, chunk_size: int) -> AsyncIterator[Request]:
+        """Iterate over the requests to a block, and checkpoint its state, which the caller changes in place."""
+        stateful = self.stateful
+        async for request in link.requests(self.model, chunk_size):
+            if stateful:
+                self.keep("work", link, request.step - 1, state)
+            if len(request.nodes):
+                yield request
+
+    async def send_reply(
+        self, link: Link, request: Request, rows: torch.Tensor, columns: dict[str, np.ndarray], feedback: ErrorFeedback
+    ) -> None:
+        """Send the rows of a request's nodes with error feedback, and record their loss."""
+        channel, nodes = self.model.reply, request.nodes
+        assert channel is not None
+        with self.job.recorder.phase("communicate"):
+            rows = feedback.corrected(nodes, rows)
+            sent = await link.send(channel, request.step, nodes, rows, along=request.back, columns=columns)
+            feedback.keep(nodes, rows, sent)
+        self.record(link, request.step, nodes=len(nodes), loss=float(columns["loss"].mean()))

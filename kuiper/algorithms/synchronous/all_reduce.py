@@ -1,0 +1,80 @@
+"""Data-parallel training without a server."""
+
+from __future__ import annotations
+
+import math
+from functools import cached_property
+
+import numpy as np
+import torch
+
+from kuiper.aggregation.sums import finite_rows, ordered_mean
+from kuiper.algorithms.peers import PeerAlgorithm
+from kuiper.compression import ErrorFeedback
+from kuiper.link import Channel, Link
+from kuiper.optim import State
+from kuiper.roles import WORKER
+from kuiper.topology import Exchange
+
+
+class AllReduce(PeerAlgorithm):
+    """g <- mean of all gradients, then every peer takes the same optimiser step.
+
+    The same as one process at the aggregate batch; all peers hold the same model. With `on_nan: drop` the mean is
+    over the gradients that are finite.
+
+    Compressed rows cannot be added on their way: with a compressor every peer sends its row to all others.
+    """
+
+    @cached_property
+    def gradient(self) -> Channel:
+        return Channel("gradient", 1, self.job.learner.size, WORKER, WORKER, compressor=self.job.compressor)
+
+    @cached_property
+    def all(self) -> Exchange:
+        return Exchange.complete(self.job.nodes, self.job.nodes)
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        compressed = () if self.job.compressor is None else (self.gradient,)
+        return (*compressed, self.report, self.snapshot)
+
+    def observed(self, step: int) -> np.ndarray:
+        return self.job.nodes[:1]
+
+    async def work(self, link: Link) -> None:
+        job, phase = self.job, self.job.recorder.phase
+        errors = self.errors(len(link.nodes))
+        state = self.begin("work", link, {"theta": job.theta, **job.optimizer.init(job.theta), **errors})
+        theta, errors = state.pop("theta"), {name: state.pop(name) for name in errors}
+        if job.compressor is not None:
+            link.expect(self.gradient, lambda step: self.all)
+        drop = job.on_nan == "drop"
+        for step in self.steps():
+            with phase("compute"):
+                rows, losses = job.learner.gradients(theta, link.nodes, batch=step)
+                link.charge(job.learner.batch_size)
+                async with self.report_on_failure(link, step, theta.expand(len(rows), -1), losses):
+                    sent = rows.to(job.row_dtype)  # a value may overflow
+                    rows[torch.from_numpy(~self.policy.passed(step, link.nodes, sent, losses))] = math.nan
+            with phase("communicate"):
+                gradient, errors = await self.mean(link, step, rows, errors, finite=drop)
+                async with self.report_on_failure(link, step, theta.expand(len(rows), -1), losses):
+                    if drop and gradient.isnan().all():
+                        raise self.policy.nothing_left(step, len(job.nodes))
+            theta, state = job.optimizer.step(theta, gradient, state, self.lr_scale(step))
+            kept = {"theta": theta, **state, **errors}
+            await self.report_step(link, step, theta.expand(len(link.nodes), -1), losses, kept)
+
+    async def mean(
+        self, link: Link, step: int, rows: torch.Tensor, errors: State, finite: bool
+    ) -> tuple[torch.Tensor, State]:
+        """Return the mean (d,) of all peers' rows, or of the finite ones, and the new errors of this block's (k, d)."""
+        if self.job.compressor is None:
+            return await link.reduce(step, link.nodes, rows, self.job.row_dtype, finite=finite), errors
+        errors = {name: each.clone() for name, each in errors.items()}  # a checkpoint may hold the old ones
+        feedback = ErrorFeedback(errors, link.nodes)
+        rows = feedback.corrected(link.nodes, rows)
+        feedback.keep(link.nodes, rows, await link.send(self.gradient, step, link.nodes, rows, along=self.all))
+        got = (await link.gather(self.gradient, step, self.all, minimum=len(self.job.nodes))).gathered.rows
+        return ordered_mean(got, finite_rows(got) if finite else None), errors
