@@ -128,7 +128,7 @@ class _Trial:
         self.steps = builder.steps(learner)
         self.built |= {
             "parameters": learner.parameters,
-            "tensors": tensor_kinds(learner.model),
+            "tensors": tensor_kinds(learner.model, builder.private_tensors(learner.model)),
             "samples": len(learner.data.train),
             "shape": list(data.shape),
             "classes": data.classes,
@@ -268,14 +268,18 @@ class _Trial:
             adversary.leaving(nodes, noise, 1)
 
 
-def tensor_kinds(model: FlatModel) -> dict[str, dict[str, int]]:
-    """Return the number of values of each tensor by name, for shared, frozen and running tensors."""
+def tensor_kinds(model: FlatModel, private: list[str]) -> dict[str, dict[str, int]]:
+    """Return the number of values of each tensor by name, for shared, private, frozen and running tensors."""
     kinds: dict[str, Mapping[str, torch.Tensor]] = {
         "shared": model.trainable,
         "frozen": model.frozen,
         "running": model.statistics,
     }
-    return {kind: {name: each.numel() for name, each in tensors.items()} for kind, tensors in kinds.items()}
+    sizes: dict[str, dict[str, int]] = {kind: {} for kind in kinds}
+    for kind, tensors in kinds.items():
+        for name, each in tensors.items():
+            sizes.setdefault("private" if name in private else kind, {})[name] = each.numel()
+    return sizes
 
 
 def forward_ms(learner: Learner, nodes: np.ndarray) -> float:

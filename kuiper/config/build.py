@@ -16,6 +16,7 @@ from kuiper import random, registry
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.federated import FederatedMethod
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression import Compressor, SplitCompressor
@@ -31,6 +32,7 @@ from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.saved import ModelWriter
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.export import Exporter
@@ -77,7 +79,7 @@ class Builder:
     def make(self, group: str, *args: Any) -> Any:
         return self.factory(group)(*args)
 
-    def factory(self, group: str) -> Callable[..., Any]:
+    def factory(self, group: str) -> partial[Any]:
         return factory(self.conf[group], self.config["job"]["allow"])
 
     def byzantine(self) -> np.ndarray:
@@ -300,8 +302,8 @@ class Builder:
             made = self.make("optimizer")
         if model.flags or max_norm:
             flagged = tuple(part.numel() for part in model.parts) if model.flags else ()
-            return ModelOptimizer(made, learner.parameters, flagged, max_norm)
-        return SplitOptimizer(made, learner.parameters) if model.keeps_statistics else made
+            return ModelOptimizer(made, model.parameters, flagged, max_norm)
+        return SplitOptimizer(made, model.parameters) if model.keeps_statistics else made
 
     def schedule(self, learner: Learner, optimizer: Optimizer) -> Callable[[int, int], float]:
         """Return the factor of the learning rate as a function of the step and the length of the job."""
@@ -321,7 +323,7 @@ class Builder:
             return None
         build = partial(factory, allow=self.config["job"]["allow"])
         rule = Rule(self.conf["aggregator"], self.conf["pre_aggregator"], self.f, self.seed, build)
-        return SplitRule(rule, learner.parameters) if learner.model.keeps_statistics else rule
+        return SplitRule(rule, learner.parameters) if learner.size > learner.parameters else rule
 
     def model_rule(self, learner: Learner, rule: Rule | SplitRule | None) -> Rule | SplitRule | None:
         """Return the rule for the models of servers: one of its own, or that for gradients with their f."""
@@ -329,15 +331,15 @@ class Builder:
         if own is None:
             return None if rule is None else rule.copy(f)
         made = Rule(own, [], f, self.seed, partial(factory, allow=self.config["job"]["allow"]))
-        return SplitRule(made, learner.parameters) if learner.model.keeps_statistics else made
+        return SplitRule(made, learner.parameters) if learner.size > learner.parameters else made
 
     def compressor(self, learner: Learner) -> Compressor | None:
         """Return the compressor of what workers or peers send; None where rows travel as they are."""
         if "compressor" not in self.conf:
             return None
-        shapes = [part.shape for part in learner.model.parts]
+        shapes = [each.shape for name, each in learner.model.trainable.items() if name not in learner.private]
         made = offer(self.factory("compressor"), seed=self.seed, shapes=shapes)
-        split = made is not None and learner.model.keeps_statistics
+        split = made is not None and learner.size > learner.parameters
         return SplitCompressor(made, learner.parameters) if split else made
 
     def steps(self, learner: Learner) -> int:
@@ -356,6 +358,9 @@ class Builder:
         checkpoints: CheckpointManager,
         saved: ModelWriter | None = None,
     ) -> JobParts:
+        if private := self.private_tensors(learner.model):
+            learner = PersonalLearner(learner, private)
+            adversary.rule = self.rule(learner)
         servers = adversary.of(SERVER)
         servers.rule = self.model_rule(learner, adversary.rule)
         return JobParts.of(
@@ -366,6 +371,16 @@ class Builder:
             self.recording(recorder, checkpoints, saved or ModelWriter()),
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
         )
+
+    def private_tensors(self, model: FlatModel) -> list[str]:
+        """Return the names of the tensors that the algorithm keeps on its clients."""
+        algorithm = self.factory("algorithm")
+        method: Any = algorithm.func
+        if not hasattr(method, "private_tensors"):
+            return []
+        if not issubclass(method, FederatedMethod):
+            raise SpecError("algorithm: only federated algorithms can have private tensors", "derive it from FedAvg")
+        return list(method.private_tensors(model.module, algorithm.keywords))
 
     def nodes(self, adversary: Adversary) -> Nodes:
         return Nodes(
@@ -385,7 +400,7 @@ class Builder:
         return Training(
             seed=self.seed,
             steps=self.steps(learner),
-            theta=learner.model.theta.clone(),
+            theta=(learner if isinstance(learner, PersonalLearner) else learner.model).theta.clone(),
             learner=learner,
             optimizer=optimizer,
             schedule=self.schedule(learner, optimizer),

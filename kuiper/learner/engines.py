@@ -1,7 +1,7 @@
 """Two engines that compute gradients of a block of nodes, or train on the nodes.
 
 `gradients` writes rows (k, d) for models thetas, (d,) or (k, d), and returns losses (k,). `updates` writes the changes
-(k, d) by local training from one theta (d,), and returns columns: the mean `loss` (k,), and the `utility` (k,) if
+(k, d) by local training from such models, and returns columns: the mean `loss` (k,), and the `utility` (k,) if
 asked, over the samples that a client uses before it uses one again. All are float64 on the CPU. Where rows hold
 BatchNorm's statistics, a row of gradients holds old - new for them, and the optimiser is a
 `kuiper.optim.SplitOptimizer`.
@@ -63,22 +63,24 @@ class Sequential:
         each: list[torch.Tensor] | None = [] if training.utility else None
         squares, samples = [], _first_pass(self.batches, nodes, numbers)
         model.train_mode()
-        joined = torch.empty_like(theta)
+        joined = torch.empty_like(model.theta)
         for index, steps in enumerate(self._nodes(nodes, numbers, each)):
-            model.theta.copy_(theta)
-            state = optimizer.init(model.theta)
+            first = theta if theta.dim() == 1 else theta[index]
+            model.theta.copy_(first)
+            state = training.initial_state(model.theta, index)
             # A stateful optimiser has many operations: it is cheaper on all parameters at once.
             whole = model.keeps_statistics or bool(state) or not training.plain or isinstance(optimizer, SplitOptimizer)
             for loss, gradients in steps:
                 losses.append(loss)
                 if whole:
                     _join(gradients, joined)
-                    training.add_terms(joined, model.theta, theta, index, model.parameters)
+                    training.add_terms(joined, model.theta, first, index, model.parameters)
                     _, state = optimizer.step(model.theta, joined, state, training.lr_scale, out=model.theta)
                     continue
                 for part, gradient in zip(model.parts, gradients, strict=True):
                     optimizer.step(part, gradient, state, training.lr_scale, out=part)
-            torch.sub(model.theta, theta, out=rows[index])
+            torch.sub(model.theta, first, out=rows[index])
+            training.keep_state(state, index)
             if each is not None:
                 squares.append(torch.cat(each)[: samples[index]].double().square().sum())
                 each.clear()
@@ -214,14 +216,16 @@ class Batched:
         samples = _first_pass(self.batches, nodes, numbers)
         for start in range(0, len(nodes), self.chunk_size):
             block = slice(start, start + self.chunk_size)
-            here = theta.repeat(len(nodes[block]), 1)
-            state = training.optimizer.init(here)
+            first = theta.expand(len(nodes), -1)[block]
+            here = first.clone(memory_format=torch.contiguous_format)
+            state = training.initial_state(here, block)
             each: list[torch.Tensor] | None = [] if training.utility else None
             for number in numbers:
                 losses[block] += self.gradients(here, nodes[block], number, rows[block], each) / len(numbers)
-                training.add_terms(rows[block], here, theta, block, self.model.parameters)
+                training.add_terms(rows[block], here, first, block, self.model.parameters)
                 here, state = training.optimizer.step(here, rows[block], state, training.lr_scale, out=here)
-            torch.sub(here, theta, out=rows[block])
+            torch.sub(here, first, out=rows[block])
+            training.keep_state(state, block)
             if each is not None:
                 of_samples = torch.cat(each, dim=1).cpu().double().numpy()
                 first = np.arange(of_samples.shape[1]) < samples[block, None]

@@ -35,6 +35,8 @@ class Learner:
         by_class: more scores of each evaluation, see `kuiper.learner.evaluate.evaluate`.
     """
 
+    private: tuple[str, ...] = ()
+    """Names of the tensors that rows leave out, see `PersonalLearner`."""
     _block_values = 1 << 21
     """Of the rows held at once, where only their sum is needed: 8 MiB, which the allocator keeps for the next."""
 
@@ -171,7 +173,8 @@ class Learner:
             'test' or 'train', the set that the samples are of, and a score for each node that is scored.
         """
         part, index = local_samples(self.data, self.batches, nodes)
-        return part, evaluate_nodes(self.model, theta, self.data, self._trusted, part, index, self.batches.seed)
+        shards = list(index.values())
+        return part, evaluate_nodes(self.model, theta, self.data, self._trusted, part, shards, self.batches.seed)
 
     def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> dict[str, torch.Tensor]:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""

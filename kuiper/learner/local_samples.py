@@ -15,7 +15,7 @@ _NODES, _SAMPLES = 200, 20
 """Nodes that are scored at most, and samples of each at least, where it has them."""
 
 
-def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, list[np.ndarray]]:
+def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, dict[int, np.ndarray]]:
     """Choose samples of nodes: their own test samples where the data set has them, else training samples.
 
     Where nodes are clients of the data set and some of these have test samples, only those nodes are scored. Of more
@@ -26,7 +26,7 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[s
         nodes: (n,) ids.
 
     Returns:
-        'test' or 'train', and indices into that set for each of k nodes.
+        'test' or 'train', and indices into that set for each of k nodes, by id.
     """
     part, starts, ends, order = (
         "train",
@@ -45,10 +45,10 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[s
         drawn = random.chosen(batches.seed, "scored nodes", len(nodes), _NODES)
         nodes, starts, ends = nodes[drawn], starts[drawn], ends[drawn]
     most = max(_SAMPLES, 2 * len(data.test) // len(nodes))
-    chosen = []
+    chosen = {}
     for node, start, end in zip(nodes.tolist(), starts.tolist(), ends.tolist(), strict=True):
         index = order[start:end]
         if len(index) > most:
             index = index[random.permutation(batches.seed, "scored samples", node, 0, len(index))[:most]]
-        chosen.append(index)
+        chosen[node] = index
     return part, chosen

@@ -30,6 +30,7 @@ from kuiper.record.plain import finite, plain
 from kuiper.score import ACCURACY, Score
 
 WEIGHTS, ABOUT = "model.safetensors", "model.json"
+PRIVATE_WEIGHTS = "private.safetensors"
 FORMAT = formats.VERSIONS[ABOUT]
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
@@ -106,6 +107,10 @@ class ModelWriter:
             _export(self._exporter, self._folder / EXPORT)
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         write_json(self._folder / ABOUT, finite(plain({"format": FORMAT, **about})))
+
+    def write_private(self, tensors: dict[str, torch.Tensor]) -> None:
+        """Write the private tensors of this process's clients."""
+        write_bytes(self._folder / PRIVATE_WEIGHTS, save(tensors))
 
     def resume(self, step: int) -> None:
         """Go on after `step`; a best model of a later step, which is run again, no longer counts."""

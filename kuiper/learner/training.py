@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import torch
 
-from kuiper.optim import Optimizer
+from kuiper.optim import Optimizer, State
 
 Columns = dict[str, np.ndarray]
 """Name -> (k,) float64, a value of each node."""
@@ -18,11 +18,13 @@ class LocalTraining:
     """Optimiser steps on the loss of each client, to which two terms may be added.
 
     Attributes:
-        optimizer: begins without state on every client.
+        optimizer: of every client.
         lr_scale: factor of its learning rate.
         mu: weight of the proximal term mu/2 ||w - theta||^2, with theta the model that the client began from.
         offsets: (k, d) added to the gradients of each client; None adds nothing.
         utility: True to return the utility of each client too.
+        state: (k, ...) of the optimizer on each client, updated in place; None to begin without state.
+        private: positions of private values in the model. The proximal term does not apply to them.
     """
 
     optimizer: Optimizer
@@ -30,6 +32,8 @@ class LocalTraining:
     mu: float = 0.0
     offsets: torch.Tensor | None = None
     utility: bool = False
+    state: State | None = None
+    private: torch.Tensor | None = None
 
     @property
     def plain(self) -> bool:
@@ -42,6 +46,17 @@ class LocalTraining:
             return self
         return replace(self, offsets=self.offsets[torch.from_numpy(indices).to(self.offsets.device)])
 
+    def initial_state(self, theta: torch.Tensor, index: int | slice) -> State:
+        """Return the optimizer state with which the clients at `index` begin, at theta (d,) or (k, d)."""
+        if self.state is None:
+            return self.optimizer.init(theta)
+        return {name: each[index] for name, each in self.state.items()}
+
+    def keep_state(self, state: State, index: int | slice) -> None:
+        """Store the final optimizer state of the clients at `index`, if they keep it."""
+        for name, each in (self.state or {}).items():
+            each[index] = state[name]
+
     def add_terms(
         self, gradients: torch.Tensor, points: torch.Tensor, theta: torch.Tensor, index: int | slice, parameters: int
     ) -> None:
@@ -49,12 +64,15 @@ class LocalTraining:
 
         Args:
             gradients, points: (d + b,) of one client, or (k, d + b), at `index` of the offsets.
-            theta: (d + b,) that they began from.
+            theta: (d + b,) or (k, d + b) that they began from.
             parameters: d.
         """
         own = gradients[..., :parameters]
         if self.mu:  # separate products and sums: see kuiper.optim.sgd on fused operations
-            own += (points - theta)[..., :parameters].mul_(self.mu)
+            distance = points - theta
+            if self.private is not None:
+                distance[..., self.private] = 0
+            own += distance[..., :parameters].mul_(self.mu)
         if self.offsets is not None:
             own += self.offsets[index]
 

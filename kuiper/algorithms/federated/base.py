@@ -89,7 +89,8 @@ class FederatedMethod(Clients):
 
     @property
     def channels(self) -> tuple[Channel, ...]:
-        return (self.model, self.update)
+        scoring = () if self._scoring is None else (self._scoring.model, self._scoring.scores)
+        return (self.model, self.update, *scoring)
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = super().stateful_parts(role, nodes)
@@ -129,6 +130,8 @@ class FederatedMethod(Clients):
             self._times_lost = link.losses(self.job.nodes)
             server.state |= self.renewed(step, self._times_lost, server.state)
             yield step, server
+            if self._scoring is not None:
+                self._scoring.require_all(link)
             server.state |= _participation(server.state, server.answers)
 
     @contextmanager
@@ -148,6 +151,12 @@ class FederatedMethod(Clients):
             "participants": int(server.state["counted"].count_nonzero()),
             **self.privacy(server.state),
         }
+
+    async def _evaluate_step(self, server: Server) -> None:
+        if self._scoring is None:
+            await super()._evaluate_step(server)
+        else:
+            await self._scoring.evaluate(server.link, server.step, server.theta)
 
     def _changed_workers(self, server: Server) -> np.ndarray:
         nodes = server.usable.nodes

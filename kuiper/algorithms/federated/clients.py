@@ -6,9 +6,10 @@ those of single updates, wherever the clients are: see `kuiper.aggregation.sums.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any, TypeVar
@@ -17,10 +18,13 @@ import numpy as np
 import torch
 
 from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.federated.scoring import ClientScoring
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
+from kuiper.learner.personal import PersonalLearner
+from kuiper.learner.training import LocalTraining
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
@@ -54,9 +58,11 @@ class Clients(ServerAlgorithm):
 
     Attributes:
         guided: True if clients report their utility, for a selector that learns from rounds.
+        keeps_optimizer_state: True if each client continues with its optimizer's state from its previous round.
     """
 
     guided: bool
+    keeps_optimizer_state = False
 
     def __init__(
         self,
@@ -77,6 +83,28 @@ class Clients(ServerAlgorithm):
         self.weighting = weighting
         samples = job.learner.samples(job.nodes).mean() if weighting == "samples" else 1.0
         self.unit_weight = 2.0 ** round(math.log2(samples))  # division by it is exact
+        self._scoring = (
+            ClientScoring(job.learner, self._evaluator) if isinstance(job.learner, PersonalLearner) else None
+        )
+
+    @staticmethod
+    def private_tensors(module: torch.nn.Module, options: Mapping[str, Any]) -> Collection[str]:
+        """Return the names of the tensors that each client trains, keeps and is evaluated with, but never sends.
+
+        It is called while the job is built, with the parameters of the algorithm's group file as `options`.
+        """
+        return ()
+
+    @cached_property
+    def _personal(self) -> PersonalLearner | None:
+        if isinstance(self.job.learner, PersonalLearner):
+            return self.job.learner
+        return PersonalLearner(self.job.learner) if self.keeps_optimizer_state else None
+
+    def _initial_client_state(self, clients: int) -> State:
+        optimizer = self.job.optimizer if self.keeps_optimizer_state else None
+        personal = {} if self._personal is None else self._personal.client_state(clients, optimizer)
+        return self.client_state(clients) | personal
 
     @cached_property
     @abstractmethod
@@ -95,14 +123,17 @@ class Clients(ServerAlgorithm):
 
     @property
     def stateful(self) -> bool:
-        return bool(self.client_state(0)) or self.corrects_errors
+        return bool(self._initial_client_state(0)) or self.corrects_errors
 
     @property
     def reassigns(self) -> bool:
-        return True
+        return self._scoring is None
 
     def warm_up_rows(self) -> None:
-        super().warm_up_rows()
+        if self._personal is None:
+            super().warm_up_rows()
+        else:
+            self._personal.whole.gradients(self._personal.model.theta.clone(), self.job.nodes[:1], batch=1)
         if self.job.averages:
             self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 
@@ -119,17 +150,25 @@ class Clients(ServerAlgorithm):
         """
         how = (self.job.optimizer, self.lr_scale(step))
 
-        def updates(nodes: np.ndarray, steps: int) -> Updates:
+        def updates(nodes: np.ndarray, steps: int, own: State, terms: dict[str, Any]) -> Updates:
             first = (step - 1) * steps + 1
-            return self.job.learner.updates(row, nodes, first, steps, *how, utility=self.guided, **terms)
+            if self._personal is None:
+                return self.job.learner.updates(row, nodes, first, steps, *how, utility=self.guided, **terms)
+            training = LocalTraining(*how, utility=self.guided, **terms)
+            return self._personal.personal_updates(own, row, nodes, range(first, first + steps), training)
 
         steps_of = self.steps_of[nodes]
         if (steps_of == steps_of[0]).all():
-            return updates(nodes, int(steps_of[0]))
+            return updates(nodes, int(steps_of[0]), own, terms)
         rows, columns = row.new_empty(len(nodes), self.job.learner.size), dict[str, np.ndarray]()
         for steps in np.unique(steps_of).tolist():
             index = np.flatnonzero(steps_of == steps)
-            rows[torch.from_numpy(index).to(rows.device)], values = updates(nodes[index], steps)
+            group = torch.from_numpy(index).to(rows.device)
+            state = {name: each[group] for name, each in own.items()} if self._personal else {}
+            offsets = {} if terms.get("offsets") is None else {"offsets": terms["offsets"][group]}
+            rows[group], values = updates(nodes[index], steps, state, terms | offsets)
+            for name, tensor in state.items():
+                own[name][group] = tensor
             for name, each in values.items():
                 columns.setdefault(name, np.empty(len(nodes)))[index] = each
         return rows, columns
@@ -138,12 +177,19 @@ class Clients(ServerAlgorithm):
         """Change the state of clients (k, ...) in place, by the rows (k, d) that they send for the row they got."""
 
     async def work(self, link: Link) -> None:
-        job, phase, clients = self.job, self.job.recorder.phase, len(link.nodes)
-        state, errors = self.client_state(clients), self.errors(clients)
+        state, errors = self._initial_client_state(len(link.nodes)), self.errors(len(link.nodes))
         if self.stateful:
             saved = self.begin("work", link, state | errors)
             state, errors = ({name: saved[name] for name in part} for part in (state, errors))
-        states = ClientStates(link.nodes, state, self.client_state)
+        training = self._answer_requests(link, state, errors)
+        if self._scoring is None:
+            await training
+        else:
+            await asyncio.gather(training, self._scoring.answer(link, filter(self.evaluates, self.steps()), state))
+
+    async def _answer_requests(self, link: Link, state: State, errors: State) -> None:
+        job, phase = self.job, self.job.recorder.phase
+        states = ClientStates(link.nodes, state, self._initial_client_state)
         left_out = ClientStates(link.nodes, errors, self.errors)
         chunk_size = len(job.nodes) if self.sums else job.learner.chunk_size
         async for request in self.worker_requests(link, state | errors, chunk_size):

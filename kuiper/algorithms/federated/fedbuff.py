@@ -13,6 +13,7 @@ import torch
 from kuiper.algorithms.checkpointing import Stateful
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
+from kuiper.errors import SpecError
 from kuiper.link import STEP, Channel, Gathered, Link
 from kuiper.link.in_flight import Working
 from kuiper.topology import Exchange
@@ -57,6 +58,14 @@ class FedBuff(FedAvg):
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = super().stateful_parts(role, nodes)
         return {**parts, IN_FLIGHT: self.in_flight} if role == "serve" else parts
+
+    def warm_up(self) -> None:
+        if self._personal is not None:  # clients answer for older rounds, so no checkpoint matches their state
+            raise SpecError(
+                "algorithm: asynchronous clients cannot keep private tensors or optimizer state",
+                "derive the algorithm from FedAvg instead of FedBuff",
+            )
+        super().warm_up()
 
     async def serve(self, link: Link) -> None:
         self.in_flight = link.in_flight
