@@ -128,7 +128,7 @@ class _Trial:
         self.steps = builder.steps(learner)
         self.built |= {
             "parameters": learner.parameters,
-            "tensors": tensor_kinds(learner.model, builder.private_tensors(learner.model)),
+            "tensors": tensor_kinds(learner.model, [] if self.problems else builder.private_tensors(learner.model)),
             "samples": len(learner.data.train),
             "shape": list(data.shape),
             "classes": data.classes,

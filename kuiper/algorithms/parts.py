@@ -160,5 +160,5 @@ dataclass(frozen=True)(_ReleasedOrder)
 
 
 @dataclass(frozen=True)
-class JobParts(Nodes, Training, Messaging, Aggregation, Recording, AttackState, _ReleasedOrder):
+class JobParts(Nodes, Training, Messaging, Aggregation, Recording, AttackState, _ReleasedOrder):  # type: ignore[misc]
     """The attributes of all six values in one object, which the constructor of an algorithm takes."""
