@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 import torch
+from kuiper.algorithms.federated_variants import FedProx
+from kuiper.algorithms.panel import evaluate_models
 
 from kuiper.algorithms.base import JobParts, digest
 from kuiper.algorithms.federated import summable
-from kuiper.algorithms.federated_variants import FedProx
-from kuiper.algorithms.panel import evaluate_models
 from kuiper.record.metrics import read_metrics
 from kuiper.selection import Random
 from tests.compat.stored import RELEASES

@@ -14,8 +14,8 @@ from test_algorithms import SEED, STEPS, Stage
 from torch import Tensor
 
 from kuiper.aggregation import make
-from kuiper.algorithms.answers import Answers
-from kuiper.algorithms.byzsgd import ByzSGD
+from kuiper.algorithms.byzantine import ByzSGD
+from kuiper.algorithms.byzantine.answers import Answers
 from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.attacks import sign_flip
 from kuiper.attacks.adversary import Adversary

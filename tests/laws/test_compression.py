@@ -16,11 +16,8 @@ from torch import Tensor
 
 from kuiper import aggregation, registry
 from kuiper.algorithms import gossip
-from kuiper.algorithms.byzsgd import ByzSGD
-from kuiper.algorithms.control_variates import FedDyn, Scaffold
-from kuiper.algorithms.decentralized import Collectives, Learn
-from kuiper.algorithms.federated import FedAvg
-from kuiper.algorithms.federated_variants import QFedAvg
+from kuiper.algorithms.byzantine import ByzSGD, Collectives, Learn
+from kuiper.algorithms.federated import FedAvg, FedDyn, QFedAvg, Scaffold
 from kuiper.algorithms.gossip import DPSGD, Choco, GossipMethod
 from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks import sign_flip

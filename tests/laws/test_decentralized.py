@@ -12,7 +12,7 @@ from test_algorithms import SEED, STEPS, Stage, close
 from torch import Tensor
 
 from kuiper.aggregation import make
-from kuiper.algorithms.decentralized import Collectives, Learn
+from kuiper.algorithms.byzantine import Collectives, Learn
 from kuiper.algorithms.synchronous import AllReduce
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles

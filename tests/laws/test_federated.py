@@ -16,10 +16,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper import random
-from kuiper.algorithms.control_variates import FedDyn, Scaffold
-from kuiper.algorithms.fedbuff import FedBuff
-from kuiper.algorithms.federated import FedAvg
-from kuiper.algorithms.federated_variants import FedNova, FedProx, QFedAvg
+from kuiper.algorithms.federated import FedAvg, FedBuff, FedDyn, FedNova, FedProx, QFedAvg, Scaffold
 from kuiper.data import Dataset
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles

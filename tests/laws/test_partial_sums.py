@@ -11,10 +11,7 @@ import pytest
 import torch
 
 from kuiper.aggregation.sums import partial_sum
-from kuiper.algorithms.control_variates import FedDyn, Scaffold
-from kuiper.algorithms.fedbuff import FedBuff
-from kuiper.algorithms.federated import FedAvg
-from kuiper.algorithms.federated_variants import FedNova, FedProx, QFedAvg
+from kuiper.algorithms.federated import FedAvg, FedBuff, FedDyn, FedNova, FedProx, QFedAvg, Scaffold
 from kuiper.optim.local_dp import Gaussian
 from kuiper.selection import Random
 from tests.laws.test_algorithms import SEED, Stage, Staged, Watched
