@@ -41,7 +41,18 @@ from kuiper.cli import (
 )
 from kuiper.cli import list as list_verb
 from kuiper.cli.called import as_called, program
-from kuiper.cli.options import AsJson, Override, Quiet, Servers, Simulate, SpecFile, Verbose, Workers
+from kuiper.cli.options import (
+    Arguments,
+    AsJson,
+    Multirun,
+    Override,
+    Quiet,
+    Servers,
+    Simulate,
+    SpecFile,
+    Verbose,
+    Workers,
+)
 from kuiper.cli.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
@@ -105,11 +116,13 @@ def check(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
+    multirun: Multirun = False,
 ) -> None:
     """Validate a job spec and list every problem in it."""
     from kuiper.cli.check import check as check_spec
 
-    raise typer.Exit(check_spec(path, override, simulate, as_json, servers, workers, build))
+    raise typer.Exit(check_spec(path, override, simulate, as_json, servers, workers, build, arguments or (), multirun))
 
 
 SECTIONS: dict[str, dict[str, Callable[..., None]]] = {

@@ -25,6 +25,8 @@ def check(
     servers: Path | None = None,
     workers: Path | None = None,
     build: bool = False,
+    arguments: Sequence[str] = (),
+    multirun: bool = False,
 ) -> int:
     """Print "ok: ..." with a summary, or all problems (on stderr); notes on how it was read on stderr.
 
@@ -36,6 +38,7 @@ def check(
             is ok config (of the first seed) and seeds (all), and with build also built, what it came to.
         servers, workers: host files.
         build: also build it once on this machine, with torch.
+        arguments: overrides in Hydra's syntax. They may be sweeps if `multirun` is set.
 
     Returns:
         Exit code: 0, or that of the error.
@@ -49,7 +52,7 @@ def check(
     notes: list[str] = []
     try:
         with warnings_to(notes.append):
-            spec = load(path, overrides, simulate, servers, workers)
+            spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
             specs = spec.each()
             configs = [config for _, config in composed(spec, simulate)]

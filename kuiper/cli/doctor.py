@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.called import as_called
-from kuiper.cli.options import AsJson, Override, Quiet, Servers, SpecFile, Verbose, Workers
+from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 
 COLOURS = {"ok": "green", "warning": "yellow", "wrong": "red"}
 
@@ -24,6 +24,8 @@ def doctor(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
+    multirun: Multirun = False,
 ) -> None:
     """Check that every host is ready to run a spec.
 
@@ -34,7 +36,9 @@ def doctor(
     from kuiper.config.load import load
     from kuiper.errors import HostError
 
-    findings = examine(load(path, override, servers=servers, workers=workers), probe)
+    findings = examine(
+        load(path, override, servers=servers, workers=workers, arguments=arguments or (), multirun=multirun), probe
+    )
     wrong = [finding for finding in findings if finding.verdict == "wrong"]
     if as_json:
         print_json([asdict(finding) for finding in findings])

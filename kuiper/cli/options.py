@@ -37,6 +37,13 @@ JobKeys = Annotated[list[str], typer.Argument(metavar="JOB", help="Job names or 
 Override = Annotated[
     list[str], typer.Option("--override", "-o", metavar="KEY=VALUE", help="Override a value of the spec; repeatable.")
 ]
+Arguments = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="[KEY=VALUE]...", help="Overrides in Hydra's syntax: key=value, +key=value or ~key."),
+]
+Multirun = Annotated[
+    bool, typer.Option("--multirun", "-m", help="Make a study of arguments such as key=a,b or key=range(1,4).")
+]
 Axes = Annotated[list[str], typer.Option("--set", metavar="KEY=A,B,C", help="Run one job per value; repeatable.")]
 AcceptCode = Annotated[
     bool,

@@ -9,7 +9,20 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kuiper.cli.options import AcceptCode, AsJson, Axes, Override, Quiet, Servers, Simulate, SpecFile, Verbose, Workers
+from kuiper.cli.options import (
+    AcceptCode,
+    Arguments,
+    AsJson,
+    Axes,
+    Multirun,
+    Override,
+    Quiet,
+    Servers,
+    Simulate,
+    SpecFile,
+    Verbose,
+    Workers,
+)
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -30,6 +43,8 @@ def plan(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
+    multirun: Multirun = False,
 ) -> None:
     """Show what submit would do on each host (a dry run).
 
@@ -44,7 +59,7 @@ def plan(
     from kuiper.cluster import plan as planned
     from kuiper.config.load import load
 
-    spec = load(path, override, simulate, servers, workers, axes)
+    spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
         note(line)
     jobs = planned.plan(spec, simulate or spec.mode == "simulate", ask, measure)

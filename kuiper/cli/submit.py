@@ -11,9 +11,11 @@ import typer
 
 from kuiper.cli.options import (
     AcceptCode,
+    Arguments,
     AsJson,
     Axes,
     Follow,
+    Multirun,
     Override,
     QuietRun,
     Servers,
@@ -49,6 +51,8 @@ def submit(
     as_json: AsJson = False,
     quiet: QuietRun = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
+    multirun: Multirun = False,
 ) -> None:
     """Start a job, or the unfinished jobs of a study.
 
@@ -65,7 +69,7 @@ def submit(
 
     if follow and detach:
         raise UsageError("--follow and --detach exclude each other", "give one; --detach is the default")
-    spec = load(path, override, simulate, servers, workers, axes)
+    spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
         note(line)
     if smoke:

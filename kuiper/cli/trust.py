@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kuiper.cli.options import AsJson, Override, Quiet, Servers, SpecFile, Verbose, Workers
+from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 
 
 def trust(
@@ -19,6 +19,8 @@ def trust(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
+    multirun: Multirun = False,
 ) -> None:
     """Review and accept the SSH host keys of a spec's hosts.
 
@@ -30,7 +32,7 @@ def trust(
     from kuiper.config.load import load
     from kuiper.errors import HostError
 
-    spec = load(path, override, servers=servers, workers=workers)
+    spec = load(path, override, servers=servers, workers=workers, arguments=arguments or (), multirun=multirun)
     told: dict[PresentedKey, bool] = {}  # key -> whether it was accepted
     while True:
         found, failures, behind = presented_by_all(spec)

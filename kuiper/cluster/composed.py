@@ -26,7 +26,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
     Raises:
         SpecError: the spec is wrong.
     """
-    from kuiper.config.compose import compose  # OmegaConf: only those who compose pay for it
+    from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
     from kuiper.config.sizes import warnings
 
     try:

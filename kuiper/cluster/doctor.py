@@ -79,7 +79,7 @@ def examine(spec: Spec, probe: bool = False) -> list[Finding]:
     Raises:
         SpecError: the spec is wrong.
     """
-    from kuiper.config.compose import compose  # OmegaConf: only those who compose pay for it
+    from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
 
     use(spec)
     config = compose(spec.each()[0])

@@ -6,6 +6,7 @@ import difflib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from kuiper import registry
 from kuiper.config.choices import Catalogue
 from kuiper.spec import kuiper_conf, kuiper_keys, schema, source
 from kuiper.spec.schema import GROUPS, VALUES, InvalidSpec
@@ -27,8 +28,10 @@ ELSEWHERE = {
     "rank": "leave it out: processes get their ranks from the order of ps_ip and worker_ips",
     "bench": "leave it out: `kuiper logs JOB --phases` shows the times of every run",
     "log": "leave it out: metrics.jsonl of every run has the loss of each step",
+    "defaults": "write the defaults list at the top level of the spec file",
+    "hydra": "leave it out: log_path and launcher take the place of Hydra's own settings",
 }
-"""Flags of Garfield's trainers that no key of job_conf replaces."""
+"""Flags of Garfield's trainers, and keys of Hydra, that no key of job_conf replaces."""
 _TABLES = {"limits": schema.LIMITS, "auth": schema.AUTH, "on_failure": schema.ON_FAILURE}
 
 
@@ -154,7 +157,7 @@ def _owners(name: str, job_conf: Mapping[str, Any], known: Catalogue) -> Iterato
 def _parameters(group: str, choice: str, known: Catalogue) -> list[str]:
     """Of a choice, as its file has them."""
     try:
-        data = source.load(known.files[group][choice]).data
+        data = registry.table(group).get(choice) or source.load(known.files[group][choice]).data
     except InvalidSpec:
         return []
     return [name for name in data if not name.startswith("_")] if isinstance(data, dict) else []

@@ -193,7 +193,7 @@ def choose(
         )
     for name, given in parameters.items():
         location = location_of(*path, name) if key == group else at
-        if name in choice.parameters and not location.startswith("-o"):
+        if name in choice.parameters and not location.startswith(source.OVERRIDES):
             raise _invalid(
                 location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
             )

@@ -5,7 +5,7 @@ Processes start from what `compose` returns and never compose themselves. Nothin
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +13,7 @@ import yaml
 
 from kuiper import registry
 from kuiper.compat import formats
-from kuiper.config import advice, choices, inline, metadata, nested, plain_tree, targets, uses
+from kuiper.config import advice, choices, inline, metadata, nested, targets, tree, uses
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -32,6 +32,7 @@ from kuiper.spec.schema import (
     Key,
     Problem,
 )
+from kuiper.spec.source import OVERRIDES
 from kuiper.spec.weights import weights_record
 
 if TYPE_CHECKING:
@@ -156,7 +157,7 @@ class _Composer:
 
     def is_option(self, key: str) -> bool:
         """Tell if a key comes from the command line."""
-        return self.location(key).startswith("-o ")
+        return self.location(key).startswith(OVERRIDES)
 
     def run(self) -> dict[str, Any]:
         known = choices.catalogue(self.spec.path.parent)
@@ -179,13 +180,7 @@ class _Composer:
             elif group in known.groups or named_inline:
                 if value is None and key not in EVERY_JOB:
                     continue  # as if it were not there: `-o aggregator=null`
-                try:
-                    location_of = partial(self.spec.location, "job_conf", key)
-                    choice = self.chosen.get(group)
-                    self.chosen[group] = choices.choose(group, key, value, location_of, known, choice)
-                except InvalidSpec as error:
-                    self.problems += error.problems
-                    self.chosen[group] = None
+                self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
             else:
                 remedy = advice.for_key(key, self.spec.job_conf, known, self.is_option(key))
                 if key in schema.SPEC:
@@ -226,16 +221,21 @@ class _Composer:
             if algorithm is None or group not in algorithm.parameters:
                 continue
             value, location = algorithm.parameters.pop(group), algorithm.locations.pop(group)
-            if self.chosen.get(group) and self.is_option(group) == location.startswith("-o "):
+            if self.chosen.get(group) and self.is_option(group) == location.startswith(OVERRIDES):
                 message = f"is set twice: also as a parameter of the algorithm, at {location}"
                 self.report(group, message, f"keep one: `{group}: ...` beside the algorithm")
             elif not self.is_option(group):  # an option overrides the file
-                try:
-                    location_of = partial(_constant, location)
-                    self.chosen[group] = choices.choose(group, group, value, location_of, known, None)
-                except InvalidSpec as error:
-                    self.problems += error.problems
-                    self.chosen[group] = None
+                self.chosen[group] = None
+                self.choose(group, value, partial(_constant, location), known)
+
+    def choose(self, key: str, value: Any, location_of: Callable[..., str], known: Catalogue) -> None:
+        """Add one setting to the choice of its group."""
+        group = key.partition(".")[0]
+        try:
+            self.chosen[group] = choices.choose(group, key, value, location_of, known, self.chosen.get(group))
+        except InvalidSpec as error:
+            self.problems += error.problems
+            self.chosen[group] = None
 
     def missing(self, group: str, names: Iterable[str]) -> None:
         self.report(group, "is missing", f"add `{group}: ...`; {schema.nearest('', names)}")
@@ -260,47 +260,47 @@ class _Composer:
         """Compose the groups, override them with the spec, resolve, check each value; None if they do not compose."""
         made = {group: choice for group, choice in self.chosen.items() if choice}
         named = {group: made[group].name for group in known.groups if group in made and not made[group].is_inline}
-        trees, tree = self.defaults(known, named)
-        if tree is None:
+        try:
+            conf = tree.composed(named, known.folder)
+        except SpecError as error:
+            remedy = "correct the groups beside the spec"
+            self.problems.append(Problem(str(known.folder), "", f"does not compose: {error.message}", remedy))
             return None
         for group in (group for group, choice in made.items() if choice.is_inline):
-            if reason := trees.assign(tree, (group,), inline.as_group(group, made[group].parameters)):
+            if reason := tree.assign(conf, (group,), inline.as_group(group, made[group].parameters)):
                 self.report(group, reason, "write the value itself, or ${name} of a key that is there")
                 return None
-        defaults = trees.unresolved(tree)
-        for key in defaults:
+        for key in conf:
             if key not in VALUES and key not in known.groups:
                 message = "is set by a group beside the spec, and is not a key that kuiper knows"
                 remedy = schema.nearest(key, (*VALUES, *known.groups))
                 self.problems.append(Problem(str(known.folder), key, message, remedy))
         keys = {}
         for group in made:
-            file = self.file(group, known)
-            faults = [Problem(file, *fault) for fault in metadata.faults(group, defaults.get(group))]
-            self.problems += faults
+            faults, parameters = metadata.checked(group, conf.get(group))
+            self.problems += [Problem(self.file(group, known), *fault) for fault in faults]
             if not faults:
-                keys[group] = metadata.keys(defaults[group])
+                keys[group] = parameters
         self.good = set(VALUES) | set(keys)
         used = set(known.groups)
         if "algorithm" in keys:
-            used = self.used(known, defaults["algorithm"], values)
+            used = self.used(known, conf["algorithm"], values)
             for group in keys.keys() - used - {*EVERY_JOB, *VALUES}:
                 del keys[group]
                 self.good.discard(group)
         bad = {}
         for path, value in self.settings(keys, values, known):
-            reason = trees.assign(tree, path, value)
+            reason = tree.assign(conf, path, value)
             if reason:
                 bad[".".join(path)] = reason
-        conf, unresolved = trees.resolved(tree)
-        for key, message in (bad | unresolved).items():
+        for key, message in (bad | tree.resolve(conf)).items():
             self.report(key, message, "write the value itself, or ${name} of a key that is there")
             self.good.discard(key.partition(".")[0])
         self.check_values(conf)
         for group in sorted(set(keys) & self.good):
             self.check_group(group, conf[group], keys[group], known)
+        context = (known, self.spec.allow, self.spec.path.parent, self.report)
         if "pre_aggregator" in self.good:
-            context = (known, self.spec.allow, self.spec.path.parent, self.report)
             resolved = [
                 nested.resolve("pre_aggregator", f"pre_aggregator.{index}", word, *context)
                 for index, word in enumerate(conf["pre_aggregator"])
@@ -309,36 +309,12 @@ class _Composer:
             if None in resolved:
                 self.good.discard("pre_aggregator")
         if "server_attack" in self.good and conf["server_attack"] is not None:
-            context = (known, self.spec.allow, self.spec.path.parent, self.report)
             conf["server_attack"] = nested.resolve("attack", "server_attack", conf["server_attack"], *context)
             if conf["server_attack"] is None:
                 self.good.discard("server_attack")
         if "topology" in self.good and not read_edges(conf["topology"], self.spec.path.parent, self.report):
             self.good.discard("topology")
         return {key: conf.get(key) for key in (*VALUES, *known.groups) if key in (*VALUES, *EVERY_JOB, *used)}
-
-    def defaults(self, known: Catalogue, named: dict[str, str]) -> tuple[Any, Any]:
-        """Return the defaults of these choices as a tree, and the module that works on it.
-
-        The tree is None, and there is a problem, if Hydra cannot compose them.
-        """
-        own = known.folder is None or all(
-            known.folder not in known.files[group][name].parents for group, name in named.items()
-        )
-        if own and plain_tree.is_plain(self.spec.job_conf):
-            return plain_tree, plain_tree.of_package(named)
-        from kuiper.config import tree  # OmegaConf's import is paid for only here
-
-        if own:
-            return tree, tree.of_package(named)
-        assert known.folder is not None
-        from kuiper.config import beside  # and Hydra's
-
-        try:
-            return tree, beside.composed(choices.PACKAGE, known.folder, named)
-        except SpecError as error:
-            self.problems.append(Problem(str(known.folder), "", f"does not compose: {error.message}", error.remedy))
-            return tree, None
 
     def settings(
         self, keys: dict[str, dict[str, Key]], values: dict[str, Any], catalogue: Catalogue

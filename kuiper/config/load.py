@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kuiper.config import advice, compose
+from kuiper.config import advice
 from kuiper.config.choices import catalogue
 from kuiper.errors import UsageError
 from kuiper.spec import source
 from kuiper.spec.job import Spec
 from kuiper.spec.reader import read
-from kuiper.spec.schema import InvalidSpec
+from kuiper.spec.schema import InvalidSpec, Problem
 
 IN_PYTHON = "spec"
 """Name of a spec that was given as a mapping, in messages."""
@@ -25,6 +25,8 @@ def load(
     servers: Path | None = None,
     workers: Path | None = None,
     axes: Sequence[str] = (),
+    arguments: Sequence[str] = (),
+    multirun: bool = False,
 ) -> Spec:
     """Read a spec; compose job_conf only where there are problems, to list all of them at once.
 
@@ -34,6 +36,7 @@ def load(
         simulate: the job will run in one process whatever `mode` says; hosts may be missing.
         servers, workers: host files (see spec/hostfile.py) instead of ps_ip and worker_ips.
         axes: "key=a,b,c", keys of job_conf to compare, in place of those in the spec's grid.
+        arguments: overrides in Hydra's syntax. They may be sweeps if `multirun` is set.
 
     Raises:
         InvalidSpec: with all that is wrong, job_conf included.
@@ -41,15 +44,35 @@ def load(
     """
     if not isinstance(path, str | Path | Mapping):
         raise UsageError(f"{path!r} is no spec", "give the path of a conf.yml, or a mapping with its content")
-    document = source.written(path, IN_PYTHON) if isinstance(path, Mapping) else source.load(path)
+    document = source.written(_resolved(path), IN_PYTHON) if isinstance(path, Mapping) else source.load(path)
     path = Path(IN_PYTHON if isinstance(path, Mapping) else path)
     files = {"servers": servers, "workers": workers}
     spec, problems, told = read(
         path, document, overrides, axes, simulate, files,
         choices=lambda: catalogue(path.parent).files,
         advise=lambda name, job_conf: advice.for_top_level(name, job_conf, catalogue(path.parent)),
+        arguments=arguments, multirun=multirun,
     )  # fmt: skip
     if problems:
+        from kuiper.config import compose  # imports Hydra
+
         more = compose.problems(spec.each()[0], simulate)
         raise InvalidSpec([*problems, *(problem for problem in more if problem.key not in told)])
     return spec
+
+
+def _resolved(value: Any, depth: int = 0) -> Any:
+    """Replace the configs of a caller's Hydra application by plain data, interpolated in that application."""
+    from omegaconf import OmegaConf
+    from omegaconf.errors import OmegaConfBaseException
+
+    if OmegaConf.is_config(value):
+        try:
+            return OmegaConf.to_container(value, resolve=True)
+        except OmegaConfBaseException as error:
+            message = f"cannot be resolved: {str(error).splitlines()[0]}"
+            remedy = r"name a key of your own config, or write \${key} for a key of job_conf"
+            raise InvalidSpec([Problem(IN_PYTHON, str(error.full_key), message, remedy)]) from error
+    if isinstance(value, Mapping) and depth < 4:  # down to the parameters of a choice; a mapping may hold itself
+        return {key: _resolved(item, depth + 1) for key, item in value.items()}
+    return value

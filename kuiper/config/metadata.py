@@ -150,6 +150,16 @@ NEEDED = {
 }
 MISSING = "???"  # Hydra's word for what must be given
 _KINDS = {"int": "int", "float": "float", "bool": "bool", "str": "text", "list": "list", "dict": "mapping"}
+_CHECKED: dict[tuple[str, str], tuple[list[tuple[str, str, str]], dict[str, Key]]] = {}
+
+
+def checked(group: str, conf: Any) -> tuple[list[tuple[str, str, str]], dict[str, Key]]:
+    """Return the `faults` of a composed group, and its `keys` if it has none. Results are cached by content."""
+    content = group, repr(conf)
+    if content not in _CHECKED:
+        found = list(faults(group, conf))
+        _CHECKED[content] = found, {} if found else keys(conf)
+    return _CHECKED[content]
 
 
 def faults(group: str, conf: Any) -> Iterator[tuple[str, str, str]]:

@@ -7,13 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
-from kuiper.config import metadata, targets
+from kuiper.config import metadata, targets, tree
 from kuiper.config.choices import Catalogue
 from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
-from kuiper.spec import schema, source
-from kuiper.spec.schema import Problem
+from kuiper.spec import schema
 
 DEPTH = 8
 Report = Callable[[str, str, str], None]  # key in job_conf, message, remedy
@@ -54,9 +53,12 @@ def resolve(
         return None
     if files[name] in known.broken:
         return None
-    conf, wrong = source.load(files[name]).data, []
-    faults = [Problem(str(files[name]), *fault) for fault in metadata.faults(group, conf)]
-    keys = {} if faults else metadata.keys(conf)
+    try:
+        conf, wrong = tree.choice(group, name, known.folder) or {}, []
+    except SpecError as error:
+        report(key, f"does not compose: {error.message}", f"correct {files[name]}")
+        return None
+    faults, keys = metadata.checked(group, conf)
     for parameter in given:
         if parameter not in keys and not faults:
             wrong.append((parameter, f"is not a parameter of {name}", schema.nearest(parameter, keys)))
@@ -72,7 +74,7 @@ def resolve(
         message, remedy = targets.refusal(target, allow, folder, call_of(group, conf), here=False)
         if message:
             wrong.append(("_target_", message, remedy))
-    wrong += [(one.key, f"of {one.location} {one.message}", one.remedy) for one in faults]
+    wrong += [(parameter, f"of {files[name]} {message}", remedy) for parameter, message, remedy in faults]
     for parameter, message, remedy in wrong:
         report(f"{key}.{parameter}" if parameter else key, message, remedy)
     if wrong:

@@ -1,63 +1,120 @@
-"""The tree that a composition works on: defaults and settings in OmegaConf, with interpolations."""
+"""A job's config tree: composed from group files by Hydra, cached as plain data, and interpolated by OmegaConf."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from pathlib import Path
 from typing import Any
 
-from omegaconf import DictConfig, OmegaConf
+from hydra.core.override_parser.types import Override, OverrideType, ValueType
+from hydra.core.utils import setup_globals
+from omegaconf import OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from kuiper import registry
-from kuiper.config.metadata import MISSING
+from kuiper.compat.configs import upgraded_group
+from kuiper.spec import repository, source
+from kuiper.yaml_text import parse
+
+Tree = dict[str, Any]
+_REFERENCE = re.compile(r"\$\{(oc\.select:)?\w[\w.,]*\}")
 
 
-def of_package(choices: Mapping[str, str]) -> DictConfig:
-    """Return the default values of a job and these choices of kuiper's own groups, open to new keys.
+def composed(choices: Mapping[str, str], folder: Path | None) -> Tree:
+    """Return the default values of a job with these choices. `folder` holds the user's group files.
 
-    None of kuiper's own yamls extends another or says where it belongs, so that this equals what Hydra composes
-    of them, in a tenth of its time.
+    Raises:
+        SpecError: Hydra cannot compose them.
     """
-    groups = {group: _parameters(registry.table(group)[name]) for group, name in choices.items()}
-    return OmegaConf.create(registry.values() | groups)
+    if any(name not in registry.table(group) for group, name in choices.items()):
+        return _composition("config", folder, tuple(choices.items())).tree()  # a user's file may change other groups
+    # Built-in choices are independent, so a grid costs the sum of its axes and not their product.
+    return _composition("config").tree() | {group: choice(group, name, None) for group, name in choices.items()}
 
 
-def _parameters(conf: registry.Conf) -> dict[str, Any]:
-    return {key: value for key, value in conf.items() if key != "_name_"}
+def choice(group: str, name: str, folder: Path | None) -> Any:
+    """Return one choice, composed on its own. Raises SpecError as `composed` does."""
+    return _composition(f"{group}/{name}", None if name in registry.table(group) else folder).tree().get(group)
 
 
-def unresolved(tree: DictConfig) -> dict[str, Any]:
-    """Return the tree as plain data, interpolations left as they are."""
-    plain: Any = OmegaConf.to_container(tree, resolve=False)
-    return plain
+class _Composition:
+    """A composed config that stays valid while the user's files that Hydra asked for keep their content."""
+
+    def __init__(self, name: str, folder: Path | None = None, choices: tuple[tuple[str, str], ...] = ()) -> None:
+        self.name, self.folder = name, folder
+        self.overrides = [Override(OverrideType.ADD, group, ValueType.ELEMENT, option) for group, option in choices]
+        self.cached: tuple[Tree, dict[Path, bytes | None]] | None = None
+
+    def tree(self) -> Tree:
+        if self.cached is None or any(_content(path) != content for path, content in self.cached[1].items()):
+            seen: dict[Path, bytes | None] = {}
+            tree = repository.compose(lambda name: self.read(name, seen), self.name, self.overrides)
+            self.cached = {key: upgraded_group(v) if isinstance(v, dict) else v for key, v in tree.items()}, seen
+        return dict(_copied(self.cached[0]))
+
+    def read(self, name: str, seen: dict[Path, bytes | None]) -> tuple[Any, str] | None:
+        file = f"{name.removesuffix('.yaml')}.yaml"
+        if built_in := _content(registry.GROUPS / file):
+            return parse(built_in), ""
+        if self.folder is None or seen.setdefault(self.folder / file, _content(self.folder / file)) is None:
+            return None
+        document = source.load(self.folder / file)
+        # Released behaviour: `on` and `no` are booleans in a job's own choices (YAML 1.1), and text in nested ones.
+        return (document.text, document.text) if self.overrides else (document.data, "")
 
 
-def assign(tree: DictConfig, path: Sequence[str], value: Any) -> str:
-    """Set tree[path[0]][path[1]]...; "" or why it cannot be set."""
-    *parents, last = path
-    for parent in parents:
-        tree = tree[parent]
+_composition = lru_cache(maxsize=1024)(_Composition)
+
+
+def _content(path: Path) -> bytes | None:
     try:
-        tree[last] = value
-    except OmegaConfBaseException as error:
-        return _reason(error)
+        return path.read_bytes()
+    except OSError:
+        return None
+
+
+def _copied(value: Any) -> Any:
+    """Copy plain data, in a fifth of the time of `deepcopy`."""
+    if isinstance(value, dict):
+        return {key: _copied(each) for key, each in value.items()}
+    return [_copied(each) for each in value] if isinstance(value, list | tuple) else value
+
+
+def assign(tree: Tree, path: Sequence[str], value: Any) -> str:
+    """Set tree[path[0]][path[1]]...; return the reason if an interpolation is malformed, otherwise ""."""
+    if "${" in repr(value):
+        try:
+            OmegaConf.create([value])
+        except OmegaConfBaseException as error:
+            return _reason(error)
+    for parent in path[:-1]:
+        tree = tree[parent]
+    tree[path[-1]] = _copied(value)
     return ""
 
 
-def resolved(tree: DictConfig) -> tuple[dict[str, Any], dict[str, str]]:
-    """The tree as plain data, interpolations replaced; and the keys where that cannot be, with the reason."""
-    conf: dict[str, Any] = {}
-    bad: dict[str, str] = {}
-    for key in list(tree):
-        if OmegaConf.is_missing(tree, key):
-            conf[key] = MISSING
-            continue
+def resolve(tree: Tree) -> dict[str, str]:
+    """Replace interpolations in place; return the keys for which that fails, with the reason."""
+    pending = {key: value for key, value in tree.items() if "${" in repr(value)}
+    if not pending:
+        return {}
+    if not OmegaConf.has_resolver("now"):
+        setup_globals()
+    # OmegaConf's time grows with the tree, so plain references get only the keys that they name.
+    text = repr(pending)
+    needs_all = "${" in _REFERENCE.sub("", text)
+    config = OmegaConf.create({key: value for key, value in tree.items() if needs_all or key in text})
+    failed = {}
+    for key in pending:
         try:
-            value = tree[key]
-            conf[key] = OmegaConf.to_container(value, resolve=True) if OmegaConf.is_config(value) else value
+            value = config[key]
+            tree[key] = OmegaConf.to_container(value, resolve=True) if OmegaConf.is_config(value) else value
         except OmegaConfBaseException as error:
-            bad[key] = _reason(error)
-    return conf, bad
+            failed[key] = _reason(error)
+            del tree[key]
+    return failed
 
 
 def _reason(error: Exception) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import LENGTHS
-from kuiper.spec.source import Document
+from kuiper.spec.source import ARGUMENT, Document
 from kuiper.spec.study import Cell, Study, laid
 from kuiper.user_paths import expanded
 
@@ -125,10 +125,15 @@ class Spec:
             for path, location in self.document.locations.items()
             if path[: len(origin)] == origin
         }
+        kept = {  # as in Hydra, `-m optimizer=sgd,adam optimizer.lr=0.1` sets the rate of both
+            key: value
+            for key, value in self.job_conf.items()
+            if key.partition(".")[0] in cell.settings and self.location("job_conf", key).startswith(ARGUMENT)
+        }
         return replace(
             self,
             job_name=f"{self.job_name}/{cell.name}",
-            job_conf=laid(self.job_conf, cell.settings),
+            job_conf=laid(self.job_conf, kept | cell.settings),
             document=replace(self.document, locations=self.document.locations | moved),
             study=None,
             cell=cell,

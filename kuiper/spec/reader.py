@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kuiper.errors import UsageError
-from kuiper.spec import entries, hostfile, kuiper_conf, launcher_block, schema, source, study_block
+from kuiper.spec import entries, hostfile, kuiper_conf, launcher_block, schema, study_block
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Limits, Spec, Worker
+from kuiper.spec.merge import Names
+from kuiper.spec.overrides import apply, axis, option
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
 from kuiper.user_paths import expanded
 
-Names = Mapping[str, Collection[str]]
-"""group -> its choices."""
 Advise = Callable[[str, Mapping[str, Any]], str]
 """(key of the top level that is unknown, job_conf) -> what to do about it."""
 
@@ -31,6 +30,8 @@ def read(
     host_files: Mapping[str, Path | None],
     choices: Callable[[], Names],
     advise: Advise,
+    arguments: Sequence[str] = (),
+    multirun: bool = False,
 ) -> tuple[Spec, list[Problem], set[str]]:
     """Read conf.yml, be it Kuiper's own or ours, and lay `key=value` options over it.
 
@@ -40,7 +41,8 @@ def read(
         path: of conf.yml, which is not read again.
         document: its content.
         host_files: "servers", "workers" -> a host file instead of ps_ip, worker_ips.
-        choices: asked only where a conf.yml of Kuiper's is translated.
+        choices: returns the choices of each group; called only where they are needed.
+        arguments: overrides in Hydra's syntax, applied last. They may be sweeps if `multirun` is set.
 
     Returns:
         The spec, everything that is wrong in it outside of job_conf, and the keys of groups whose choice in
@@ -50,20 +52,32 @@ def read(
         InvalidSpec: there is nothing to read.
         UsageError: an option is not of the form key=value.
     """
-    if not isinstance(document.data, dict):
-        remedy = "write keys and values: job_name: ..., job_conf: ..."
-        raise InvalidSpec([Problem(document.location(), "", "does not hold a mapping", remedy)])
+    document.require_mapping()
     reader = _Reader(document, advise)
     theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
-    reader.flatten_job_conf()
+    document.flatten_job_conf()
+    edits = []
+    for parse, texts in ((option, overrides), (axis, axes)):
+        for text in texts:
+            with reader.collecting():
+                edits.append(parse(text))
+    if arguments or "defaults" in document.data:
+        from kuiper.spec.arguments import parse as parse_arguments  # these two import Hydra
+        from kuiper.spec.inheritance import inherit
+
+        trailing, selections = parse_arguments(arguments, multirun, document, path.parent, choices())
+        edits += trailing
+        if selections or "defaults" in document.data:
+            inherit(document, path.parent, choices(), selections)
+            theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     if theirs:
-        reader.notes, reader.unresolved = kuiper_conf.translate(document, choices(), [*overrides, *axes])
+        replaced = [edit.key for edit in edits if edit.prefix != "~"]
+        reader.notes, reader.unresolved = kuiper_conf.translate(document, choices(), replaced)
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
-    for option in overrides:
-        reader.override(option)
-    for option in axes:
-        reader.axis(option)
+    for edit in edits:
+        with reader.collecting():
+            apply(edit, document, choices)
     return reader.spec(path, simulate), reader.problems, {f"job_conf.{group}" for group in reader.unresolved}
 
 
@@ -79,30 +93,7 @@ class _Reader:
         """How a host was written first, by its name in lower case."""
 
     def problem(self, path: Sequence[str | int], message: str, remedy: str) -> None:
-        key = ".".join(str(part) for part in path)
-        self.problems.append(Problem(self.document.location(*path), key, message, remedy))
-
-    def flatten_job_conf(self) -> None:
-        """Kuiper's list of one-key maps becomes a mapping; keys keep their locations."""
-        conf = self.document.data.get("job_conf")
-        if not isinstance(conf, list):
-            return
-        flat: dict[str, Any] = {}
-        for index, item in enumerate(conf):
-            if not isinstance(item, dict):
-                message = f"is {schema.shown(item)}, and must be a key with its value"
-                self.problem(("job_conf", index), message, "write each item as `- key: value`")
-                continue
-            for key, value in item.items():
-                old, new = ("job_conf", index, key), ("job_conf", key)
-                if key in flat:
-                    message = f"is set twice; first at {self.document.location(*new)}"
-                    self.problem(old, message, "keep one of the two")
-                    continue
-                flat[key] = value
-                moved = {new + at[3:]: line for at, line in self.document.locations.items() if at[:3] == old}
-                self.document.locations.update(moved)
-        self.document.data["job_conf"] = flat
+        self.document.problem(path, message, remedy)
 
     def host_file(self, name: str, key: str, path: Path | None) -> None:
         """Replace the value of a key by the hosts of a file."""
@@ -113,66 +104,16 @@ class _Reader:
         except InvalidSpec as error:
             self.problems += error.problems
             return
-        self.document.data[key] = [entry for entry, _ in lines]
-        locations = self.document.locations
-        for at in [at for at in locations if at[:1] == (key,)]:
-            del locations[at]
-        locations.update({(key,): str(path)} | {(key, index): location for index, (_, location) in enumerate(lines)})
+        self.document.put((key,), [entry for entry, _ in lines], str(path))
+        self.document.locations.update({(key, index): location for index, (_, location) in enumerate(lines)})
 
-    def override(self, option: str) -> None:
-        name, equals, text = option.partition("=")
-        name, location = name.strip(), f"-o {option}" if option.isprintable() else f"-o {option!r}"
-        if not equals:
-            raise UsageError(f"the option {location} has no '='", "write -o key=value, such as -o seed=3")
-        if not re.fullmatch(rf"{schema.IDENTIFIER}(\.{schema.IDENTIFIER})*", name):
-            self.problems.append(
-                Problem(
-                    location,
-                    "",
-                    f"sets {name!r}, which is no key",
-                    "write -o key=value, such as -o seed=3 or -o optimizer.lr=0.1",
-                )
-            )
-            return
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Record the problems that a block raises, and go on after it."""
         try:
-            parsed = source.parse(text, location, lines=False)
+            yield
         except InvalidSpec as error:
             self.problems += error.problems
-            return
-        if parsed.problems:
-            self.problems += parsed.problems
-            return
-        first, *rest = name.split(".")
-        path: tuple[str, ...] = (first, *rest)
-        if first not in schema.SPEC or (first == "job_conf" and rest):
-            path = ("job_conf", ".".join(rest if first == "job_conf" else path))
-        target = self.document.data
-        for part in path[:-1]:
-            if not isinstance(target.get(part), dict):
-                target[part] = {}
-            target = target[part]
-        target.pop(path[-1], None)  # set again at the end: what comes later wins
-        target[path[-1]] = parsed.data
-        locations = self.document.locations
-        for old in [at for at in locations if at[: len(path)] == path]:
-            del locations[old]
-        locations[path] = location
-        if path == ("job_conf",):
-            self.flatten_job_conf()
-
-    def axis(self, option: str) -> None:
-        """Lay `key=a,b,c` over the grid of the study."""
-        name, equals, text = option.partition("=")
-        location = f"--set {option}"
-        if not equals or not text.strip():
-            raise UsageError(f"the option {location} has no values", "write --set key=a,b,c, such as --set seed=1,2,3")
-        parsed = source.parse(f"[{text}]", location, lines=False)
-        self.problems += parsed.problems
-        study = self.document.data.setdefault("study", {})
-        if not isinstance(study, dict) or not isinstance(study.setdefault("grid", {}), dict):
-            return  # told where the study is read
-        study["grid"][name.strip()] = parsed.data
-        self.document.locations[("study", "grid", name.strip())] = location
 
     def table(self, path: KeyPath, keys: dict[str, Key], data: dict[str, Any]) -> dict[str, Any]:
         """Check a mapping against its keys; a value that is wrong is replaced by the default."""

@@ -10,7 +10,7 @@ import difflib
 import os
 import re
 import reprlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,7 +20,7 @@ import yaml
 
 from kuiper.files.messages import FileError
 from kuiper.files.text import decode, without_fence
-from kuiper.spec import slips
+from kuiper.spec import schema, slips
 from kuiper.spec.schema import InvalidSpec, Problem
 
 MAX_BYTES = 1 << 20
@@ -29,6 +29,9 @@ MAX_DEPTH = 32
 MAX_KEYS = 1_000  # of one mapping
 
 KeyPath = tuple[str | int, ...]
+ARGUMENT = "argument `"
+OVERRIDES = ("-o ", ARGUMENT)
+"""Prefixes of the location of a value from the command line: an option, or a trailing argument."""
 
 
 @dataclass
@@ -58,10 +61,58 @@ class Document:
                 return self.locations[path[:end]]
         return self.locations.get((), self.name)
 
+    def problem(self, path: Sequence[str | int], message: str, remedy: str) -> None:
+        """Record a problem of the key at `path`."""
+        self.problems.append(Problem(self.location(*path), ".".join(map(str, path)), message, remedy))
+
+    def require_mapping(self) -> None:
+        """Raise InvalidSpec unless the document holds keys and values."""
+        if not isinstance(self.data, dict):
+            remedy = "write keys and values: job_name: ..., job_conf: ..."
+            raise _invalid(self.location(), "does not hold a mapping", remedy)
+
+    def put(self, path: KeyPath, value: Any, location: str) -> None:
+        """Replace the value at `path`, creating the mappings above it."""
+        target = self.data
+        for part in path[:-1]:
+            if not isinstance(target.get(part), dict):
+                target[part] = {}
+            target = target[part]
+        target.pop(path[-1], None)  # set again at the end: what comes later wins
+        target[path[-1]] = value
+        self.forget(path)
+        self.locations[path] = location
+
+    def forget(self, path: KeyPath) -> None:
+        """Drop the locations at and below `path`."""
+        self.locations = {at: location for at, location in self.locations.items() if at[: len(path)] != path}
+
+    def flatten_job_conf(self) -> None:
+        """Kuiper's list of one-key maps becomes a mapping; keys keep their locations."""
+        conf = self.data.get("job_conf")
+        if not isinstance(conf, list):
+            return
+        flat: dict[str, Any] = {}
+        for index, item in enumerate(conf):
+            if not isinstance(item, dict):
+                message = f"is {schema.shown(item)}, and must be a key with its value"
+                self.problem(("job_conf", index), message, "write each item as `- key: value`")
+                continue
+            for key, value in item.items():
+                old, new = ("job_conf", index, key), ("job_conf", key)
+                if key in flat:
+                    message = f"is set twice; first at {self.location(*new)}"
+                    self.problem(old, message, "keep one of the two")
+                    continue
+                flat[key] = value
+                moved = {new + at[3:]: line for at, line in self.locations.items() if at[:3] == old}
+                self.locations.update(moved)
+        self.data["job_conf"] = flat
+
     def with_options(self) -> str:
         """Return the text, and as comments below it the options laid over it, but for those on how to log in."""
         options = [
-            at for path, at in self.locations.items() if path[:1] != ("auth",) and at.startswith(("-o ", "--set "))
+            at for path, at in self.locations.items() if path[:1] != ("auth",) and at.startswith((*OVERRIDES, "--set "))
         ]
         said = [f"# {' '.join(option.split())}\n" for option in dict.fromkeys(options)]
         return "".join([self.text, "\n# Submitted with\n" if said else "", *said])
@@ -95,6 +146,11 @@ class _Dumper(yaml.SafeDumper):
         return True
 
 
+def dump(data: Mapping[str, Any]) -> str:
+    """Return YAML that `parse` reads as this mapping."""
+    return yaml.dump(dict(data), Dumper=_Dumper, sort_keys=False, allow_unicode=True)
+
+
 def written(data: Mapping[str, Any], name: str) -> Document:
     """Write a mapping as YAML, and read that.
 
@@ -102,7 +158,7 @@ def written(data: Mapping[str, Any], name: str) -> Document:
         InvalidSpec: it holds something that YAML has no plain form for, or itself.
     """
     try:
-        text = yaml.dump(dict(data), Dumper=_Dumper, sort_keys=False, allow_unicode=True)
+        text = dump(data)
     except yaml.representer.RepresenterError as error:
         odd = error.args[-1]
         raise _invalid(

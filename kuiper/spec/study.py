@@ -137,6 +137,8 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, 
                 del conf[other]
         if below and isinstance(conf.get(group), dict):
             conf[group] = _without(conf[group], parameter)
+            if not conf[group]:
+                del conf[group]
         conf[key] = value
     return conf
 

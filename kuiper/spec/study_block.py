@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from kuiper.spec import schema
 from kuiper.spec.schema import STUDY, TUNE, Key
-from kuiper.spec.source import Document, KeyPath
+from kuiper.spec.source import OVERRIDES, Document, KeyPath
 from kuiper.spec.study import MAX_CELLS, Axis, Study, matches, seeds
 
 BLOCK = "study"
@@ -136,7 +136,7 @@ def _fixed(reader: Reader, axis: Axis) -> bool:
 
 
 def _overridden(reader: Reader, key: str) -> bool:
-    return reader.document.location("job_conf", key).startswith("-o ")
+    return reader.document.location("job_conf", key).startswith(OVERRIDES)
 
 
 def _chosen(reader: Reader, axis: Axis, job_conf: Mapping[str, Any]) -> dict[str, list[Any]]:

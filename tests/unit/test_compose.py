@@ -6,12 +6,14 @@ import importlib
 import inspect
 import json
 
+import hydra
 import pytest
 import yaml
+from omegaconf import OmegaConf
 
 from kuiper import registry
 from kuiper.cli.check import check, summary
-from kuiper.config import beside, choices, compose, metadata, targets, tree
+from kuiper.config import choices, compose, metadata, targets, tree
 from kuiper.config.load import load
 from kuiper.config.signatures import call_of
 from kuiper.spec import schema, source
@@ -334,8 +336,9 @@ def test_kuipers_own_groups_are_what_hydra_makes_of_them():
     files = choices.catalogue(choices.PACKAGE).files
     for index in range(max(len(files[group]) for group in schema.GROUPS)):  # the n-th choice of every group at once
         named = {group: sorted(files[group])[index] for group in schema.GROUPS if index < len(files[group])}
-        composed = beside.composed(choices.PACKAGE, None, named)
-        assert repr(tree.unresolved(tree.of_package(named))) == repr(tree.unresolved(composed)), named
+        with hydra.initialize_config_dir(str(choices.PACKAGE), version_base="1.3"):
+            composed = hydra.compose("config", [f"+{group}='{name}'" for group, name in named.items()])
+        assert repr(tree.composed(named, None)) == repr(OmegaConf.to_container(composed)), named
 
 
 def test_the_table_and_the_primary_config_agree():

@@ -59,7 +59,7 @@ LAYERS: dict[str, str] = {
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
     # what was asked for
     "spec": "errors files roles registry user_paths plain_pickle",
-    "config": "errors files registry random spec topology user_paths",
+    "config": "errors files registry random spec topology user_paths yaml_text",
     # the data plane's way in
     "config.torch_objects": "registry learner optim tasks config.instantiate",
     "config.instantiate": "errors registry config.targets models._torchvision",
@@ -166,9 +166,9 @@ def test_the_control_plane_runs_without_torch() -> None:
                and name not in AWAY]  # for jobs that leave this machine
     assert len(control) > 20
     heavy = {"torch", "torchvision", "sklearn", "matplotlib", "numpy"}
-    assert not _loaded(*control) & {*heavy, "hydra", "cryptography", "fabric"}  # status and stop answer at once
-    assert not _loaded("kuiper.config.compose", "kuiper.config.tree") & {*heavy, "hydra"}
-    assert not _loaded("kuiper.config.beside") & heavy
+    composing = {"kuiper.spec.arguments", "kuiper.spec.inheritance", "kuiper.spec.repository"}  # imported on demand
+    assert not _loaded(*set(control) - composing) & {*heavy, "hydra", "cryptography", "fabric"}  # status and stop answer at once
+    assert not _loaded("kuiper.config.compose", *composing) & heavy
     assert "torch" not in _loaded("kuiper.selection.testing")
     assert not _loaded("kuiper") & {*heavy, "pandas", "yaml", "kuiper.api"}
     assert not _loaded("kuiper.api", "kuiper.cli.notebook") & {"torch", "matplotlib", "pandas", "IPython"}

@@ -137,7 +137,7 @@ def test_options(spec):
 @pytest.mark.parametrize(
     ("option", "says"),
     [
-        ("se ed=3", "no key"), ("=3", "no key"), ("+seed=3", "no key"), ("a..b=3", "no key"),
+        ("se ed=3", "no key"), ("=3", "no key"), ("+++seed=3", "no key"), ("a..b=3", "no key"),
         ("__import__('os')=3", "no key"), ("seed=[1", "not YAML"), ("seed=!!python/name:os.system", "tags"),
         ("seed=$(touch x)", "must be a whole number"), ("sed=3", "did you mean 'seed'?"),
         ("job_name=../x", "must be 1 to 100"), ("job_name='a\nb'", "must be 1 to 100"),

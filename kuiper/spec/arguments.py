@@ -1,0 +1,88 @@
+"""Trailing `key=value` arguments, read by Hydra's override parser."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from hydra.core.override_parser.overrides_parser import OverridesParser
+from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
+from hydra.errors import HydraException
+
+from kuiper.errors import UsageError
+from kuiper.spec import schema
+from kuiper.spec.merge import Names
+from kuiper.spec.overrides import ANY, Edit
+from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec.source import ARGUMENT, Document
+from kuiper.spec.study import MAX_CELLS
+
+
+def parse(
+    arguments: Sequence[str], multirun: bool, document: Document, folder: Path, names: Names
+) -> tuple[list[Edit], list[Override]]:
+    """Return the edits of values, and the selections of files for the defaults list. Problems go to `document`.
+
+    Raises:
+        UsageError: an argument is neither `key=value` nor `~key`.
+    """
+    parser = OverridesParser.create()
+    edits, selections = [], []
+    for text in arguments:
+        location = f"{ARGUMENT}{text if text.isprintable() else repr(text)}`"
+        if "=" not in text and not text.startswith("~"):
+            raise UsageError(f"the {location} has no '='", "give one spec, then overrides such as seed=3")
+        try:
+            override = parser.parse_override(text)
+            key = override.key_or_group
+            is_folder = key not in (*schema.SPEC, *schema.VALUES, *names) and os.path.isdir(folder / key)
+            if override.is_sweep_override():
+                _check_sweep(override, location, multirun, is_folder)
+            if is_folder:
+                selections.append(override)
+            else:
+                edits.append(_edit(override, text, location, names))
+        except InvalidSpec as error:
+            document.problems += error.problems
+        except (HydraException, ValueError, RecursionError) as error:
+            reason = str(error).partition("\n")[0] or "unexpected character"
+            remedy = "quote the value, as in \"key='a value'\", or give it as YAML with -o key=value"
+            document.problems.append(Problem(location, "", f"is not in Hydra's override syntax: {reason}", remedy))
+    return edits, selections
+
+
+def _check_sweep(override: Override, location: str, multirun: bool, is_folder: bool) -> None:
+    key, sweep = override.key_or_group, override.value()
+    if not multirun:
+        message, remedy = "has several values", f"add -m to run one job per value, or write a list: {key}=[a,b]"
+    elif is_folder or override.is_delete() or key.removeprefix("job_conf.").partition(".")[0] in schema.SPEC:
+        message, remedy = "cannot be swept: a study varies only values of job_conf", "submit once per value"
+    elif override.is_interval_sweep():
+        message, remedy = "is a continuous interval", "list the values, or write range(start,stop,step)"
+    elif isinstance(sweep, RangeSweep) and list(itertools.islice(sweep.range(), MAX_CELLS, MAX_CELLS + 1)):
+        message, remedy = f"has more than {MAX_CELLS:,} values, the limit of a study", "use a shorter range"
+    else:
+        return
+    raise InvalidSpec([Problem(location, key, message, remedy)])
+
+
+def _edit(override: Override, text: str, location: str, names: Names) -> Edit:
+    key = override.get_key_element().lstrip("+~")
+    prefix = "~" if override.is_delete() else "+" if override.is_add() else ""
+    value: Any = override.value()
+    if isinstance(value, Glob):
+        value = value.filter(list(names.get(key.removeprefix("job_conf."), ())))
+    elif override.is_sweep_override():
+        value = list(override.sweep_iterator())
+    return Edit(location, prefix, key, _plain(value) if "=" in text else ANY, override.is_sweep_override())
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {str(key): _plain(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    return value.text if isinstance(value, QuotedString) else value

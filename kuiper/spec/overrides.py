@@ -1,0 +1,141 @@
+"""Command-line edits of a spec: `-o`, `--set` and trailing arguments."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from kuiper.errors import UsageError
+from kuiper.spec import schema, source
+from kuiper.spec.merge import Names, Node, merge, name_choices, remove
+from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec.source import Document
+
+ANY = object()
+"""The value of `~key`, which deletes the key whatever it holds."""
+
+
+@dataclass(frozen=True)
+class Edit:
+    """One override. The prefix `+` adds a key, `~` deletes it, and any other sets it. A sweep has a list of values."""
+
+    location: str
+    prefix: str
+    key: str
+    value: Any
+    is_sweep: bool = False
+
+    def __post_init__(self) -> None:
+        if not self.is_sweep and not re.fullmatch(rf"{schema.IDENTIFIER}(\.{schema.IDENTIFIER})*", self.key):
+            remedy = "write -o key=value, such as -o seed=3 or -o optimizer.lr=0.1"
+            raise InvalidSpec([Problem(self.location, "", f"sets {self.key!r}, which is no key", remedy)])
+
+    @property
+    def path(self) -> tuple[str, ...]:
+        """The place in the spec: under the top-level key that it begins with, otherwise in job_conf."""
+        if self.key.partition(".")[0] in schema.SPEC and not self.key.startswith("job_conf."):
+            return tuple(self.key.split("."))
+        return "job_conf", self.key.removeprefix("job_conf.")
+
+    def invalid(self, message: str, remedy: str) -> InvalidSpec:
+        """Return an error of this edit."""
+        return InvalidSpec([Problem(self.location, ".".join(self.path), message, remedy)])
+
+
+def option(text: str) -> Edit:
+    """Read `-o key=value`, whose value is YAML."""
+    name, equals, value = text.partition("=")
+    name, location = name.strip(), f"-o {text}" if text.isprintable() else f"-o {text!r}"
+    prefix = next(prefix for prefix in ("++", "+", "~", "") if name.startswith(prefix))
+    if not equals and prefix != "~":
+        raise UsageError(f"the option {location} has no '='", "write -o key=value, such as -o seed=3")
+    return Edit(location, prefix, name.removeprefix(prefix), _yaml(value, location) if equals else ANY)
+
+
+def axis(text: str) -> Edit:
+    """Read `--set key=a,b,c`, whose values are YAML."""
+    name, _, values = text.partition("=")
+    location = f"--set {text}"
+    if not values.strip():
+        raise UsageError(f"the option {location} has no values", "write --set key=a,b,c, such as --set seed=1,2,3")
+    return Edit(location, "", name.strip(), _yaml(f"[{values}]", location), is_sweep=True)
+
+
+def _yaml(text: str, location: str) -> Any:
+    parsed = source.parse(text, location, lines=False)
+    if parsed.problems:
+        raise InvalidSpec(parsed.problems)
+    return parsed.data
+
+
+def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
+    """Apply an edit to a document.
+
+    Raises:
+        InvalidSpec: `+key` is set already, or `~key` is not.
+    """
+    is_argument = edit.location.startswith(source.ARGUMENT)
+    merges = isinstance(edit.value, dict) and (is_argument or edit.prefix == "+")
+    if (edit.prefix == "~" or (edit.is_sweep and is_argument)) and "job_conf" in document.data:
+        root = Node.of(document)
+        name_choices(root.children["job_conf"], choices())
+        document.data = root.plain(document.locations)
+    if edit.prefix == "+" and not merges:
+        for earlier in _remove(Node.of(document), edit, choices()):
+            if earlier.value is not None:
+                raise edit.invalid(f"is already set at {earlier.location}", "leave out the +, or write ++")
+    if edit.prefix == "~":
+        _delete(edit, document, choices())
+    elif edit.is_sweep:
+        _sweep(edit, document, is_argument)
+    elif merges and (group := choices().get(edit.path[-1])) and not edit.value.keys() & {*group, "_target_"}:
+        for name, value in edit.value.items():  # as dotted keys, parameters also apply to the choices of a grid
+            apply(Edit(edit.location, "", f"{edit.key}.{name}", value), document, choices)
+    elif merges:
+        new = Node.of(Document(edit.location, edit.value)).below(*edit.path)
+        enclosing = {edit.path[:end]: document.location(*edit.path[:end]) for end in range(len(edit.path))}
+        document.data = merge(Node.of(document), new, choices()).plain(document.locations)
+        document.locations.update(enclosing)
+    else:
+        document.put(edit.path, edit.value, edit.location)
+        document.flatten_job_conf()
+
+
+def _remove(root: Node, edit: Edit, names: Names) -> list[Node]:
+    """Remove the key of an edit from the spec and from its grid; return the values that it had."""
+    removed = remove(root, ".".join(edit.path), names)
+    if edit.path[:-1] == ("job_conf",) and (axes := remove(root, f"study.grid.{edit.path[1]}", names)):
+        study = root.children["study"].children
+        if not study["grid"].value and "together" not in study:
+            del root.children["study"]
+        return removed + axes
+    return removed
+
+
+def _delete(edit: Edit, document: Document, names: Names) -> None:
+    root = Node.of(document)
+    values = [node.plain({}) for node in _remove(root, edit, names)]
+    if not values:
+        raise edit.invalid("cannot be deleted: the spec does not set it", "correct the key, or leave this override out")
+    chosen = [next(iter(value)) for value in values if isinstance(value, dict) and len(value) == 1]
+    if edit.value is not ANY and edit.value not in (*values, *chosen):
+        raise edit.invalid(f"is {schema.shown(values[-1])}, not {schema.shown(edit.value)}", f"write ~{edit.key}")
+    document.forget(edit.path)
+    document.data = root.plain(document.locations)
+    document.locations[edit.path[0], f"~{edit.key}"] = edit.location  # listed in the stored spec
+
+
+def _sweep(edit: Edit, document: Document, is_argument: bool) -> None:
+    key, conf = edit.key.removeprefix("job_conf."), document.data.get("job_conf")
+    if is_argument and isinstance(conf, dict):  # replaces a list of seeds or an earlier override
+        conf.pop(key, None)
+        document.forget(("job_conf", key))
+    study = document.data.get("study") or {}
+    if isinstance(study, dict) and isinstance(study.setdefault("grid", {}), dict):  # otherwise its reader reports it
+        document.data["study"] = study
+        study["grid"][key] = edit.value
+        document.forget(("study", "grid", key))
+        document.locations["study", "grid", key] = edit.location
+        document.locations.update({("study", "grid", key, at): edit.location for at in range(len(edit.value))})

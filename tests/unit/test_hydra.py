@@ -1,0 +1,208 @@
+"""Defaults lists, Hydra's override syntax, sweeps, and use inside a Hydra application."""
+
+import json
+import os
+from pathlib import Path
+
+import hydra
+import pytest
+from hydra.core.config_store import ConfigStore
+from omegaconf import OmegaConf
+from typer.testing import CliRunner
+
+from kuiper.cli.app import app
+from kuiper.config import tree
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.spec.schema import InvalidSpec
+
+BASE = """job_name: j
+mode: simulate
+job_conf:
+  algorithm: parameter_server
+  model: mlp
+  dataset: digits
+  num_workers: 10
+  steps: 5
+"""
+ADAM = "optimizer: {adam: {lr: 0.5, weight_decay: 0.25}}"
+INLINE = "optimizer: {_target_: torch.optim.SGD, lr: 0.5, momentum: 0.9}"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    write("base.yml", BASE)
+
+
+def write(name, text):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_text(text)
+    return name
+
+
+def spec(settings, name="conf.yml"):
+    return write(name, BASE + "".join(f"  {line}\n" for line in settings.split("; ")))
+
+
+def conf(path, *arguments, **options):
+    return compose(load(path, arguments=arguments, **options))["conf"]
+
+
+def problems(path, *arguments, **options):
+    with pytest.raises(InvalidSpec) as caught:
+        for job in load(path, arguments=arguments, **options).each():
+            compose(job)
+    return caught.value.problems
+
+
+@pytest.mark.parametrize("defaults, arguments", [
+    ("[base, a, _self_]", []), ("[_self_, base, a]", []), ("[base, a, _self_, {size: big}]", []),
+    ("[base, {size: big}, _self_]", ["size=small"]), ("[base, _self_]", ["+size=big"]),
+    ("[base, {size: big}, _self_]", ["~size"]), ("[base, b, _self_, {override size: small}]", []),
+    ("[base, {optional size: absent}, part@job_conf, _self_]", []),
+    ("[base, a, _self_]", ["~job_conf.seed", "+job_conf.f=1", "++job_conf.steps=9", "job_conf={batch_size:3}"]),
+])
+def test_a_spec_is_what_hydra_composes_from_the_same_files(defaults, arguments, tmp_path):
+    os.rename("base.yml", "base.yaml")
+    write("a.yaml", "job_conf: {seed: 2, batch_size: 2}\nlimits: {grace: 3}")
+    write("b.yaml", "defaults: [a, {size: big}]")
+    write("part.yaml", "batch_size: 7")
+    write("size/big.yaml", "# @package _global_\njob_conf: {num_workers: 99, seed: 4}")
+    write("size/small.yaml", "# @package job_conf\nnum_workers: 3")
+    write("conf.yaml", f"defaults: {defaults}\njob_conf: {{seed: 3}}\nlimits: {{duration: 60}}")
+    with hydra.initialize_config_dir(str(tmp_path), version_base="1.3"):
+        expected = OmegaConf.to_container(hydra.compose("conf", arguments))
+    assert load("conf.yaml", arguments=arguments).document.data == expected
+
+
+@pytest.mark.parametrize("parent, child, flat", [
+    (ADAM, "optimizer: {lr: 2}", ADAM.replace("0.5", "2")),
+    (ADAM, "optimizer: {adam: {lr: 2}}", ADAM.replace("0.5", "2")),
+    (ADAM, "optimizer.lr: 2", ADAM.replace("0.5", "2")),
+    (ADAM, "optimizer.adam.lr: 2", ADAM.replace("0.5", "2")),
+    (ADAM, "optimizer: adam", ADAM),
+    (ADAM, "optimizer: {sgd: {lr: 2}}", "optimizer.lr: 2"),
+    (ADAM, INLINE, INLINE),
+    ("optimizer: adam; optimizer.lr: 2", "optimizer: sgd", ""),
+    ("optimizer: adam; optimizer.adam.lr: 2", "optimizer: {lr: 3}", "optimizer: {adam: {lr: 3}}"),
+    ("optimizer.adam.lr: 2", "optimizer.lr: 3", "optimizer: {adam: {lr: 3}}"),
+    ("optimizer.adam.lr: 2", "optimizer: sgd", ""),
+    ("optimizer: {lr: 2}", "optimizer: adam", "optimizer: {adam: {lr: 2}}"),
+    ("optimizer: {lr: 2}", "optimizer.lr: 3", "optimizer.lr: 3"),
+    (INLINE, "optimizer: {lr: 2}", INLINE.replace("0.5", "2")),
+    (INLINE, "optimizer: {_target_: torch.optim.Adam}", "optimizer: {_target_: torch.optim.Adam}"),
+    ("aggregator: {ctma: {base: {krum: {}}}}", "aggregator: {base: {rfa: {}}}", "aggregator: {ctma: {base: rfa}}"),
+    ("aggregator: median", "aggregator: null", ""),
+    ("pre_aggregator: [nnm]", "pre_aggregator: [arc]", "pre_aggregator: [arc]"),
+    ("seed: ${steps}", "steps: 5", "seed: 5"),
+])
+def test_inherited_choices_equal_a_flat_spec_and_the_stored_spec_stands_alone(parent, child, flat):
+    spec(parent, "parent.yml")
+    write("conf.yml", f"defaults: [parent]\njob_conf:\n  {child}")
+    stored = write("run/spec.yml", load("conf.yml").document.with_options())
+    assert conf("conf.yml") == conf(spec(flat, "flat.yml")) == conf(stored)
+
+
+def test_a_defaults_list_chooses_groups_and_leaves_shell_text_alone():
+    write("hosts/lab.yml", "exp_path: /x/${USER}\nsetup_commands: ['echo ${A:+:$A} ${#B[@]}', '???']")
+    write("sub/conf.yml", "defaults: [../base, ../hosts/lab.yml, optimizer: adam]\njob_conf: {optimizer: {lr: 2}}")
+    loaded = load("sub/conf.yml")
+    assert (loaded.exp_path, loaded.setup_commands) == ("/x/${USER}", ["echo ${A:+:$A} ${#B[@]}", "???"])
+    assert conf("sub/conf.yml") == conf(spec("optimizer: {adam: {lr: 2}}"))
+
+
+def test_all_problems_name_the_file_and_line_of_their_value():
+    spec("seed: x; optimizer:;   sgd:;     lr: -1; batch_size: 0", "parent.yml")
+    write("conf.yml", "defaults: [parent]\nlimit: 3\njob_conf:\n  batch_size: 1\n  optimizer: {momentum: x}")
+    assert {one.key: one.location for one in problems("conf.yml", "threads=0")} == {
+        "job_conf.seed": "parent.yml:9", "job_conf.optimizer.lr": "parent.yml:12", "limit": "conf.yml:2",
+        "job_conf.optimizer.momentum": "conf.yml:5", "job_conf.threads": "argument `threads=0`",
+    }
+
+
+@pytest.mark.parametrize("defaults, location, text", [
+    ("\n- base\n- bsae", "conf.yml:3", "did you mean 'base'"), ("[parent]", "parent.yml:2", "'absent'"),
+    ("[aggregator: medain]", "conf.yml:1", "did you mean 'median'"), ("base", "conf.yml:1", "must be a list"),
+    ("[conf]", "conf.yml:1", "includes itself"), ("[3]", "conf.yml:1", "does not compose"),
+    ("[_self_, _self_]", "conf.yml:1", "_self_"), ("['${x']", "conf.yml:1", "does not compose"),
+    ("[list]", "list.yml:1", "mapping"), ("[{model: {mlp: {}}}]", "conf.yml:1", "does not compose"),
+    ("[{aggregator: [median, krum]}]", "conf.yml:1", "several choices"),
+])
+def test_a_wrong_defaults_list(defaults, location, text):
+    write("parent.yml", "\ndefaults: [absent]")
+    write("list.yml", "[1]")
+    [problem] = problems(write("conf.yml", f"defaults: {defaults}"))
+    assert problem.location == location and text in str(problem)
+
+
+@pytest.mark.parametrize("override, flat", [
+    ("+seed=3", f"{ADAM}; seed: 3"), ("++optimizer.lr=2", ADAM.replace("0.5", "2")), ("~optimizer", ""),
+    ("~optimizer=adam", ""), ("~optimizer.weight_decay=0.25", "optimizer: {adam: {lr: 0.5}}"), ("optimizer=sgd", ""),
+    ("+optimizer={lr: 2}", ADAM.replace("0.5", "2")), ("+optimizer={adam: {lr: 2}}", ADAM.replace("0.5", "2")),
+    ("seed=${steps}", f"{ADAM}; seed: 5"), ("model.hidden=[3,4]", f"{ADAM}; model.hidden: [3, 4]"),
+])
+def test_an_override_as_argument_or_option(override, flat):
+    assert conf(spec(ADAM), override) == conf("conf.yml", overrides=[override]) == conf(spec(flat, "flat.yml"))
+    assert override in load("conf.yml", arguments=[override]).document.with_options()
+
+
+@pytest.mark.parametrize("argument, multirun, text", [
+    ("+optimizer.lr=1", False, "already set at conf.yml:9"), ("~seed", False, "does not set it"),
+    ("~steps=6", False, "is 5, not 6"), ("+sed=1", False, "did you mean 'seed'"), ("seed=1,2", False, "add -m"),
+    ("seed=[1", False, "syntax"), ("seed=range(1,3,0)", True, "syntax"), ("seed=interval(0,1)", True, "continuous"),
+    ("seed=shuffle(range(1000000000000))", True, "10,000"), ("job_name=a,b", True, "cannot be swept"),
+    ("steps=1,0", True, "job_conf.steps"), ("seed=range(0)", True, "list of values"), ("model@x=mlp", False, "no key"),
+])
+def test_a_wrong_argument(argument, multirun, text):
+    [problem] = problems(spec(ADAM), argument, multirun=multirun)
+    assert argument in problem.location and text in str(problem)
+
+
+@pytest.mark.parametrize("rate", ["optimizer.lr=2", "optimizer={lr:2}"])
+def test_a_multirun_is_a_study(rate):
+    arguments = ["seed=range(1,4,2)", "optimizer='sgd',adam", rate, "aggregator=glob(*krum)"]
+    jobs = [compose(job)["conf"] for job in load(spec("seed: [7, 8]"), arguments=arguments, multirun=True).each()]
+    assert [(job["optimizer"]["_name_"], job["optimizer"]["lr"], job["aggregator"]["_name_"], job["seed"]) for job in jobs] == [
+        (optimizer, 2, rule, seed) for optimizer in ("sgd", "adam") for rule in ("krum", "multi_krum") for seed in (1, 3)
+    ]
+
+
+@pytest.mark.parametrize("setting, name", [("optimizer: {lr: 9}", "sgd"), ("optimizer.adam.lr: 9", "adam")])
+def test_a_sweep_of_the_only_parameter_keeps_the_choice(setting, name):
+    jobs = load(spec(setting), arguments=["optimizer.lr=1,2"], multirun=True).each()
+    optimizers = [compose(job)["conf"]["optimizer"] for job in jobs]
+    assert [(one["_name_"], one["lr"]) for one in optimizers] == [(name, 1), (name, 2)]
+
+
+@pytest.mark.parametrize("command", ["check", "plan", "submit", "doctor", "trust"])
+def test_every_command_with_overrides_takes_arguments(command):
+    result = CliRunner().invoke(app, [command, "base.yml", "-m", "seed=1,2", "~f", "--json"])
+    shown = json.loads(result.stdout)["problems"] if command == "check" else map(vars, result.exception.problems)
+    assert [problem["key"] for problem in shown] == ["job_conf.f"]
+
+
+def test_the_cache_follows_the_content_of_inherited_group_files():
+    write("groups/optimizer/mine.yaml", "defaults: [parent, _self_]")
+    for value in (1, 2):
+        os.utime(write("groups/optimizer/parent.yaml", f"defaults: [sgd, _self_]\nlr: {value}.0"), (0, 0))
+        os.utime(write("groups/pre_aggregator/mine.yaml", f"defaults: [bucketing, _self_]\ns: {value}"), (0, 0))
+        assert conf("base.yml", "optimizer=mine", "optimizer.lr=9")["optimizer"]["lr"] == 9
+        found = conf("base.yml", "optimizer=mine", "pre_aggregator=mine")
+        assert found["optimizer"]["lr"] == found["pre_aggregator"][0]["s"] == value
+    os.remove("groups/optimizer/parent.yaml")
+    assert "does not compose" in problems("base.yml", "optimizer=mine")[0].message
+
+
+def test_inside_a_hydra_application(tmp_path, monkeypatch):
+    write("groups/optimizer/mine.yaml", "defaults: [sgd, _self_]\nmomentum: 0.5")
+    write("app/main.yaml", "rate: 2\njob:\n  optimizer: mine\n  optimizer.lr: ${rate}\n  seed: \\${steps}")
+    expected = conf(spec("optimizer: {mine: {lr: 2}}; seed: 5"))
+    store = ConfigStore.instance()
+    monkeypatch.setattr(store, "repo", dict(store.repo))
+    store.store("config", {"theirs": 1})
+    tree._composition.cache_clear()
+    with hydra.initialize_config_dir(str(tmp_path / "app"), version_base="1.3"):
+        assert conf({"defaults": ["base"], "job_conf": hydra.compose("main").job}) == expected
+        assert problems(hydra.compose("main", ["~rate"]))[0].key == "job.optimizer.lr"
