@@ -21,6 +21,15 @@ def find(parts: list[str], folder: Path) -> tuple[Path | None, list[str]]:
     Args:
         folder: of the spec, whose modules come after those that are installed.
     """
+    return _find_built_in(*parts) if parts[0] == "kuiper" else _find(parts, folder)
+
+
+@cache  # every job of a study has a dozen built-in targets
+def _find_built_in(*parts: str) -> tuple[Path | None, list[str]]:
+    return _find(list(parts), _KUIPER.parent)
+
+
+def _find(parts: list[str], folder: Path) -> tuple[Path | None, list[str]]:
     try:
         found = importlib.util.find_spec(parts[0])  # of a top-level name: imports nothing
     except ValueError:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterable, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -68,13 +69,17 @@ def refusal(
     return (f"is {target!r}, {message}", remedy) if message else ("", "")
 
 
-def _defined(module: ast.Module, name: str, call: Call | None) -> tuple[str, str]:
-    definitions = [
+@cache
+def _definitions(module: ast.Module, name: str) -> list[ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef]:
+    return [
         node
         for node in modules.statements(module.body)
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) and node.name == name
     ]
-    if definitions:
+
+
+def _defined(module: ast.Module, name: str, call: Call | None) -> tuple[str, str]:
+    if definitions := _definitions(module, name):
         return _accepts(definitions[-1], call)
     names = modules.names(module)
     if name in names or "*" in names:
