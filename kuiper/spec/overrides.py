@@ -97,7 +97,7 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
         new = Node.of(Document(edit.location, edit.value)).below(*edit.path)
         enclosing = {edit.path[:end]: document.location(*edit.path[:end]) for end in range(len(edit.path))}
         document.data = merge(Node.of(document), new, choices()).plain(document.locations)
-        document.locations.update(enclosing)
+        document.locations.update(enclosing.items())
     else:
         document.put(edit.path, edit.value, edit.location)
         document.flatten_job_conf()
