@@ -75,13 +75,13 @@ class Submitted:
             stop_all(self._jobs)
 
     def _observe(self) -> list[JobStatus]:
-        from kuiper.cluster.runs.ledger import observe
+        from kuiper.cluster.watch import observe
 
         return observe(self._jobs)
 
     def _follow(self) -> Runs:
         """Show the jobs until they have ended; an interrupt stops all."""
-        from kuiper.cli import cells, follow, notebook, output
+        from kuiper.display import cells, follow, notebook, output
 
         display = output.console(stderr=True)
         try:

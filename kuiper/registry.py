@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.errors import SpecError, TooManyByzantine
-from kuiper.yaml_text import parse
+from kuiper.files.yaml_text import parse
 
 GROUPS = Path(__file__).parent / "config" / "groups"
 SERVERS = ("num_servers", "num_byzantine_servers", "f_servers", "byzantine_servers", "server_attack")

@@ -19,10 +19,10 @@ from typing import Any
 
 from kuiper.compat import formats
 from kuiper.errors import KuiperError, RecordError
-from kuiper.pool import Pool
+from kuiper.files.yaml_text import parse
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger
-from kuiper.yaml_text import parse
+from kuiper.runtime.pool import Pool
 
 LOCAL = "127.0.0.1"
 
@@ -74,7 +74,7 @@ def main() -> int:
     name = config["processes"][rank]["name"]
     folder = run_dir / name
     if sys.argv[-1] == "ended":
-        from kuiper.process import report_failure
+        from kuiper.runtime.process import report_failure
 
         try:
             report_failure(config, run_dir, rank)
@@ -90,7 +90,7 @@ def main() -> int:
             write_json(folder / "endpoint.json", {"host": host, "port": port, **placed})
         count = config["conf"]["pool"]
         pool = Pool(run_dir, rank, count) if count else None
-        from kuiper.process import Process
+        from kuiper.runtime.process import Process
 
         logging.getLogger("kuiper").addHandler(bunyan_handler(name, sys.stderr))
         attempt = int(os.environ.get("KUIPER_ATTEMPT", "0"))

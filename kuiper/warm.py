@@ -14,8 +14,8 @@ from typing import Any
 import torch
 
 from kuiper.data import kept
-from kuiper.process import Process
 from kuiper.run import read_config
+from kuiper.runtime.process import Process
 
 STEPS = 2
 DRIVER = "/proc/driver/nvidia"

@@ -112,7 +112,7 @@ def emulated_gpu() -> Iterator[None]:
             run(thread)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("kuiper.process.device_of", lambda *_: "cuda")
+        patch.setattr("kuiper.runtime.process.device_of", lambda *_: "cuda")
         patch.setattr(threading.Thread, "_bootstrap_inner", run_under_rules)  # subclasses replace `run`
         patch.setattr(torch.autocast, "__init__", lambda self, device_type, *args, **more: autocast(self, "cpu", *args, **more))
         patch.setattr(torch.cuda, "get_device_name", lambda: "emulated")

@@ -56,7 +56,7 @@ def _run(conf: dict[str, Any], folder: Path, started: float) -> dict[str, Any]:
 
     from kuiper.config.compose import compose
     from kuiper.config.load import load
-    from kuiper.process import Process
+    from kuiper.runtime.process import Process
 
     (folder / "conf.yml").write_text(yaml.safe_dump({"job_name": "data", "mode": "simulate", "job_conf": conf}))
     config = compose(load(folder / "conf.yml", [], simulate=True), simulate=True)

@@ -18,7 +18,7 @@ from kuiper import random
 from kuiper.config.compose import compose
 from kuiper.config.instantiate import factory
 from kuiper.config.load import load
-from kuiper.process import Process
+from kuiper.runtime.process import Process
 
 WARM_UP = 3
 MODELS = {"mnist_cnn": ((28, 28), 64), "preact_resnet18": ((3, 32, 32), 32)}

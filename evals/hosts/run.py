@@ -19,8 +19,8 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster import watch
 from kuiper.cluster.hosts import ssh_config, transport
-from kuiper.cluster.runs import ledger
 from kuiper.cluster.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
@@ -94,7 +94,7 @@ def measure(conf: str) -> None:
 
     job = submit_idle(Path(conf), progress=progress)
     ended("submit")
-    ledger.observe([job], detailed=True)
+    watch.observe([job], detailed=True)
     ended("status")
     assert stop(job, grace=5).state == "STOPPED"
     ended("stop")

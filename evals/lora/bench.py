@@ -20,10 +20,10 @@ import torch
 
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.files.user_paths import data_folder
 from kuiper.models.pretrained.checkpoint import library, quiet
-from kuiper.process import Process
 from kuiper.record.metrics import read_metrics
-from kuiper.user_paths import data_folder
+from kuiper.runtime.process import Process
 
 HERE = Path(__file__).resolve().parent
 SPEC = HERE.parents[1] / "configs" / "banking77_lora.yml"

@@ -28,7 +28,7 @@ STEPS, WARM_UP = 5, 1
 def simulate(method: str, graph: str, nodes: int) -> dict[str, float]:
     """Run a simulation in this process; return CPU seconds to the first step and of a step, and the most bytes held."""
     import kuiper
-    from kuiper.process import Process
+    from kuiper.runtime.process import Process
 
     conf = {
         "algorithm": {method: {"evaluated_peers": 10}}, "topology": graph, "num_workers": nodes, "steps": STEPS,

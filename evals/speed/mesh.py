@@ -29,7 +29,7 @@ import torch
 from mesh_report import TRANSPORTS, Load, Measured, draw, report, table
 
 from kuiper.attacks.adversary import Adversary
-from kuiper.certificates import issue
+from kuiper.identity.certificates import issue
 from kuiper.link import Link
 from kuiper.link.build import network_link
 from kuiper.link.clock import WallClock

@@ -29,7 +29,7 @@ ROUNDS = 6
 def run(clients: int) -> None:
     """Simulate some rounds, and print the MiB that this process took at most, and the least milliseconds of a round."""
     from kuiper.algorithms.federated import FedAvg
-    from kuiper.process import Process
+    from kuiper.runtime.process import Process
 
     ends: list[float] = []
     record = FedAvg.record_model

@@ -9,8 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from kuiper.cluster import launch
-from kuiper.cluster.runs import ledger
+from kuiper.cluster import launch, watch
 from kuiper.cluster.stop import stop_all
 from kuiper.config.load import load
 
@@ -29,12 +28,12 @@ def main(cells: int = 200) -> None:
         jobs = launch.submit(spec, simulate=True)
         submitted = time.perf_counter() - began
         try:
-            while not all(status.state.final for status in ledger.observe(jobs[-2 * cores :])):
+            while not all(status.state.final for status in watch.observe(jobs[-2 * cores :])):
                 time.sleep(0.1)
             whole = time.perf_counter() - began
         finally:
             stop_all(jobs, grace=0)
-        states = {status.state.value for status in ledger.observe(jobs)}
+        states = {status.state.value for status in watch.observe(jobs)}
         assert states == {"SUCCEEDED"}, states
         steps = sum(steps_of(job.run_dir / "ps" / "metrics.jsonl") for job in jobs)
     ideal = steps / cores

@@ -30,7 +30,7 @@ LIMIT = 100
 def run(clients: int, sums: bool) -> None:
     """Simulate two rounds, and print the MiB that this process took at most."""
     from kuiper.algorithms.federated import FedAvg
-    from kuiper.process import Process
+    from kuiper.runtime.process import Process
 
     if not sums:
         FedAvg.sums = False  # type: ignore[assignment]

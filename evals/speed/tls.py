@@ -25,7 +25,7 @@ from typing import NamedTuple
 import numpy as np
 
 from evals.speed.peers import machine
-from kuiper.certificates import issue
+from kuiper.identity.certificates import issue
 from kuiper.link.transport.mesh import tls
 from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS, tune
 from kuiper.link.transport.mesh.receive import receive_function

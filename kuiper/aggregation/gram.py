@@ -23,7 +23,7 @@ from kuiper.aggregation._blas import on_one_thread
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import non_finite_rows, refuse_beyond
 from kuiper.aggregation._order import statistic
-from kuiper.arguments import as_count, as_rows
+from kuiper.aggregation.arguments import as_count, as_rows
 
 Weights = np.ndarray
 """float64: (m,) of a rule whose result is the weighted mean, (1, m) of one whose result is the weighted sum;

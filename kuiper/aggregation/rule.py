@@ -12,8 +12,8 @@ import numpy as np
 from torch import Tensor
 
 from kuiper import random, registry
+from kuiper.aggregation.arguments import as_count, as_returned, as_rows
 from kuiper.aggregation.gram import GramView, RuleFunction, apply, unwrapped
-from kuiper.arguments import as_count, as_returned, as_rows
 from kuiper.errors import SpecError
 from kuiper.registry import Conf
 

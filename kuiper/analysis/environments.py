@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kuiper.environment import drift
+from kuiper.identity.environment import drift
 
 
 def environment_notes(environments: Sequence[Mapping[str, Any]]) -> list[str]:

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from kuiper.code_digest import changes
 from kuiper.compat import formats
+from kuiper.identity.code_digest import changes
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.score import Score
 

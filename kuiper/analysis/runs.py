@@ -20,10 +20,10 @@ from kuiper.analysis.measures import Series, series, traffic
 from kuiper.compat import formats
 from kuiper.compat.names import keeps_old_names
 from kuiper.errors import RecordError, UsageError
+from kuiper.files.yaml_text import parse
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.score import ACCURACY, Score
-from kuiper.yaml_text import parse
 
 if TYPE_CHECKING:
     from torch import nn
@@ -106,12 +106,12 @@ class Run:
         return tuple(index for index, step in enumerate(self.rounds) if self.diverged is None or step < self.diverged)
 
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
-        """Build the model that the run has saved, with its weights, in evaluation mode; see `kuiper.learner.saved`.
+        """Build the model that the run has saved, with its weights, in evaluation mode; see `saved_model.load`.
 
         Raises:
             RecordError: the run has saved none.
         """
-        from kuiper.learner.saved import load  # which brings torch
+        from kuiper.analysis.saved_model import load  # which brings torch
 
         return load(self.folder if self.folder.is_dir() else self.folder.parent, allow)
 

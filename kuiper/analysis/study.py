@@ -249,7 +249,8 @@ def _observed(name: str) -> tuple[list[Job], list[str]]:
         UnknownJob: there is none.
         RecordError: the results of one are on another host.
     """
-    from kuiper.cluster.runs.ledger import find, observe
+    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch import observe
 
     jobs = find(name)
     statuses = observe(jobs)

@@ -19,7 +19,7 @@ import torch
 
 from kuiper import random
 from kuiper.aggregation import kernels
-from kuiper.arguments import as_returned
+from kuiper.aggregation.arguments import as_returned
 from kuiper.roles import SERVER
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 from kuiper import registry
-from kuiper.arguments import as_count, as_rows
+from kuiper.aggregation.arguments import as_count, as_rows
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import SpecError
 

@@ -7,7 +7,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.cli.choices import choices
 from kuiper.cli.options import AsJson
-from kuiper.cli.output import print_json
+from kuiper.display.output import print_json
 
 RULES = ("aggregator", "pre_aggregator")
 

@@ -40,7 +40,6 @@ from kuiper.cli import (
     wait,
 )
 from kuiper.cli import list as list_verb
-from kuiper.cli.called import as_called, program
 from kuiper.cli.options import (
     Arguments,
     AsJson,
@@ -53,7 +52,8 @@ from kuiper.cli.options import (
     Verbose,
     Workers,
 )
-from kuiper.cli.output import error_json, note, print_json
+from kuiper.display.called import as_called, program
+from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper.cli.called import as_called
-from kuiper.cli.output import error_json, note, print_json
+from kuiper.display.called import as_called
+from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError
 from kuiper.files.messages import warnings_to
 

@@ -10,9 +10,9 @@ from typing import Annotated, Any
 import typer
 
 from kuiper import registry
-from kuiper.cli.called import as_called
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.config import metadata
+from kuiper.display.called import as_called
 from kuiper.spec import schema
 
 
@@ -34,7 +34,7 @@ def choices(
 
     With GROUP, list the choices of that group with their parameters and sources.
     """
-    from kuiper.cli.output import print_json
+    from kuiper.display.output import print_json
     from kuiper.errors import UsageError
 
     if markdown and as_json:

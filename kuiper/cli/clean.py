@@ -39,9 +39,9 @@ def clean(
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.
     """
-    from kuiper.cli.output import fail, note, print_json
     from kuiper.cluster.clean import find_removable, remove
     from kuiper.cluster.runs.paths import absolute
+    from kuiper.display.output import fail, note, print_json
     from kuiper.errors import PartlyDone, UsageError
     from kuiper.spec.schema import seconds
 
@@ -79,7 +79,7 @@ def clean(
 
 
 def _text(found: Removable) -> Iterator[str]:
-    from kuiper.cli.output import span
+    from kuiper.display.output import span
 
     for leftover in found.leftovers:
         pids = ", ".join(map(str, leftover.pids))

@@ -10,10 +10,10 @@ def collect(job: JobKey, as_json: AsJson = False, quiet: Quiet = False, verbose:
 
     training_perf, logs and metrics are verified after the copy. The command is safe to repeat.
     """
-    from kuiper.cli.cells import is_study
-    from kuiper.cli.output import fail, print_json, short
     from kuiper.cluster.collect import collect as collect_job
     from kuiper.cluster.runs.ledger import find
+    from kuiper.display.cells import is_study
+    from kuiper.display.output import fail, print_json, short
     from kuiper.errors import KuiperError, PartlyDone
     from kuiper.record.perf import load_perf
 

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from kuiper.cli.called import as_called
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
+from kuiper.display.called import as_called
 
 COLOURS = {"ok": "green", "warning": "yellow", "wrong": "red"}
 
@@ -31,9 +31,9 @@ def doctor(
 
     The checks cover host key, login, Python, torch, GPUs, disk space, clock, dataset, ports and leftover processes.
     """
-    from kuiper.cli.output import console, note, print_json
     from kuiper.cluster.doctor import examine
     from kuiper.config.load import load
+    from kuiper.display.output import console, note, print_json
     from kuiper.errors import HostError
 
     findings = examine(

@@ -33,8 +33,8 @@ def download(
     Downloads are verified by checksum, and a dataset that is already present is kept. The command prints the dataset's
     folder. It downloads to this machine only; `download: true` in a spec's image dataset makes each host fetch a copy.
     """
-    from kuiper.cli.output import note, print_json
-    from kuiper.user_paths import data_folder, expanded
+    from kuiper.display.output import note, print_json
+    from kuiper.files.user_paths import data_folder, expanded
 
     if mirror and not mirror.startswith(("http://", "https://")):
         raise UsageError(f"--mirror is {mirror!r}", "give a URL that starts with https:// or http://")

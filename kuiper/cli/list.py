@@ -20,7 +20,10 @@ def list_jobs(
 
     -q prints only run ids.
     """
-    from kuiper.cli.output import (
+    from kuiper.cluster.resume import unit_of
+    from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
+    from kuiper.cluster.watch import observe
+    from kuiper.display.output import (
         COLOURS,
         age,
         console,
@@ -31,8 +34,6 @@ def list_jobs(
         print_json,
         score_text,
     )
-    from kuiper.cluster.resume import unit_of
-    from kuiper.cluster.runs.ledger import damage_of, damaged, jobs, observe
 
     known = jobs()
     seen = (known if every else known[-limit:])[::-1]
@@ -52,7 +53,7 @@ def list_jobs(
         return
     from rich.text import Text
 
-    from kuiper.cli.fitted_table import FittedTable
+    from kuiper.display.fitted_table import FittedTable
 
     table = FittedTable(box=None, pad_edge=False)
     for column in ("job", "run id", "state", "submitted", "mode", "score"):

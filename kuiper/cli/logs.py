@@ -46,12 +46,13 @@ def logs(
     after a start. "other" is the remainder, which for a worker includes waiting for the next model. With --json it
     prints one object per process.
     """
-    from kuiper.cli.notices import HostNotices, leave
-    from kuiper.cli.output import fail, note
     from kuiper.cli.phases import show_phases
     from kuiper.cluster.excerpts import ErrorExcerpts, merged_errors
     from kuiper.cluster.logs import merge_new, read_new, readers
-    from kuiper.cluster.runs.ledger import find, observe
+    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch import observe
+    from kuiper.display.notices import HostNotices, leave
+    from kuiper.display.output import fail, note
     from kuiper.errors import PartlyDone, UsageError
 
     found = find(job)
@@ -112,8 +113,8 @@ def logs(
 
 def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool) -> Callable[[Line], None]:
     """Return a function that prints a line, with its process where that is asked for."""
-    from kuiper.cli.called import as_called
-    from kuiper.cli.output import print_json
+    from kuiper.display.called import as_called
+    from kuiper.display.output import print_json
 
     def named(source: Reader | Line) -> str:
         return f"{source.job.job_name} {source.process}" if several else source.process
@@ -147,7 +148,7 @@ def _separator(as_json: bool) -> Callable[[], None]:
 
 def _say_gaps(sources: Sequence[Reader]) -> None:
     """Note lines that were lost."""
-    from kuiper.cli.output import note
+    from kuiper.display.output import note
 
     for source in sources:
         if source.gaps:

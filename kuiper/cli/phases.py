@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from kuiper.phases import OTHER
+from kuiper.files.phases import OTHER
 
 if TYPE_CHECKING:
     from rich.table import Table
 
     from kuiper.cluster.phases import ProcessTimes
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.phases import StepTime
+    from kuiper.files.phases import StepTime
 
 ORDER = ("compute", "communicate", "wait", "aggregate", "evaluate", OTHER)
 """Of the columns: the way of a row, then what is left."""
@@ -26,8 +26,8 @@ def show_phases(jobs: Sequence[Job], rank: int | None, as_json: bool) -> None:
     Raises:
         PartlyDone: a host cannot be reached; the others are shown.
     """
-    from kuiper.cli.output import console, fail, note, print_json
     from kuiper.cluster.phases import read_times
+    from kuiper.display.output import console, fail, note, print_json
     from kuiper.errors import PartlyDone
 
     found = read_times(jobs, rank)
@@ -62,7 +62,7 @@ def phases_json(times: ProcessTimes) -> dict[str, Any]:
 
 def phases_table(times: Sequence[ProcessTimes], several: bool) -> Table:
     """Return a table with a row for each process that has times: mean of each phase in a step, and its share."""
-    from kuiper.cli.fitted_table import FittedTable
+    from kuiper.display.fitted_table import FittedTable
 
     table = FittedTable(box=None, pad_edge=False)
     table.add_column("process", overflow="fold")

@@ -55,9 +55,9 @@ def plan(
 
     Secrets are shown by name, never by value. -q omits files and environment variables.
     """
-    from kuiper.cli.output import note, print_json
     from kuiper.cluster import plan as planned
     from kuiper.config.load import load
+    from kuiper.display.output import note, print_json
 
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
@@ -95,11 +95,11 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, A
 
 def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
     """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
-    from kuiper.cli.fitted_table import FittedTable
-    from kuiper.cli.output import console
     from kuiper.cluster.already_done import Need
     from kuiper.cluster.runs.paths import absolute
     from kuiper.cluster.runs.studies import left_grid, of_spec
+    from kuiper.display.fitted_table import FittedTable
+    from kuiper.display.output import console
 
     counts = Counter(job["need"] for job in jobs)
     print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))

@@ -74,8 +74,9 @@ def plot(
     from kuiper.analysis.runs import X, load_runs
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
-    from kuiper.cli.output import fail, note, print_json
-    from kuiper.cluster.runs.ledger import find, observe
+    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch import observe
+    from kuiper.display.output import fail, note, print_json
 
     if output is not None:
         check_output(output)
@@ -165,7 +166,7 @@ def _with_evaluation(
     found: Sequence[Sequence[Job]], seen: Mapping[Path, JobStatus]
 ) -> tuple[list[Path], list[KuiperError]]:
     """Run directories with an evaluation, each once; and of each key that has none, why."""
-    from kuiper.cli.output import note
+    from kuiper.display.output import note
 
     run_dirs: dict[Path, None] = {}
     missing = []
@@ -211,8 +212,8 @@ def _all_empty(missing: Sequence[KuiperError]) -> KuiperError:
 
 def print_table(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print the rows of `kuiper.analysis.compare` as a table."""
-    from kuiper.cli.fitted_table import FittedTable
-    from kuiper.cli.output import console
+    from kuiper.display.fitted_table import FittedTable
+    from kuiper.display.output import console
 
     table = FittedTable(box=None, pad_edge=False)
     score = Score.of(rows[0])

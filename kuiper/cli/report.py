@@ -58,9 +58,9 @@ def report(
     from kuiper.analysis.report.content import compose
     from kuiper.analysis.report.write import FORMATS, write, write_data
     from kuiper.analysis.tuning import load_chosen
-    from kuiper.cli.called import program
-    from kuiper.cli.output import print_json
     from kuiper.cli.plot import parse_target
+    from kuiper.display.called import program
+    from kuiper.display.output import print_json
 
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "html")  # type: ignore[assignment]

@@ -16,12 +16,12 @@ def resume(
 
     The job keeps its run directory. It restarts from the newest checkpoint that all its processes have.
     """
-    from kuiper.cli.log_warnings import LogWarnings
-    from kuiper.cli.progress import progress
     from kuiper.cli.submit import show
     from kuiper.cluster.balance import Balancer
     from kuiper.cluster.resume import resume as resume_job
     from kuiper.cluster.runs.ledger import find
+    from kuiper.display.log_warnings import LogWarnings
+    from kuiper.display.progress import progress
 
     found = find(job)
     warnings = {one.run_id: LogWarnings(one).skip() for one in found} if follow else {}

@@ -16,10 +16,10 @@ def retry(
 
     The new run has the same configuration, hosts and code. To continue from a checkpoint, use `resume`.
     """
-    from kuiper.cli.progress import progress
     from kuiper.cli.submit import show
     from kuiper.cluster.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
+    from kuiper.display.progress import progress
 
     with progress(hidden=quiet or as_json, brief=follow) as display:
         retried = retry_jobs(find(job), display)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kuiper.cli.called import as_called
 from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose, job_names
+from kuiper.display.called import as_called
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
@@ -36,9 +36,10 @@ def show(
     to see another.
     """
     from kuiper.analysis.overview import differences, overview
-    from kuiper.cli.output import note, print_json
     from kuiper.cluster.resume import config_of
-    from kuiper.cluster.runs.ledger import find, observe
+    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch import observe
+    from kuiper.display.output import note, print_json
     from kuiper.spec.hostnames import LOCAL
 
     found = [find(key)[0] for key in (job, other) if key is not None]

@@ -35,10 +35,11 @@ def status(
 
     For a study, the output counts the jobs in each state and lists those that are running or have failed.
     """
-    from kuiper.cli.notices import leave, unreached
-    from kuiper.cli.output import console, fail, print_json, status_json
     from kuiper.cluster.balance import Balancer
-    from kuiper.cluster.runs.ledger import find, observe
+    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch import observe
+    from kuiper.display.notices import leave, unreached
+    from kuiper.display.output import console, fail, print_json, status_json
     from kuiper.errors import PartlyDone
 
     found, balancer = find(job), Balancer()
@@ -83,7 +84,7 @@ def _watch(jobs: Sequence[Job], seen: Sequence[JobStatus], console: Console, bal
 def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
     from rich.console import Group
 
-    from kuiper.cli import cells
+    from kuiper.display import cells
 
     if cells.is_study(jobs):
         return cells.view(jobs, seen)
@@ -94,12 +95,12 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from rich.console import Group
     from rich.text import Text
 
-    from kuiper.cli.called import as_called
-    from kuiper.cli.fitted_table import FittedTable
-    from kuiper.cli.output import COLOURS, age, divergence_text, evaluation_text, mode, number, short
     from kuiper.cli.phases import times_text
     from kuiper.cluster.resume import unit_of
     from kuiper.cluster.runs.states import State
+    from kuiper.display.called import as_called
+    from kuiper.display.fitted_table import FittedTable
+    from kuiper.display.output import COLOURS, age, divergence_text, evaluation_text, mode, number, short
 
     evaluation, queued, unit = seen.evaluation, seen.state is State.QUEUED, unit_of(job)
     first = next(iter(seen.processes), None)

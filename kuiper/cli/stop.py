@@ -25,11 +25,11 @@ def stop(
 
     The command is safe to repeat.
     """
-    from kuiper.cli.cells import headline, is_study
-    from kuiper.cli.output import job_json, print_json
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.locks import names_locked
     from kuiper.cluster.stop import stop_all
+    from kuiper.display.cells import headline, is_study
+    from kuiper.display.output import job_json, print_json
 
     found = find(job)
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile

@@ -29,8 +29,8 @@ SHOWN = 5
 """Jobs that are named one by one."""
 
 if TYPE_CHECKING:
-    from kuiper.cli.log_warnings import LogWarnings
     from kuiper.cluster.runs.ledger import Job
+    from kuiper.display.log_warnings import LogWarnings
     from kuiper.spec.job import Spec
 
 
@@ -61,10 +61,10 @@ def submit(
     --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
     one every 30 seconds in between.
     """
-    from kuiper.cli.output import note
-    from kuiper.cli.progress import progress
     from kuiper.cluster.launch import submit as submit_jobs
     from kuiper.config.load import load
+    from kuiper.display.output import note
+    from kuiper.display.progress import progress
     from kuiper.errors import UsageError
 
     if follow and detach:
@@ -92,15 +92,15 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     Returns:
         The spec with the others, and the cells whose run has another name, with its run directory.
     """
-    from kuiper.cli.output import divergence_text, job_json, note, print_json, short
     from kuiper.cluster.already_done import Need, remaining, search
     from kuiper.cluster.changed_inputs import CHANGED
     from kuiper.cluster.composed import composed
     from kuiper.cluster.launch import record_study
     from kuiper.cluster.resume import unit_of
-    from kuiper.cluster.runs.ledger import observe
     from kuiper.cluster.runs.paths import absolute
     from kuiper.cluster.runs.studies import of_spec
+    from kuiper.cluster.watch import observe
+    from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
@@ -144,10 +144,10 @@ def show(
     Args:
         warnings: by run id, of jobs that already have logs.
     """
-    from kuiper.cli.cells import is_study
-    from kuiper.cli.notices import leave
-    from kuiper.cli.output import exit_code_of, job_json, print_json
-    from kuiper.cluster.runs.ledger import observe
+    from kuiper.cluster.watch import observe
+    from kuiper.display.cells import is_study
+    from kuiper.display.notices import leave
+    from kuiper.display.output import exit_code_of, job_json, print_json
 
     detached = follow and not (_follow_study if is_study(jobs) else _follow)(jobs, as_json, quiet, warnings)
     statuses = observe(jobs, detailed=True) if follow or as_json else []
@@ -163,9 +163,9 @@ def show(
 
 def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[str, LogWarnings]) -> bool:
     """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
-    from kuiper.cli.follow import follow, view
-    from kuiper.cli.output import note
-    from kuiper.cli.summary import job_summary
+    from kuiper.display.follow import follow, view
+    from kuiper.display.output import note
+    from kuiper.display.summary import job_summary
 
     try:
         for job in jobs:
@@ -181,10 +181,11 @@ def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[s
 
 def _follow_study(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[str, LogWarnings]) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
-    from kuiper.cli.cells import watch
-    from kuiper.cli.output import console
-    from kuiper.cli.summary import study_summary
-    from kuiper.cluster.runs.ledger import find, observe, study_of
+    from kuiper.cluster.runs.ledger import find, study_of
+    from kuiper.cluster.watch import observe
+    from kuiper.display.cells import watch
+    from kuiper.display.output import console
+    from kuiper.display.summary import study_summary
 
     try:
         watch(jobs, console(stderr=True, quiet=quiet), transient=True)
@@ -197,9 +198,9 @@ def _follow_study(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Map
 
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool) -> None:
-    from kuiper.cli.called import program
-    from kuiper.cli.output import short
     from kuiper.cluster.runs.ledger import study_of
+    from kuiper.display.called import program
+    from kuiper.display.output import short
 
     if quiet:
         print("\n".join(job.run_id for job in jobs))

@@ -52,7 +52,7 @@ def testers(
     --deviation computes how many clients to sample. --want selects clients and samples so that the slowest client
     finishes early.
     """
-    from kuiper.cli.output import print_json
+    from kuiper.display.output import print_json
     from kuiper.files.client_maps import class_counts
     from kuiper.files.pickles import is_pickle
 
@@ -108,7 +108,7 @@ def _pickled(path: Path, with_classes: bool) -> Counts:
 
 def _devices(path: Path, counts: Counts) -> dict[str, tuple[float, float]]:
     """Read the milliseconds per sample and the bandwidth of each client."""
-    from kuiper.traces import capacities_by_client
+    from kuiper.files.traces import capacities_by_client
 
     found = capacities_by_client(path)
     if missing := counts.keys() - found.keys():

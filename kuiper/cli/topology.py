@@ -51,7 +51,7 @@ def topology(
     """
     from kuiper.analysis.graph import draw
     from kuiper.analysis.plot import check_output
-    from kuiper.cli.output import print_json
+    from kuiper.display.output import print_json
     from kuiper.topology import Topology
     from kuiper.topology.limits import check_size
     from kuiper.topology.spectrum import facts

@@ -26,11 +26,11 @@ def wait(
     The exit code is 0 if all jobs succeeded. Otherwise it is the code of a job that failed, is still running or was
     stopped. An unreachable host is reported and retried.
     """
-    from kuiper.cli.cells import told
-    from kuiper.cli.notices import HostNotices, leave, unreached
-    from kuiper.cli.output import exit_code_of, job_json, note, print_json
     from kuiper.cluster.balance import Balancer
     from kuiper.cluster.runs.ledger import find
+    from kuiper.display.cells import told
+    from kuiper.display.notices import HostNotices, leave, unreached
+    from kuiper.display.output import exit_code_of, job_json, note, print_json
 
     named = [find(job) for job in jobs]
     found = [one for same in named for one in same]

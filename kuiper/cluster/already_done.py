@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster import watch
 from kuiper.cluster.changed_inputs import CHANGED, InputFiles
 from kuiper.cluster.composed import spec_hash
 from kuiper.cluster.files import read_json
@@ -21,8 +22,8 @@ from kuiper.cluster.runs.states import State
 from kuiper.cluster.staging.own_modules import GROUPS
 from kuiper.cluster.staging.prepared_hosts import snapshot_of
 from kuiper.cluster.staging.snapshot import SPEC
-from kuiper.code_digest import changes
-from kuiper.environment import drift, environment
+from kuiper.identity.code_digest import changes
+from kuiper.identity.environment import drift, environment
 from kuiper.spec.weights import FOLDER as WEIGHTS
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
     """
     everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test]
-    seen = list(zip(everything, ledger.observe(everything), strict=True))
+    seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     running = {job.spec_hash: job for job, status in seen if not status.state.final}
     by_hash: dict[str, list[Job]] = {}

@@ -17,9 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster import watch
 from kuiper.cluster.hosts.limits import in_batches
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.agents import START_TIMEOUT, start_agents
 from kuiper.cluster.progress import silent
 from kuiper.cluster.resume import config_of, read_orders
 from kuiper.cluster.runs import ledger
@@ -32,6 +32,7 @@ from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.prepared_hosts import PreparedHost
 from kuiper.cluster.staging.recorded_code import code_folders, record_of
 from kuiper.cluster.staging.run_files import File, process_files, run_files, write_files
+from kuiper.cluster.start import START_TIMEOUT, start_agents
 from kuiper.errors import HostError, KuiperError
 
 Order = dict[str, Any]
@@ -72,8 +73,8 @@ class Balancer:
         self.unfit: set[str] = set()
 
     def observe(self, jobs: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
-        """Observe jobs as `ledger.observe` does, after moving those that another host can start sooner."""
-        statuses = ledger.observe(jobs, detailed)
+        """Observe jobs as `watch.observe` does, after moving those that another host can start sooner."""
+        statuses = watch.observe(jobs, detailed)
         submits: dict[tuple[str, str], list[int]] = {}
         for index, job in enumerate(jobs):
             if job.movable:
@@ -83,12 +84,12 @@ class Balancer:
             if self._due([jobs[index] for index in own], [statuses[index] for index in own]):
                 with suppress(KuiperError), names_locked({lock}):  # what failed is where it was, or is started below
                     moved |= self.balance([jobs[index] for index in own])
-        return ledger.observe(jobs, detailed) if moved else statuses
+        return watch.observe(jobs, detailed) if moved else statuses
 
     def balance(self, jobs: Sequence[Job]) -> bool:
         """Do all that is due for the cells of one submit, whose study is locked; return whether that was anything."""
         moved = False
-        while act := self._due(jobs, ledger.observe(jobs)):
+        while act := self._due(jobs, watch.observe(jobs)):
             act()
             moved = True
         return moved

@@ -15,9 +15,9 @@ from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fing
 from kuiper.cluster.runs.ledger import Job, PlacedProcess
 from kuiper.cluster.staging.own_environment import guarded
 from kuiper.errors import HostError
+from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
-from kuiper.user_paths import DEFAULT_ROOT
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import Any, TypeVar
 
-from kuiper.cluster import nodes
+from kuiper.cluster import nodes, watch
 from kuiper.cluster.files import locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.limits import MAX_CONCURRENT
@@ -104,7 +104,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     everything, found = ledger.jobs(), Removable()
     jobs = [job for job in everything if log_path is None or job.paths.log_path == log_path]
     found.other_log_paths = sorted({str(job.paths.log_path) for job in everything if job not in jobs})
-    statuses = ledger.observe(jobs, detailed=True)
+    statuses = watch.observe(jobs, detailed=True)
     here = [_local_address(path) for path in {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}]
     addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
     with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
@@ -211,7 +211,7 @@ def _still_ended(job: Job) -> bool:
     now = ledger.load(job.run_dir)
     if now is None:
         return not job.run_dir.exists()
-    return _has_ended(now, ledger.observe([now], detailed=True)[0])
+    return _has_ended(now, watch.observe([now], detailed=True)[0])
 
 
 def _end_leftovers(job: Job) -> None:

@@ -13,12 +13,12 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster import watch
 from kuiper.cluster.checks.preflight import check_ports, oversubscription
 from kuiper.cluster.composed import composed, spec_hash
 from kuiper.cluster.files import make_folder
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.agents import START_TIMEOUT, rollback_on_failure, start_all
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote.processes import alive
@@ -42,6 +42,7 @@ from kuiper.cluster.staging.run_files import (
     write_files,
 )
 from kuiper.cluster.staging.snapshot import Snapshot
+from kuiper.cluster.start import START_TIMEOUT, rollback_on_failure, start_all
 from kuiper.errors import ConflictError, HostError, KuiperError, SpecError
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess, recorded
@@ -263,7 +264,7 @@ def secret_values(names: Sequence[str]) -> dict[str, str]:
 def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
     """Raise ConflictError while a job or series of one of these names is running, but for some run ids."""
     same = [job for job in ledger.of_names(names) if job.final is None and job.run_id not in but]
-    for job, status in zip(same, ledger.observe(same), strict=True):
+    for job, status in zip(same, watch.observe(same), strict=True):
         # until a resume has submitted its job, a scheduler tells of the one before
         state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
         if status.alive or not state.final:

@@ -10,7 +10,7 @@ from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
 from kuiper.errors import HostError, Unreachable
-from kuiper.phases import StepTime, step_time
+from kuiper.files.phases import StepTime, step_time
 from kuiper.spec.placement import PlacedProcess
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import yaml
 
 from kuiper import registry
+from kuiper.cluster import watch
 from kuiper.cluster.checks.preflight import REMEDY, check_ports, folder_problem
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launch import refuse_duplicates, secret_values
-from kuiper.cluster.launchers.agents import rollback_on_failure, start_all
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger
@@ -26,11 +26,12 @@ from kuiper.cluster.staging.earlier_run import prepare_again
 from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.recorded_code import report_changes
 from kuiper.cluster.staging.run_files import process_files, run_files, series_files, write_files
+from kuiper.cluster.start import rollback_on_failure, start_all
 from kuiper.compat import formats
 from kuiper.errors import ConflictError, HostError, JobFailed, KuiperError, SpecError, Unreachable
+from kuiper.files.yaml_text import parse
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-from kuiper.yaml_text import parse
 
 RESUME = "resume"
 """The last word of the data plane's command (see kuiper.run)."""
@@ -129,7 +130,7 @@ def _unfinished(jobs: Sequence[Job]) -> list[tuple[Job, JobStatus]]:
     Raises:
         ConflictError: there are none, or one is running.
     """
-    statuses = list(zip(jobs, ledger.observe(jobs, detailed=True), strict=True))
+    statuses = list(zip(jobs, watch.observe(jobs, detailed=True), strict=True))
     left = [(job, status) for job, status in statuses if status.state is not State.SUCCEEDED]
     if any(status.reached for _, status in left):
         statuses = [(job, status) for job, status in left if status.reached]

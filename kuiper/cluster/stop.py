@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.runs.ledger import Job, follow_moves, observe, study_of
+from kuiper.cluster.runs.ledger import Job, follow_moves, study_of
 from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.watch import observe
 from kuiper.errors import HostError, PartlyDone
 from kuiper.spec.address import Address
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from kuiper.cluster.staging import checkout
-from kuiper.environment import environment as describe_environment
+from kuiper.identity.environment import environment as describe_environment
 from kuiper.topology.exchange import Exchange
 from kuiper.topology.random_peers import random_peers
 

@@ -7,9 +7,9 @@ import re
 from typing import TYPE_CHECKING
 
 from kuiper import registry
+from kuiper.files.user_paths import is_path
 from kuiper.spec import schema
 from kuiper.spec.schema import Key
-from kuiper.user_paths import is_path
 
 if TYPE_CHECKING:
     from kuiper.config.sizes import Conf, Report

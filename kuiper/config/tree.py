@@ -15,8 +15,8 @@ from omegaconf.errors import OmegaConfBaseException
 
 from kuiper import registry
 from kuiper.compat.configs import upgraded_group
+from kuiper.files.yaml_text import parse
 from kuiper.spec import repository, source
-from kuiper.yaml_text import parse
 
 Tree = dict[str, Any]
 _REFERENCE = re.compile(r"\$\{(oc\.select:)?\w[\w.,]*\}")

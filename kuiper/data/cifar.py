@@ -24,7 +24,7 @@ from kuiper.data.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.errors import SpecError
-from kuiper.user_paths import data_folder
+from kuiper.files.user_paths import data_folder
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from kuiper.data.sample_files import FileSet
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key
 from kuiper.files.text import read_lines
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 _FORM = "ID__TAG.jpg"
 

@@ -20,7 +20,7 @@ from kuiper.files.cells import warn_of_similar
 from kuiper.files.client_maps import map_batches, pickled_map
 from kuiper.files.messages import for_key, quote, warn
 from kuiper.files.pickles import is_pickle
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.progress import Progress
 from kuiper.data.sample_files import FileSet
 from kuiper.errors import SpecError
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 log = logging.getLogger(__name__)
 

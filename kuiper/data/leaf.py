@@ -20,7 +20,7 @@ from kuiper.errors import SpecError
 from kuiper.files.messages import for_key, quote, warn
 from kuiper.files.records import read_json
 from kuiper.files.text import suffix, visible_files
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 LETTERS = "\n !\"&'(),-.0123456789:;>?ABCDEFGHIJKLMNOPQRSTUVWXYZ[]abcdefghijklmnopqrstuvwxyz}"
 """The 80 classes of shakespeare, in LEAF's order."""

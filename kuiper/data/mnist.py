@@ -22,7 +22,7 @@ from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
-from kuiper.user_paths import data_folder
+from kuiper.files.user_paths import data_folder
 
 
 def mnist(

@@ -18,7 +18,7 @@ from kuiper.data.cache import Entry, array_digest, cached
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.normalize import Normalize
 from kuiper.errors import SpecError
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 _UNLIKE = 30  # times: a training set that is this much brighter than its test set is in other units
 _FAR = 100  # deviations from the training set's mean: a test set that lies so far away may be in other units

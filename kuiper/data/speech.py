@@ -25,7 +25,7 @@ from kuiper.data.normalize import Normalize
 from kuiper.data.sample_files import Decoder, FileSet, file_dataset
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.errors import SpecError
-from kuiper.user_paths import in_full
+from kuiper.files.user_paths import in_full
 
 RATE = 16_000  # samples a second, and of a clip
 MELS = 32

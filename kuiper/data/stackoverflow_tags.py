@@ -13,7 +13,6 @@ from typing import Any
 
 import numpy as np
 
-from kuiper import plain_pickle
 from kuiper.data.arrays import assemble, parsed, to_float32, to_int64
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset
@@ -21,7 +20,8 @@ from kuiper.data.progress import Progress
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.data.tokens import SPECIAL, padded
 from kuiper.errors import SpecError
-from kuiper.user_paths import in_full
+from kuiper.files import plain_pickle
+from kuiper.files.user_paths import in_full
 
 log = logging.getLogger(__name__)
 

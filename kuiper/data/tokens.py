@@ -13,8 +13,8 @@ import numpy as np
 
 from kuiper.errors import SpecError
 from kuiper.files.records import read_json
+from kuiper.files.user_paths import in_full
 from kuiper.models._shapes import PADDING
-from kuiper.user_paths import in_full
 
 UNKNOWN, MASK = 1, 2
 """Behind `PADDING`, 0, the other tokens that every vocabulary begins with: a word that it has not, a hidden word."""

@@ -15,8 +15,8 @@ from kuiper.data.tokens import Tokenizer, Vocabulary
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key
 from kuiper.files.text import read_text, visible_files
+from kuiper.files.user_paths import in_full
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.user_paths import in_full
 
 
 def user_texts(

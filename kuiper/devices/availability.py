@@ -8,9 +8,10 @@ from itertools import chain
 
 import numpy as np
 
-from kuiper import random, traces
+from kuiper import random
 from kuiper.errors import SpecError
-from kuiper.user_paths import in_full
+from kuiper.files import traces
+from kuiper.files.user_paths import in_full
 
 DAY = 86400
 
@@ -114,7 +115,7 @@ def always(nodes: int, seed: int) -> None:
 
 
 def trace(nodes: int, seed: int, *, path: str) -> Availability:
-    """Read the availability of a trace, see `kuiper.traces.timelines`; node i follows entry i mod n.
+    """Read the availability of a trace, see `kuiper.files.traces.timelines`; node i follows entry i mod n.
 
     Args:
         path: of the file, absolute or from `~`.

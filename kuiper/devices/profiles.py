@@ -10,8 +10,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from kuiper import random, traces
-from kuiper.user_paths import in_full
+from kuiper import random
+from kuiper.files import traces
+from kuiper.files.user_paths import in_full
 
 _OORT_KBIT = 65536.0
 """Size of every model in Oort's formula."""
@@ -110,7 +111,7 @@ def trace(
     latency: float = 0.0,
     server_kbit_per_s: float | None = None,
 ) -> Profiles:
-    """Read the devices of a trace, see `kuiper.traces.capacities`; node i has the device with key i mod n.
+    """Read the devices of a trace, see `kuiper.files.traces.capacities`; node i has the device with key i mod n.
 
     Where keys begin at 1, as Oort's do, it is key max(1, i mod n); where they are no numbers, the devices count in the
     order of the file.

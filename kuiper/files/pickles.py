@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from kuiper import plain_pickle
+from kuiper.files import plain_pickle
 from kuiper.files.messages import FileError
 from kuiper.files.table import SUFFIXES
 from kuiper.files.text import open_bytes, suffix

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.cluster.remote.inputs import MISSING, RECORD, fingerprint, sources
+from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.record.atomic import write_bytes
-from kuiper.user_paths import DEFAULT_ROOT
 
 MIXED = "changed during the run"
 """A digest that matches no files."""

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from kuiper import plain_pickle
 from kuiper.compat import formats
 from kuiper.errors import RecordError
+from kuiper.files import plain_pickle
 from kuiper.record.atomic import write_bytes
 from kuiper.record.plain import find_foreign, plain
 from kuiper.score import ACCURACY, PERPLEXITY, perplexity

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from kuiper.errors import JobFailed
-from kuiper.phases import PHASES
+from kuiper.files.phases import PHASES
 from kuiper.record.divergence import REMEDY, Divergence
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog

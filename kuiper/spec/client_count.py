@@ -10,7 +10,7 @@ from kuiper.errors import SpecError
 from kuiper.files.client_maps import client_sizes
 from kuiper.files.messages import FileError
 from kuiper.files.text import visible_files
-from kuiper.user_paths import expanded
+from kuiper.files.user_paths import expanded
 
 
 def clients_of_map(path: str, low: int | None, high: int | None) -> int:

@@ -8,12 +8,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from kuiper.files.user_paths import expanded
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import LENGTHS
 from kuiper.spec.source import ARGUMENT, Document
 from kuiper.spec.study import Cell, Study, laid
-from kuiper.user_paths import expanded
 
 
 @dataclass(frozen=True)

@@ -17,8 +17,8 @@ from typing import Any
 from kuiper import registry
 from kuiper.errors import SpecError
 from kuiper.files.text import read_text
+from kuiper.files.user_paths import expanded
 from kuiper.spec.kuiper_keys import FEDSCALE, Dialect
-from kuiper.user_paths import expanded
 
 UNSCALED = {"normalize": {"mean": 0, "std": 1}}
 DIGITS = {"augment": ["random_flip"], "normalize": {"mean": 0.1307, "std": 0.3081}}

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kuiper.files.user_paths import expanded
 from kuiper.spec import entries, hostfile, kuiper_conf, launcher_block, schema, study_block
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Limits, Spec, Worker
@@ -15,7 +16,6 @@ from kuiper.spec.merge import Names
 from kuiper.spec.overrides import apply, axis, option
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
-from kuiper.user_paths import expanded
 
 Advise = Callable[[str, Mapping[str, Any]], str]
 """(key of the top level that is unknown, job_conf) -> what to do about it."""

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper.user_paths import expanded
+from kuiper.files.user_paths import expanded
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

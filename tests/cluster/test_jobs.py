@@ -16,9 +16,9 @@ import numpy as np
 import pytest
 import torch
 
+from kuiper.analysis.saved_model import load
 from kuiper.cluster.remote import marker, processes
 from kuiper.errors import JobFailed
-from kuiper.learner.saved import load
 from tests.cluster.idle import submit_idle
 from tests.cluster.jobs import (
     LONG,

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.cluster import watch
 from kuiper.cluster.hosts import login, ssh
 from kuiper.cluster.hosts.limits import ConnectionLimit
 from kuiper.cluster.hosts.shell import ShellPool
 from kuiper.cluster.remote import marker
-from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.paths import known_hosts
 from kuiper.cluster.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
@@ -31,7 +31,7 @@ def test_more_hosts_than_connections(lab: Lab, tmp_path: Path, monkeypatch: pyte
         known_hosts().write_text(many.known_hosts())
         with counted(many) as most:
             job = submit_idle(write_spec(many, "many", HOSTS))
-            [status] = ledger.observe([job])
+            [status] = watch.observe([job])
             assert Counter(process.state for process in status.processes) == {"RUNNING": HOSTS}
             assert stop(job, grace=5).state == "STOPPED"
         assert not marker.marked(KUIPER_RUN=job.run_id)

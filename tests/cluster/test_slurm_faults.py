@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import resume
+from kuiper.cluster import resume, watch
 from kuiper.cluster.runs import ledger
 from tests.cluster.jobs import LONG, nothing_left, status, submit
 from tests.cluster.sites import Slurm
@@ -106,7 +106,7 @@ def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypa
     monkeypatch.setattr(resume, "start_all", start_late)
     resume.resume(ledger.find("job"))
     assert second[0].returncode == 5 and slurm.run("squeue", "-h", "-o", "%T") == "PENDING"
-    assert ledger.observe(before)[0].state == "QUEUED"
+    assert watch.observe(before)[0].state == "QUEUED"
 
     before[0].final = {"state": "LOST", "reason": "as it seemed while Slurm did not know the job"}
     before[0].save()

@@ -16,10 +16,10 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.staging.recorded_code import record_of
 from kuiper.compat.formats import VERSIONS
 from kuiper.errors import NewerFormat
-from kuiper.process import Process
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.data import read_data
 from kuiper.run import read_config
+from kuiper.runtime.process import Process
 
 pytestmark = pytest.mark.parametrize("version", ["0.2.0"])
 READERS = {

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 import kuiper
-from kuiper.process import Process
+from kuiper.runtime.process import Process
 from tests.compat import program_0_1
 from tests.compat.stored import RELEASES
 from tests.compat.test_stored_runs import SIMULATED, assert_released_result

@@ -12,9 +12,9 @@ import torch
 import kuiper
 from kuiper.compat.configs import upgraded_config
 from kuiper.data.synthetic import synthetic
-from kuiper.process import Process
 from kuiper.record import load_perf
 from kuiper.run import read_config
+from kuiper.runtime.process import Process
 from tests.compat.stored import QUERIES, VERSIONS, expected, key_paths
 
 each_release = pytest.mark.parametrize("version", VERSIONS)

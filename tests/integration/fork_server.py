@@ -29,7 +29,9 @@ from pathlib import Path
 from typing import Any
 
 from evals.gpu import run as study
-from kuiper import cli, code_digest, pool, run, trial
+from kuiper import cli, run
+from kuiper.identity import code_digest
+from kuiper.runtime import pool, trial
 from tests.integration import fork_client, hostile
 from tests.integration.forking import begin
 
@@ -37,7 +39,7 @@ SOCKET = "socket"
 ABOVE = 500
 """The numbers of files that a process is given are smaller."""
 MAINS: dict[str, Callable[[], object]] = {
-    "kuiper.run": run.main, "kuiper.pool": pool.main, "kuiper.trial": trial.main, "manager.py": cli.main,
+    "kuiper.run": run.main, "kuiper.runtime.pool": pool.main, "kuiper.runtime.trial": trial.main, "manager.py": cli.main,
     "evals.gpu.run": study.main, "tests.integration.hostile": hostile.main}
 SCRIPT = """#!/bin/sh
 [ "$1" = -P ] && shift
@@ -114,7 +116,7 @@ class Server:
         if not request:
             return client.close()
         order = json.loads(request)
-        code_digest.__file__ = f"{order['cwd']}/kuiper/code_digest.py"  # what it would run
+        code_digest.__file__ = f"{order['cwd']}/kuiper/identity/code_digest.py"  # what it would run
         if Path(order["cwd"], code_digest.MANIFEST).exists():  # else it may be on a disk that only its host has
             code_digest.running()  # read once for all that run it
         [who] = struct.unpack_from("i", client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))

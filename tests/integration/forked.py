@@ -16,7 +16,6 @@ from pathlib import Path
 from socket import create_server, socket
 from types import SimpleNamespace
 
-from kuiper import pool
 from kuiper import run as entry
 from kuiper.cluster import launch
 from kuiper.cluster.files import write_json
@@ -24,6 +23,7 @@ from kuiper.cluster.remote import processes
 from kuiper.cluster.staging import run_files
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
+from kuiper.runtime import pool
 from tests.integration.forking import begin, take_over
 
 SECONDS = 300.0
@@ -111,7 +111,7 @@ def be(run_dir: Path, rank: int, words: tuple[str, ...], listener: socket | None
 
 
 def fork(command: list[str], stdin: int, pass_fds: Iterable[int]) -> int:
-    """Fork `python -m kuiper.pool ...`, in place of `subprocess.Popen`: the pid."""
+    """Fork `python -m kuiper.runtime.pool ...`, in place of `subprocess.Popen`: the pid."""
     pid = os.fork()
     if pid:
         return pid

@@ -11,12 +11,12 @@ import numpy as np
 import torch
 import yaml
 
-from kuiper.config.build import Builder
 from kuiper.link import EDGE, Channel
 from kuiper.link.transport import wire
 from kuiper.link.transport.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
 from kuiper.link.transport.mesh.holding import pack
 from kuiper.link.transport.wire import Header
+from kuiper.runtime.build import Builder
 
 
 def lie(rank: int, node: int, server: int, gradient: Channel) -> bytes:

@@ -10,9 +10,9 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from kuiper.certificates import issue
 from kuiper.cluster.remote import ports
 from kuiper.errors import ProtocolError
+from kuiper.identity.certificates import issue
 from kuiper.link import SHARED, Channel
 from kuiper.link.placement import Placement
 from kuiper.link.transport import wire

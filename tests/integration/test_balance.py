@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster import balance
+from kuiper.cluster import balance, watch
 from kuiper.cluster.balance import Balancer
 from kuiper.cluster.hosts import ssh
 from kuiper.cluster.hosts.connect import connect
@@ -132,7 +132,7 @@ def share_out(folder: Path, hosts: dict[str, PreparedHost]) -> None:
     until(lambda: [status.state for status in balancer.observe(jobs)].count(State.SUCCEEDED) == CELLS - 1)
     assert ran(folder, hosts) == [1, CELLS - 1]
     Path(hosts[slow].address.base, "shut").unlink()
-    until(lambda: all(status.state is State.SUCCEEDED for status in ledger.observe(other)))
+    until(lambda: all(status.state is State.SUCCEEDED for status in watch.observe(other)))
     assert [job.processes[0].host for job in other].count(quick) == CELLS - 1
     assert not [path for host in hosts.values() for path in Path(host.address.base).rglob("secrets.json")]
 
@@ -171,7 +171,7 @@ def test_a_mover_that_is_interrupted_or_fails_puts_back_what_it_took(
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(balance, "write_files", interrupted)
         until(lambda: Balancer().observe(jobs) is None)
-    assert [status.state for status in ledger.observe(jobs)[0::2]] == [State.RUNNING, State.QUEUED, State.QUEUED]
+    assert [status.state for status in watch.observe(jobs)[0::2]] == [State.RUNNING, State.QUEUED, State.QUEUED]
 
 
 def test_what_a_dead_mover_left_is_stopped_with_its_study(tmp_path: Path, hosts: dict[str, PreparedHost]) -> None:

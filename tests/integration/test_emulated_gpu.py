@@ -12,9 +12,9 @@ import pytest
 import torch
 
 from kuiper import registry
-from kuiper.config.build import Builder
 from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
+from kuiper.runtime.build import Builder
 from tests.emulated_gpu import DeviceError, emulated_gpu
 from tests.integration import forked, test_collective, test_tasks, test_virtual
 from tests.integration.jobs import events, write_spec

@@ -6,8 +6,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from kuiper.cluster import launch
-from kuiper.cluster.runs import ledger
+from kuiper.cluster import launch, watch
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.job import Spec
@@ -40,7 +39,7 @@ def test_liars_cost_only_their_own_rows(tmp_path: Path) -> None:
 
     [job] = launch.launch(attacked, configure, argv=argv)
     deadline = time.monotonic() + 90
-    while not (status := ledger.observe([job], detailed=True)[0]).state.final:
+    while not (status := watch.observe([job], detailed=True)[0]).state.final:
         assert time.monotonic() < deadline
         time.sleep(0.2)
     assert status.state == "SUCCEEDED", status.reason
@@ -55,4 +54,4 @@ def test_liars_cost_only_their_own_rows(tmp_path: Path) -> None:
     assert sum("worker_6" in line for line in log) < 5
     while status.alive and time.monotonic() < deadline:
         time.sleep(0.2)
-        status = ledger.observe([job], detailed=True)[0]
+        status = watch.observe([job], detailed=True)[0]

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster import launch
-from kuiper.cluster.launchers import agents as cluster_start
+from kuiper.cluster import agents as cluster_start
+from kuiper.cluster import launch, watch
 from kuiper.cluster.logs import merge_new, readers
 from kuiper.cluster.remote.processes import myself
 from kuiper.cluster.runs import identity, ledger
@@ -85,7 +85,7 @@ def start(spec: Spec, does: str = "work", join_timeout: float = 20.0) -> Job:
 
 def test_a_job_from_start_to_stop(spec: Spec) -> None:
     job = start(spec)
-    [status] = ledger.observe([job])
+    [status] = watch.observe([job])
     assert status.state is State.RUNNING
     assert [process.name for process in status.processes] == ["ps", "worker_1", "worker_2"]
     assert (status.processes[0].step, status.processes[0].loss) == (5, 1.5)
@@ -110,14 +110,14 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     assert identity.marked(job.run_id) == []
     assert stop(job).state is State.STOPPED
     [again] = ledger.find("trial")
-    assert again.run_id == job.run_id and ledger.observe([again])[0].state is State.STOPPED
+    assert again.run_id == job.run_id and watch.observe([again])[0].state is State.STOPPED
     assert again.final is not None and again.final["evaluation"]["top_1"] == 80.0
 
 
 def test_stopping_exp1_leaves_exp10_alone(tmp_path: Path) -> None:
     jobs = [start(make_spec(tmp_path, name)) for name in ("exp1", "exp10")]
     stop(*ledger.find("exp1"))
-    assert [status.state for status in ledger.observe(jobs)] == [State.STOPPED, State.RUNNING]
+    assert [status.state for status in watch.observe(jobs)] == [State.STOPPED, State.RUNNING]
     stop(*ledger.find(jobs[1].run_id))
 
 
@@ -126,9 +126,9 @@ def test_a_job_ends_and_its_name_is_free_again(spec: Spec) -> None:
     with pytest.raises(ConflictError, match=first.run_id):
         start(spec)
     (first.run_dir / "may end").touch()
-    while ledger.observe([first], detailed=True)[0].alive:
+    while watch.observe([first], detailed=True)[0].alive:
         time.sleep(0.1)
-    assert ledger.observe([first])[0].state is State.SUCCEEDED
+    assert watch.observe([first])[0].state is State.SUCCEEDED
     second = start(spec)
     assert ledger.find("trial")[0].run_id == second.run_id
     assert {job.run_id for job in ledger.jobs()} == {first.run_id, second.run_id}
@@ -160,7 +160,7 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
         start(make_spec(tmp_path, "trial", worker_ips=["localhost:1", broken]))
     [job] = ledger.find("trial")
     assert identity.marked(job.run_id) == []
-    [status] = ledger.observe([job])
+    [status] = watch.observe([job])
     assert status.state is State.FAILED and "/no/such/python" in status.reason
 
 
@@ -216,9 +216,9 @@ def test_a_submitter_that_dies_in_the_middle(spec: Spec) -> None:
             os._exit(1)
     assert os.waitpid(submitter, 0)[1] == 0
     [job] = ledger.find("trial")
-    while any(process.pid is None for process in ledger.observe([job], detailed=True)[0].processes):
+    while any(process.pid is None for process in watch.observe([job], detailed=True)[0].processes):
         time.sleep(0.1)
-    assert ledger.observe([job])[0].state is State.RUNNING
+    assert watch.observe([job])[0].state is State.RUNNING
     assert stop(job).state is State.STOPPED
 
 

@@ -35,8 +35,8 @@ from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.local import LocalTransport
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
-from kuiper.process import Process
 from kuiper.roles import OBSERVER, SERVER, WORKER
+from kuiper.runtime.process import Process
 from kuiper.topology import Exchange
 from tests.integration import forked, toy_transport
 from tests.integration.forking import begin

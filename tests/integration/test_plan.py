@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 import kuiper
-from kuiper import trial_run
 from kuiper.cli import estimate
 from kuiper.cluster.already_done import search
 from kuiper.cluster.composed import composed
 from kuiper.config.load import load
-from kuiper.trial import trial
+from kuiper.runtime import trial_run
+from kuiper.runtime.trial import trial
 from tests.integration.jobs import manager, own_choice, write_spec
 from tests.integration.test_seeds import says
 

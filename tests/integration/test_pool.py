@@ -49,7 +49,7 @@ def test_nor_where_nodes_are_clients_of_texts_with_hidden_tokens(tmp_path: Path)
 def members(job: dict[str, Any]) -> list[int]:
     """Pids of a job's pool processes."""
     found = [who["pid"] for who in marker.marked(KUIPER_RUN=job["run_id"])]
-    return [pid for pid in found if b"kuiper.pool" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    return [pid for pid in found if b"kuiper.runtime.pool" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
 def test_a_pool_process_that_dies_fails_the_job(tmp_path: Path) -> None:

@@ -12,11 +12,11 @@ import torch
 from safetensors.torch import load_file
 from torch.nn.functional import cross_entropy
 
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.process import Process
+from kuiper.runtime.build import Builder
+from kuiper.runtime.process import Process
 from tests.integration import forked
 from tests.integration.jobs import events, manager, write_spec
 

@@ -15,9 +15,9 @@ from kuiper.cluster.remote import marker
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import JobFailed
-from kuiper.process import Process
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
+from kuiper.runtime.process import Process
 from tests.integration import forked
 from tests.integration.jobs import events, manager, only, own_choice, trajectory, write_spec
 from tests.integration.test_faults import at_step, kill, start, wait_for

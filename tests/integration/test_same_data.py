@@ -17,7 +17,7 @@ from kuiper.data.digest import digests, form
 from kuiper.data.npz import npz
 from kuiper.errors import DifferentData
 from kuiper.link.transport.mesh.holding import Holding, difference, pack
-from kuiper.process import Process
+from kuiper.runtime.process import Process
 from tests.integration.jobs import events, follow, manager, only, write_spec
 from tests.integration.meshes import Raw, start
 from tests.integration.test_faults import at_step, await_failure, kill, status, wait_for

@@ -11,12 +11,13 @@ import torch
 from safetensors.torch import load_file, save_file
 
 import kuiper
-from kuiper.config.build import Builder
+from kuiper.analysis.saved_model import load
 from kuiper.config.compose import compose
 from kuiper.config.load import load as read_spec
 from kuiper.data.small import digits
 from kuiper.errors import RecordError, SpecError
-from kuiper.learner.saved import ModelWriter, load
+from kuiper.learner.saved import ModelWriter
+from kuiper.runtime.build import Builder
 from tests.integration import forked
 from tests.integration.jobs import events, follow, manager, only, trajectory, write_spec
 

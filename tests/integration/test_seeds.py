@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 import kuiper
-from kuiper.cluster import launch
+from kuiper.cluster import launch, watch
 from kuiper.cluster.resume import resume
 from kuiper.cluster.runs import identity, ledger, studies
 from kuiper.cluster.runs.ledger import Job
@@ -112,7 +112,7 @@ def job_of(run_dir: Path) -> str:
 
 
 def seen(jobs: list[Job]) -> list[JobStatus]:
-    return ledger.observe(jobs, detailed=True)
+    return watch.observe(jobs, detailed=True)
 
 
 def test_a_seed_that_fails_does_not_stop_the_others_and_a_stop_of_all_starts_none(tmp_path: Path) -> None:

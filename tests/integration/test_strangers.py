@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from kuiper.cli.app import VERBS, run
+from kuiper.cluster import watch
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.stop import stop_all
 from tests.integration.jobs import ROOT, write_spec
@@ -50,7 +51,7 @@ def called(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
 
 def ended(folder: Path, does: str, seeds: list[int] | int) -> list[ledger.Job]:
     jobs = series(folder, does, seeds)
-    wait_for(lambda: all(status.over for status in ledger.observe(jobs, detailed=True)))
+    wait_for(lambda: all(status.over for status in watch.observe(jobs, detailed=True)))
     return jobs
 
 

@@ -13,7 +13,7 @@ from kuiper import registry
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.plot import draw
 from kuiper.analysis.summary import compare
-from kuiper.cli.output import evaluation_text
+from kuiper.display.output import evaluation_text
 from tests.integration import forked
 from tests.integration.jobs import events, write_spec
 

@@ -18,11 +18,11 @@ import torch
 import kuiper.algorithms
 import kuiper.attacks
 import kuiper.cli.app
-import kuiper.cli.notices
-import kuiper.cli.progress
 import kuiper.cluster.hosts.ssh
 import kuiper.cluster.launch
 import kuiper.config.compose
+import kuiper.display.notices
+import kuiper.display.progress
 import kuiper.link.transport.mesh.tls
 import kuiper.models
 import kuiper.optim
@@ -31,8 +31,8 @@ from kuiper import aggregation
 from kuiper.aggregation.kernels import moments
 from kuiper.data import kept
 from kuiper.data.small import digits, iris
-from kuiper.environment import environment
-from kuiper.process import Process  # noqa: F401
+from kuiper.identity.environment import environment
+from kuiper.runtime.process import Process  # noqa: F401
 
 
 def call(folder: str, *words: str) -> None:
@@ -49,7 +49,7 @@ def call(folder: str, *words: str) -> None:
 
 
 torch.set_num_threads(1)
-torch.autograd.set_multithreading_enabled(False)  # as in kuiper.process: a fork has no other thread
+torch.autograd.set_multithreading_enabled(False)  # as in kuiper.runtime.process: a fork has no other thread
 for package in (kuiper.algorithms, kuiper.attacks, kuiper.optim, kuiper.link, kuiper.models):
     for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
         importlib.import_module(module.name)

@@ -14,17 +14,17 @@ from torch.optim import lr_scheduler
 from torch.utils.data import default_collate
 
 from kuiper import random
-from kuiper.config.build import Builder
+from kuiper.analysis.saved_model import load as load_model
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.sizes import warnings
 from kuiper.data.seeding import seed_globals
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import FlatModel
-from kuiper.learner.saved import load as load_model
-from kuiper.process import Process
+from kuiper.runtime.build import Builder
+from kuiper.runtime.process import Process
+from kuiper.runtime.trial import trial
 from kuiper.tasks import Classification
-from kuiper.trial import trial
 from tests.integration.jobs import events, write_spec
 from tests.laws import plain_pytorch as mine
 

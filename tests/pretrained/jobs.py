@@ -11,10 +11,10 @@ import numpy as np
 import yaml
 from PIL import Image
 
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.process import Process
+from kuiper.runtime.build import Builder
+from kuiper.runtime.process import Process
 
 WORDS = ["red", "green", "blue", "one", "two", "three", "four", "five", "a"]
 CLASSES = ["blue", "green", "red"]

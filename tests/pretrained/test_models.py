@@ -15,8 +15,8 @@ from PIL import Image
 from safetensors.torch import load_file
 from torch.nn.functional import cross_entropy
 
+from kuiper.analysis.saved_model import load
 from kuiper.errors import RecordError, SpecError
-from kuiper.learner.saved import load
 from tests.integration.jobs import events
 from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, simulate, text_table
 

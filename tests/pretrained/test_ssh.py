@@ -8,7 +8,7 @@ import pytest
 import torch
 
 import kuiper
-from kuiper.learner.saved import load
+from kuiper.analysis.saved_model import load
 from tests.cluster.conftest import cluster, lab, trust  # noqa: F401 (fixtures)
 from tests.cluster.jobs import few, spec
 from tests.integration.jobs import follow, manager

@@ -9,8 +9,8 @@ import numpy as np
 
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
-from kuiper.process import Process
 from kuiper.record.metrics import read_metrics
+from kuiper.runtime.process import Process
 
 N, FEATURES, CLASSES, BATCH, STEPS, LR, DECAY, SEED = 7, 4, 3, 4, 6, 0.3, 0.8, 3
 BASE = {

@@ -19,8 +19,8 @@ from kuiper.cluster.checks.preflight import preflight
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
+from kuiper.runtime.trial import trial
 from kuiper.spec.schema import InvalidSpec, Problem
-from kuiper.trial import trial
 from tests.integration import fork_server
 
 HEAD = "job_name: j\nps_ip: localhost\nworker_ips: [localhost:2]\nallow: [mine]\n"

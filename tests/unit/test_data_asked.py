@@ -14,13 +14,14 @@ import pytest
 import yaml
 from PIL import Image
 
-from kuiper import registry, user_paths
+from kuiper import registry
 from kuiper.cluster import launch
 from kuiper.cluster.remote import datasets
 from kuiper.config.load import load
 from kuiper.data.digest import digests
 from kuiper.data.image_folder import IMAGES, image_folder
 from kuiper.errors import HostError
+from kuiper.files import user_paths
 
 CONF = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 1}
 

@@ -15,13 +15,13 @@ from typer.testing import CliRunner
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
-from kuiper.cli.follow import Lines
-from kuiper.cli.output import evaluation_text
 from kuiper.cli.plot import print_table
 from kuiper.cli.submit import show
 from kuiper.cluster.logs import Line
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job, load, register
+from kuiper.display.follow import Lines
+from kuiper.display.output import evaluation_text
 from kuiper.errors import JobFailed
 from kuiper.record import Recorder, load_perf
 from kuiper.record.divergence import Divergence

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper import traces
 from kuiper.config.load import load
 from kuiper.errors import SpecError
+from kuiper.files import traces
 from kuiper.files.client_maps import class_counts, client_sizes
 from kuiper.files.graphs import read_graph
 from kuiper.files.table import read_batches, read_table

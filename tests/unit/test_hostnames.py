@@ -21,10 +21,10 @@ from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.remote import ports
 from kuiper.config.load import load
 from kuiper.errors import HostError
+from kuiper.files.user_paths import expanded, in_full
 from kuiper.spec.hostnames import BadHost, canonical, not_reached, split
 from kuiper.spec.job import Spec, Worker
 from kuiper.spec.schema import InvalidSpec
-from kuiper.user_paths import expanded, in_full
 
 SPEC = """\
 job_name: named

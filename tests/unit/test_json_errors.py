@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from kuiper.cli import app
-from kuiper.cli.called import all_as_called
-from kuiper.cli.output import print_json
+from kuiper.display.called import all_as_called
+from kuiper.display.output import print_json
 
 SPEC = "job_name: x\nps_ip: localhost\nworker_ips: [localhost:1]\njob_conf: {algorithm: parameter_server}\n"
 

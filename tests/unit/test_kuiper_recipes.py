@@ -13,7 +13,6 @@ import torch
 import yaml
 from PIL import Image
 
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data.audio_augment import WaveformAugmenter
@@ -23,6 +22,7 @@ from kuiper.data.speech import RATE, google_speech
 from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
+from kuiper.runtime.build import Builder
 from kuiper.spec import kuiper_recipes
 
 OORT, FEDSCALE = {"epochs": 2, "total_worker": 2}, {"rounds": 2, "num_participants": 2}

@@ -16,7 +16,7 @@ import kuiper
 ROOT = Path(kuiper.__file__).parent
 
 # A row may import itself and what stands beside it, and nothing else of kuiper. A module belongs to the
-# longest row that begins its name; "config.build" is one module, "link" is a package and all in it.
+# longest row that begins its name; "learner.saved" is one module, "link" is a package and all in it.
 _MATHS = "errors random roles"
 _PURE = "aggregation attacks compression topology selection devices optim data models tasks score"
 LAYERS: dict[str, str] = {
@@ -24,64 +24,51 @@ LAYERS: dict[str, str] = {
     "errors": "",
     "random": "",
     "roles": "",
-    "phases": "",
-    "certificates": "",
-    "code_digest": "",
-    "environment": "",
-    "plain_pickle": "",
-    "yaml_text": "",
-    "files": "errors plain_pickle",
-    "traces": "errors files",
     "score": "",
-    "registry": "errors yaml_text",
-    "arguments": "errors",
+    "identity": "",
+    "files": "errors",
+    "registry": "errors files.yaml_text",
     "compat": "errors registry",
     "compat.evaluation": "algorithms",
-    "compat.retired": "environment topology link.gathered cluster.staging.checkout",  # reached by old names only
-    "user_paths": "errors",
+    "compat.retired": "identity.environment topology link.gathered cluster.staging.checkout",  # reached by old names only
     # pure packages: maths on tensors, no I/O but the files of a dataset
-    "aggregation": f"{_MATHS} registry arguments",
-    "attacks": f"{_MATHS} registry arguments aggregation",
+    "aggregation": f"{_MATHS} registry",
+    "attacks": f"{_MATHS} registry aggregation",
     "compression": f"{_MATHS} aggregation.kernels",
     "topology": f"{_MATHS} files registry",
     "selection": _MATHS,
-    "devices": f"{_MATHS} traces user_paths",
+    "devices": f"{_MATHS} files.traces files.user_paths",
     "optim": _MATHS,
-    "models": f"{_MATHS} user_paths",
+    "models": f"{_MATHS} files.user_paths",
     "tasks": f"{_MATHS} score data",
-    "data": f"{_MATHS} files plain_pickle user_paths models._torchvision models._shapes models.pretrained.preprocessor",  # how to import torchvision; what models pass over
+    "data": f"{_MATHS} files models._torchvision models._shapes models.pretrained.preprocessor",  # how to import torchvision; what models pass over
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
-    "link": f"{_MATHS} certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
+    "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks attacks.adversary aggregation.sums",  # and on labels
-    "learner.saved": "errors score models.pretrained config.targets config.instantiate record.atomic record.plain",
-    "record": "errors phases plain_pickle score",
-    "record.inputs": "user_paths record.atomic cluster.remote.inputs",  # the standard library only
+    "learner.saved": "errors score models.pretrained record.atomic record.plain",
+    "record": "errors files.phases files.plain_pickle score",
+    "record.inputs": "files.user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
     # what was asked for
-    "spec": "errors files roles registry user_paths plain_pickle",
-    "config": "errors files registry random spec topology user_paths yaml_text",
-    # the data plane's way in
-    "config.torch_objects": "registry learner optim tasks config.instantiate",
+    "spec": "errors files roles registry",
+    "config": "errors files registry random spec topology",
     "config.instantiate": "errors registry config.targets models._torchvision",
-    "config.build": f"{_MATHS} registry {_PURE} algorithms link learner record config.instantiate config.torch_objects",
-    "run_data": "errors user_paths link.transport.mesh.holding record.data",
-    "rollback": "link.transport.attendance",
-    "process": f"{_MATHS} registry {_PURE} algorithms link learner record config.build pool rollback run_data code_digest environment",
-    "pool": "config.build learner yaml_text",
-    "trial": "errors registry data learner record config.build config.bounds config.sizes config.torch_objects trial_run",
-    "trial_run": "registry process record",
-    "run": "errors record.atomic record.log process pool yaml_text",
+    # the data plane's way in
+    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes",
+    "run": "errors record.atomic record.log runtime.process runtime.pool files.yaml_text",
     "compile_ahead": "aggregation attacks compression",
-    "warm": "process run data.kept",
+    "warm": "runtime.process run data.kept",
     # the control plane
     "cluster.remote": "",  # it runs on hosts that have no kuiper
-    "cluster": "errors files phases traces roles user_paths code_digest environment certificates registry spec config yaml_text",
-    "analysis": "errors files yaml_text registry topology record code_digest environment score learner.saved cluster.runs.ledger",  # names of jobs lead to their runs
-    "api": "errors config cluster analysis cli.cells cli.follow cli.notebook cli.output",
-    "cli": "errors files traces phases score registry spec config cluster analysis record.perf selection topology user_paths data.download",
+    "cluster": "errors files roles identity registry spec config",
+    "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
+    "analysis.saved_model": "errors models.pretrained learner.saved config.targets config.instantiate",
+    "display": "errors files score cluster",
+    "api": "errors config cluster analysis display",
+    "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
 EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
-NEVER = {"cluster": {"config.build", "config.instantiate", "config.torch_objects"}, "cli": {"config.build", "config.instantiate", "config.torch_objects"}}
+NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
 
@@ -133,6 +120,16 @@ def test_imports_go_down_the_layers(name: str) -> None:
             f"kuiper.{name} ({row}) imports kuiper.{imported}; it may import {', '.join(allowed)}")
 
 
+@pytest.mark.parametrize("package, below", [("runs", "hosts remote files"), ("launchers", "runs hosts remote files")])
+def test_the_packages_of_the_cluster_do_not_import_its_commands(package: str, below: str) -> None:
+    imported = {one for name in MODULES if name.startswith(f"cluster.{package}.") for one in _imports(name)}
+    assert {one.split(".")[1] for one in imported if one.startswith("cluster.")} <= {package, *below.split()}
+
+
+def test_few_modules_are_outside_packages() -> None:
+    assert len(list(ROOT.glob("*.py"))) <= 10
+
+
 def test_no_files_import_one_another_in_a_circle() -> None:
     try:
         TopologicalSorter({name: _imports(name) - {name} for name in MODULES}).prepare()
@@ -144,7 +141,6 @@ def test_the_table_names_what_exists_and_has_no_circle() -> None:
     for row, allowed in LAYERS.items():
         assert all(one in MODULES for one in [row, *allowed.split()]), row
     rows = {row: {_row(one) for one in allowed.split()} - {row} for row, allowed in LAYERS.items()}
-    rows["config"] -= {"config.build"}
     TopologicalSorter(rows).prepare()
 
 
@@ -162,7 +158,7 @@ AWAY = {f"cluster.hosts.{name}" for name in ("identities", "transport", "login",
 
 def test_the_control_plane_runs_without_torch() -> None:
     control = [f"kuiper.{name}" for name in MODULES
-               if name.startswith(("cluster.", "cli.", "spec.")) and not name.endswith("__main__")
+               if name.startswith(("cluster.", "cli.", "display.", "spec.")) and not name.endswith("__main__")
                and name not in AWAY]  # for jobs that leave this machine
     assert len(control) > 20
     heavy = {"torch", "torchvision", "sklearn", "matplotlib", "numpy"}
@@ -171,4 +167,4 @@ def test_the_control_plane_runs_without_torch() -> None:
     assert not _loaded("kuiper.config.compose", *composing) & heavy
     assert "torch" not in _loaded("kuiper.selection.testing")
     assert not _loaded("kuiper") & {*heavy, "pandas", "yaml", "kuiper.api"}
-    assert not _loaded("kuiper.api", "kuiper.cli.notebook") & {"torch", "matplotlib", "pandas", "IPython"}
+    assert not _loaded("kuiper.api", "kuiper.display.notebook") & {"torch", "matplotlib", "pandas", "IPython"}

@@ -11,7 +11,6 @@ import numpy as np
 import pytest
 import torch
 
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import IGNORED
@@ -22,6 +21,7 @@ from kuiper.data.speech import mel_spectrograms
 from kuiper.data.tokens import MASK, SPECIAL
 from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
+from kuiper.runtime.build import Builder
 
 LIBRARIES = {"stackoverflow_tags": "h5py"}
 WITH_TESTERS = {"femnist", "google_speech", "leaf_femnist", "leaf_shakespeare", "leaf_sent140", "leaf_synthetic"}

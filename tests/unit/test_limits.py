@@ -12,9 +12,9 @@ from typer.testing import CliRunner
 
 from kuiper.cli.app import app
 from kuiper.config.bounds import memory
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.runtime.build import Builder
 from kuiper.spec import schema, source, study
 from kuiper.spec.schema import InvalidSpec
 from kuiper.topology import limits

@@ -19,7 +19,7 @@ from kuiper.analysis.report.drawing import inline, render
 from kuiper.analysis.report.texts import markdown
 from kuiper.analysis.report.write import write
 from kuiper.analysis.style import Width
-from kuiper.cli.fitted_table import FittedTable
+from kuiper.display.fitted_table import FittedTable
 
 NAMES = ["<b>a", "$x_1_2$", "5% & a|b", "=1+1", "[red](a)", "_a_ *b*", "α数据", "`a`", "~~a~~", "a\\", "a\\|b", "&amp;", "# a #",
          "- a", "1. a", "> a", "---", "__init__", "lr 0.00125", "#ffffff"]

@@ -10,11 +10,11 @@ import pytest
 from rich.console import Console
 from rich.progress import Progress
 
-from kuiper.cli.follow import Bar, Lines, Silent, follow
-from kuiper.cli.log_warnings import MAX_SHOWN, LogWarnings
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
+from kuiper.display.follow import Bar, Lines, Silent, follow
+from kuiper.display.log_warnings import MAX_SHOWN, LogWarnings
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 

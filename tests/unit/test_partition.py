@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kuiper.config.build import Builder
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data.partition import class_ratios, dirichlet, gamma_similarity, iid, label_groups, long_tail, shards, zipf
 from kuiper.errors import SpecError
 from kuiper.random import numpy_generator
+from kuiper.runtime.build import Builder
 
 PARTITIONS = {
     "iid": iid,

@@ -14,7 +14,7 @@ from kuiper.cli.phases import ORDER, time_text, times_text
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job, register
 from kuiper.errors import PartlyDone
-from kuiper.phases import OTHER, PHASES, StepTime, step_time
+from kuiper.files.phases import OTHER, PHASES, StepTime, step_time
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 

@@ -8,7 +8,7 @@ import re
 import pytest
 from rich.console import Console
 
-from kuiper.cli.progress import Hosts, Lines
+from kuiper.display.progress import Hosts, Lines
 
 
 def shown(hosts: Hosts, height: int) -> list[str]:

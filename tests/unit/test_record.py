@@ -14,8 +14,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from kuiper.environment import environment
 from kuiper.errors import RecordError
+from kuiper.identity.environment import environment
 from kuiper.record import Recorder, load_perf
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog, read_metrics

@@ -11,10 +11,10 @@ import pytest
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.overview import overview
 from kuiper.analysis.summary import compare
-from kuiper.cli.output import evaluation_text
 from kuiper.cli.status import _clients
 from kuiper.cluster.remote.look import facts_of
 from kuiper.cluster.runs.states import ProcessStatus, process_status
+from kuiper.display.output import evaluation_text
 from kuiper.record import Recorder
 from tests.unit.test_analysis import HEADER, config, run_dir
 from tests.unit.test_states import BOOT, ENDED, RUNNING

@@ -23,12 +23,12 @@ from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.non_finite import NonFinitePolicy
 from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.cli.app import app
-from kuiper.cli.follow import Bar, Lines
-from kuiper.cli.output import evaluation_text
 from kuiper.cluster.remote.setup import with_setup
 from kuiper.cluster.resume import unit_of
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.staging.own_environment import guarded, unguarded
+from kuiper.display.follow import Bar, Lines
+from kuiper.display.output import evaluation_text
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link import Channel
 from kuiper.link.clock import InstantClock

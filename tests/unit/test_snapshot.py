@@ -17,8 +17,8 @@ import pytest
 
 from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.staging.snapshot import ENTRY, FILE_TIME, Snapshot, _copy_bytecode, is_whole, pack
-from kuiper.code_digest import contents_of, digest_of
 from kuiper.errors import HostError, KuiperError
+from kuiper.identity.code_digest import contents_of, digest_of
 
 Bring = Callable[[Snapshot, Path], None]
 WAYS: dict[str, Bring] = {

@@ -8,8 +8,6 @@ from typing import Any
 
 import pytest
 
-from kuiper.cli.cells import _seconds_left
-from kuiper.cli.output import console
 from kuiper.cli.status import _view
 from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job, load
@@ -22,6 +20,8 @@ from kuiper.cluster.runs.states import (
     process_status,
     stopped_together,
 )
+from kuiper.display.cells import _seconds_left
+from kuiper.display.output import console
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 

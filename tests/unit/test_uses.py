@@ -56,7 +56,7 @@ def composed(folder: Path, files: dict[str, str], options: Sequence[str] = (), *
 
 def test_a_new_group_beside_the_spec(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its folder and the algorithm that uses it are all that it needs."""
-    from kuiper.process import Process
+    from kuiper.runtime.process import Process
 
     monkeypatch.setattr(sys, "path", [*sys.path])  # the module is found there, and in no later test
     digests = {}

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.checks.location import location_of
 from kuiper.errors import SpecError
+from kuiper.files.user_paths import expanded
 from kuiper.spec.client_count import samples_by_client
 from kuiper.spec.schema import Problem
-from kuiper.user_paths import expanded
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

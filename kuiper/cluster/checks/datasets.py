@@ -17,7 +17,7 @@ from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.staging.own_environment import guarded
 from kuiper.config.public_data import download_command
 from kuiper.errors import HostError
-from kuiper.user_paths import DEFAULT_ROOT
+from kuiper.files.user_paths import DEFAULT_ROOT
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

@@ -10,16 +10,16 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper import traces
 from kuiper.cluster.checks.clients import client_problems
 from kuiper.cluster.checks.libraries import missing_libraries
 from kuiper.cluster.remote.datasets import first_missing
 from kuiper.cluster.runs.paths import absolute
 from kuiper.config.public_data import download_command
 from kuiper.errors import ConflictError, SpecError
+from kuiper.files import traces
+from kuiper.files.user_paths import data_folder, expanded, in_full, is_path
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.schema import InvalidSpec, Problem, shown
-from kuiper.user_paths import data_folder, expanded, in_full, is_path
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

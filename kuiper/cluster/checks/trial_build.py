@@ -85,7 +85,7 @@ def build_once(
         BuildFailed: lists the failures, each with its key and its line in the spec.
         SpecError: the build did not end in time, or printed no report.
     """
-    argv, patience = [sys.executable, "-P", "-m", "kuiper.trial", *parts], seconds
+    argv, patience = [sys.executable, "-P", "-m", "kuiper.runtime.trial", *parts], seconds
     if spec.setup_commands and any(process["host"] == LOCAL for process in config["processes"]):
         argv = after_setup(sys.executable, spec.setup_commands, argv, False, seconds)  # as the job's processes here run
         patience += ENDING

@@ -16,7 +16,7 @@ from pathlib import Path
 import paramiko
 
 from kuiper.errors import Unreachable
-from kuiper.user_paths import user_name
+from kuiper.files.user_paths import user_name
 
 ASKING = 15.0
 """Timeout of `ssh -G` in seconds: a `Match exec` runs commands."""

@@ -147,7 +147,7 @@ def content_of(path: str) -> Iterator[bytes]:
 
 
 def expanded(path: str) -> str:
-    """Return a path with ~, $HOME and $USER as processes on this host have them (see kuiper.user_paths)."""
+    """Return a path with ~, $HOME and $USER as processes on this host have them (see kuiper.files.user_paths)."""
     try:
         name = pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # a container's user whom /etc/passwd does not know

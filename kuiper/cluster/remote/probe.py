@@ -22,7 +22,7 @@ THOROUGH = (
     "import json, torch\n"
     "why = ''\n"
     "try:\n"
-    "    import kuiper.process\n"
+    "    import kuiper.runtime.process\n"
     "except BaseException as error:\n"
     "    why = '%s: %s' % (type(error).__name__, error)\n"
     "gpus = [torch.cuda.mem_get_info(i) for i in range(torch.cuda.device_count())]\n"

@@ -9,7 +9,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import Any
 
-from kuiper.phases import StepTime, step_time
+from kuiper.files.phases import StepTime, step_time
 
 
 class State(StrEnum):

@@ -13,8 +13,8 @@ from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.staging.lease import Lease
 from kuiper.cluster.staging.snapshot import is_whole, pack
-from kuiper.code_digest import changes
 from kuiper.errors import KuiperError, SpecError
+from kuiper.identity.code_digest import changes
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import FOLDER as WEIGHTS
 

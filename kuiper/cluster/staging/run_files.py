@@ -163,7 +163,7 @@ def _certificates(
     """
     if config["job"]["mode"] == "simulate" or config["conf"]["security"] != "tls":
         return {}
-    from kuiper.certificates import issue  # brings cryptography, which other verbs do without
+    from kuiper.identity.certificates import issue  # brings cryptography, which other verbs do without
 
     lifetime = YEAR if duration is None or job.position else duration + grace + START_TIMEOUT
     return issue(job.run_id, [process["name"] for process in config["processes"]], lifetime)

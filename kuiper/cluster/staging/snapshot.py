@@ -27,8 +27,8 @@ from kuiper.cluster.remote import files, unpack
 from kuiper.cluster.staging.checkout import state
 from kuiper.cluster.staging.own_modules import own_files
 from kuiper.cluster.staging.path_modules import path_module_files
-from kuiper.code_digest import MANIFEST, contents_of, digest_of
 from kuiper.errors import HostError, KuiperError
+from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
 
 ENTRY = PurePosixPath("kuiper", "run.py")
 """A file that every snapshot has."""

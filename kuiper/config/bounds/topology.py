@@ -23,8 +23,8 @@ def read_edges(group: dict[str, Any], folder: Path, report: Report) -> bool:
     """
     if group.get("path") is None or group.get("edges") or group["_target_"] != "kuiper.topology.known_graphs.file":
         return True
+    from kuiper.files.user_paths import expanded
     from kuiper.topology.known_graphs import read
-    from kuiper.user_paths import expanded
 
     try:
         group["edges"] = [list(edge) for edge in read(folder / expanded(group["path"]), group["directed"])]

@@ -14,8 +14,8 @@ from kuiper.data.table.store import Store
 from kuiper.files.messages import for_key, quote, warnings_to
 from kuiper.files.numerals import is_number
 from kuiper.files.table import Columns, Table, read_batches
+from kuiper.files.user_paths import data_folder, expanded
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.user_paths import data_folder, expanded
 
 log = logging.getLogger(__name__)
 

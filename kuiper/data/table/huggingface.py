@@ -16,8 +16,8 @@ from kuiper.errors import SpecError
 from kuiper.files.cells import Origin, Table
 from kuiper.files.columns import is_unnamed
 from kuiper.files.messages import FileError, for_key
+from kuiper.files.user_paths import in_full, is_path
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.user_paths import in_full, is_path
 
 _ROWS = 1024  # converted at once
 _NUMERIC = ("int", "uint", "float", "bool", "decimal")

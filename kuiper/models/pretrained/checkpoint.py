@@ -11,8 +11,8 @@ from types import ModuleType
 from typing import Any
 
 from kuiper.errors import SpecError
+from kuiper.files.user_paths import in_full, is_path
 from kuiper.models._torchvision import import_torchvision
-from kuiper.user_paths import in_full, is_path
 
 INSTALL = "run `pip install -e '.[pretrained]'` in the clone, or `pip install transformers peft timm`, on every host"
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from kuiper.certificates import CA, CERTIFICATE, KEY, uri
 from kuiper.errors import HostError, ProtocolError
+from kuiper.identity.certificates import CA, CERTIFICATE, KEY, uri
 
 
 def server_context(folder: Path) -> ssl.SSLContext:

@@ -1,4 +1,4 @@
-"""`python -m kuiper.trial [model|steps]`: build a job once, in a temporary folder, and print what fails as JSON.
+"""`python -m kuiper.runtime.trial [model|steps]`: build a job once, in a temporary folder, and print what fails as JSON.
 
 The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
 once: a gradient, a score, the rule and the attack on rows of noise.
@@ -26,16 +26,16 @@ import torch
 
 from kuiper import registry
 from kuiper.config.bounds.rows import arrival, expected
-from kuiper.config.build import Builder
 from kuiper.config.sizes import shape
-from kuiper.config.torch_objects import is_torch_optimizer
 from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
-from kuiper.trial_run import extrapolate
+from kuiper.runtime.build import Builder
+from kuiper.runtime.torch_objects import is_torch_optimizer
+from kuiper.runtime.trial_run import extrapolate
 
 SCORED = 1000  # test samples
 MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together

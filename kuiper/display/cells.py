@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from kuiper.cli.called import as_called
-from kuiper.cli.output import COLOURS, LINE_INTERVAL, divergence_text, number, score_text, span
 from kuiper.cluster.runs.ledger import Job, study_of
+from kuiper.display.called import as_called
+from kuiper.display.output import COLOURS, LINE_INTERVAL, divergence_text, number, score_text, span
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
@@ -73,8 +73,8 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], rows: int = ROWS) -
     from rich.console import Group
     from rich.text import Text
 
-    from kuiper.cli.fitted_table import FittedTable
     from kuiper.cluster.resume import unit_of
+    from kuiper.display.fitted_table import FittedTable
 
     unit = unit_of(jobs[0])
     table = FittedTable(box=None, pad_edge=False)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kuiper.cli.called import as_called, program
-from kuiper.cli.cells import FAILED, headline
-from kuiper.cli.output import divergence_text, evaluation_text, score_text, short
 from kuiper.cluster.files import read_json
 from kuiper.cluster.resume import unit_of
 from kuiper.cluster.runs.ledger import Job, study_of
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.display.called import as_called, program
+from kuiper.display.cells import FAILED, headline
+from kuiper.display.output import divergence_text, evaluation_text, score_text, short
 from kuiper.score import Score
 
 REASON_LINES = 4

@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from kuiper.cli.output import console, note
 from kuiper.cluster.progress import Progress, silent
+from kuiper.display.output import console, note
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult

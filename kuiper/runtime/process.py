@@ -17,10 +17,9 @@ import torch
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
-from kuiper.code_digest import imported, running
-from kuiper.config.build import Builder
-from kuiper.environment import environment
 from kuiper.errors import FINAL, JobFailed, QuorumLost
+from kuiper.identity.code_digest import imported, running
+from kuiper.identity.environment import environment
 from kuiper.learner.device import device_of, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
@@ -34,15 +33,16 @@ from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
-from kuiper.pool import Pool
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
 from kuiper.record.inputs import recording_inputs
 from kuiper.record.metrics import read_metrics
 from kuiper.roles import SERVER, WORKER
-from kuiper.rollback import Rollback
-from kuiper.run_data import RunData
+from kuiper.runtime.build import Builder
+from kuiper.runtime.pool import Pool
+from kuiper.runtime.rollback import Rollback
+from kuiper.runtime.run_data import RunData
 
 REPORT_SECONDS = 60.0
 

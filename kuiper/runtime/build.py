@@ -20,7 +20,6 @@ from kuiper.algorithms.federated import FederatedMethod
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression import Compressor, SplitCompressor
-from kuiper.config import torch_objects
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset, hold_out
 from kuiper.data.clients import with_client_map
@@ -44,6 +43,7 @@ from kuiper.optim.model_optimizer import ModelOptimizer
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
+from kuiper.runtime import torch_objects
 from kuiper.tasks import Classification, Task
 from kuiper.tasks.custom import Custom
 from kuiper.topology import Topology

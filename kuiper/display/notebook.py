@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from kuiper.cli.cells import headline, looks
-from kuiper.cli.output import divergence_text, note, score_text
+from kuiper.display.cells import headline, looks
+from kuiper.display.output import divergence_text, note, score_text
 
 if TYPE_CHECKING:
     from rich.console import Console

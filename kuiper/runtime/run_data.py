@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.errors import DifferentData
+from kuiper.files.user_paths import data_folder
 from kuiper.link.transport.mesh.holding import Holding, difference, pack, unpack
 from kuiper.record.data import Digests, read_data, read_frozen, write_data
-from kuiper.user_paths import data_folder
 
 RECORD = "data.json"
 NAMED = 3

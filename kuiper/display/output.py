@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from kuiper.cli.called import all_as_called, as_called
+from kuiper.display.called import all_as_called, as_called
 from kuiper.score import Score
 
 if TYPE_CHECKING:

@@ -6,10 +6,13 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
-from kuiper.cli.called import as_called
-from kuiper.cli.log_warnings import LogWarnings
-from kuiper.cli.notices import HostNotices, unreached
-from kuiper.cli.output import (
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.states import JobStatus, parse_events
+from kuiper.cluster.watch import observe
+from kuiper.display.called import as_called
+from kuiper.display.log_warnings import LogWarnings
+from kuiper.display.notices import HostNotices, unreached
+from kuiper.display.output import (
     LINE_INTERVAL,
     console,
     divergence_text,
@@ -19,8 +22,6 @@ from kuiper.cli.output import (
     number,
     score_text,
 )
-from kuiper.cluster.runs.ledger import Job, observe
-from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.errors import HostError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import typer
 
-from kuiper.cli.output import note
+from kuiper.display.output import note
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.states import JobStatus

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster import watch
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT
@@ -115,7 +116,7 @@ def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress
             raise ConflictError(said, "give job_conf.ports a range with a free port for each seed")
         if result.code == NOT_REACHED:
             # if the server is dead, that is the error to report
-            _check_none_ended(job, ledger.observe([job], detailed=True)[0].processes[:1])
+            _check_none_ended(job, watch.observe([job], detailed=True)[0].processes[:1])
             raise HostError(said, not_reached(job.processes[0].host, said))
         raise HostError(said, f"see the logs in {paths[0].folder.parent} there")
     jobs = len({job.run_id for job, _ in placed})
@@ -134,7 +135,7 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
         if not by_host:
             return found
         for address, own in by_host.items():
-            report = ledger.look(address, [str(job.at(job.processes[0]).folder) for job in own])
+            report = watch.look(address, [str(job.at(job.processes[0]).folder) for job in own])
             if isinstance(report, str):
                 raise HostError(report, "submit again once it can be reached")
             for job in own:
@@ -160,7 +161,7 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> li
     deadline, statuses = time.monotonic() + timeout, {}
     left = list(jobs)
     while True:
-        for job, status in zip(left, ledger.observe(left, detailed=True), strict=True):
+        for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
             statuses[job.run_id] = status
             if len(jobs) == 1:
                 _check_none_ended(job, status.processes)
@@ -211,6 +212,6 @@ def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) ->
         for job in jobs:
             job.submitter = None
         ledger.save(jobs)
-        ledger.observe(jobs)
+        watch.observe(jobs)
     except KuiperError as left:
         progress(f"some processes could not be stopped: {left}")

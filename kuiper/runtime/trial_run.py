@@ -12,8 +12,8 @@ from typing import Any
 import torch
 
 from kuiper import registry
-from kuiper.process import Process
 from kuiper.record.metrics import read_metrics
+from kuiper.runtime.process import Process
 
 FEWEST, SECONDS = 2, 1.0
 """Steps that are always taken, and the time for more of them."""

@@ -46,7 +46,7 @@ def imported() -> list[str]:
     """Return the files of the running snapshot that this process has imported, by their names in it."""
     if running() is None:
         return []
-    folder = Path(__file__).parent.parent
+    folder = Path(__file__).parents[2]
     roots = f"{folder}{os.sep}", f"{folder.resolve()}{os.sep}"  # they differ where log_path has a symbolic link
     files = {getattr(module, "__file__", None) or "" for module in list(sys.modules.values())}
     names = {file.removeprefix(root) for file in files for root in roots if file.startswith(root)}
@@ -55,7 +55,7 @@ def imported() -> list[str]:
 
 def running() -> str | None:
     """Return the digest of the snapshot that this process runs; None outside a snapshot, such as in a checkout."""
-    return _digest_in(Path(__file__).resolve().parent.parent)
+    return _digest_in(Path(__file__).resolve().parents[2])
 
 
 @cache  # a process that others are forked from has read it for them

@@ -1,4 +1,4 @@
-"""Processes that compute for another one: `python -m kuiper.pool`, started by `Pool`.
+"""Processes that compute for another one: `python -m kuiper.runtime.pool`, started by `Pool`.
 
 They are started before slow imports, so that they load while their parent does.
 """
@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from kuiper.yaml_text import parse
+from kuiper.files.yaml_text import parse
 
 MEMORIES = 5  # samples, the call, and three matrices of rows
 
@@ -38,7 +38,7 @@ class Pool:
         for _ in range(count):
             here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
             inherited = [*self.memories, reading_end, there.fileno()]
-            command = [sys.executable, "-m", "kuiper.pool", str(run_dir), str(rank), *map(str, inherited)]
+            command = [sys.executable, "-m", "kuiper.runtime.pool", str(run_dir), str(rank), *map(str, inherited)]
             self.processes.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=inherited))
             there.close()
             self.sockets.append(here)
@@ -62,12 +62,12 @@ def work(config: dict[str, Any], rank: int, memories: list[int], chunk_pipe: int
     import numpy as np
     import torch
 
-    from kuiper.config.build import Builder
     from kuiper.learner import pool
+    from kuiper.runtime.build import Builder
 
     logging.getLogger("kuiper").setLevel(logging.ERROR)  # of the samples and the model, the parent has warned
     torch.set_num_threads(config["conf"]["threads"])
-    torch.autograd.set_multithreading_enabled(False)  # as in kuiper.process
+    torch.autograd.set_multithreading_enabled(False)  # as in kuiper.runtime.process
     builder = Builder(config)
     device = config["processes"][rank]["device"]  # the CPU: no other has a pool
     learner = builder.learner(builder.adversary(), device, pool.samples(parent, memories, builder.dataset))

@@ -1,0 +1,93 @@
+"""Load the model that a run has saved.
+
+Nothing in its files is run. `load` builds only what is in a known module, or in one that the caller allows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors import SafetensorError
+from safetensors.torch import load_file
+
+from kuiper.config.instantiate import call, factory
+from kuiper.config.targets import mentioned
+from kuiper.errors import RecordError, SpecError
+from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about
+from kuiper.models import pretrained
+from kuiper.models.pretrained.checkpoint import Checkpoint
+from kuiper.models.pretrained.export import load_export
+from kuiper.models.pretrained.model import PRETRAINED
+
+BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
+"""Modules from which a saved model may be built."""
+REMOTE_CODE = "transformers_modules."
+"""The package into which transformers imports the code that comes with a model."""
+
+
+def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
+    """Build the model that a run has saved, with its weights, on the CPU and in evaluation mode.
+
+    Args:
+        folder: a run directory, or the folder that holds model.safetensors and model.json.
+        allow: prefixes of modules of your own from which the model may be built, such as "mymodels."; they must be
+            importable.
+
+    Raises:
+        RecordError: there is no model, or its files are damaged.
+        SpecError: the model is built by a module that is not allowed.
+    """
+    folder = Path(folder)
+    folder = folder / "ps" if (folder / "ps").is_dir() else folder
+    if not (folder / ABOUT).exists():
+        raise RecordError(
+            f"{folder} has no {ABOUT}: the run has saved no model",
+            "run it to the end with `save_model: last`; `kuiper collect JOB` brings the files from other hosts",
+        )
+    about = read_about(folder / ABOUT)
+    try:
+        group, shape = dict(about["model"]), tuple(int(side) for side in about["shape"])
+        offered, classes = dict(about["offered"]), int(about["classes"])
+        if group["_target_"] == PRETRAINED:
+            return _load_pretrained(folder / EXPORT, group, offered, allow)
+        if any(str(target).startswith(pretrained.__name__) for target in mentioned(group)):
+            raise ValueError("it names a loader, which could run a model's own code")
+        for target in mentioned(group) if group.get("_inline_") else ():  # nested calls could combine helper functions
+            if not (_is_network(target) or target.startswith(tuple(allow))):
+                remedy = f"if you trust it, pass allow=[{target.rpartition('.')[0] + '.'!r}]"
+                raise SpecError(f"_target_: {target!r} is not on the allow-list", remedy)
+        make = factory(group, allow, BUILDS)
+    except (KeyError, TypeError, ValueError) as error:
+        raise damaged(folder / ABOUT, f"{type(error).__name__}: {error}") from error
+    with torch.random.fork_rng(devices=[]):  # initial weights are drawn, and the caller's draws stay as they are
+        module = call(group, make, {"shape": shape, "classes": classes}, **offered)
+    try:
+        module.load_state_dict(load_file(folder / WEIGHTS))
+    except Exception as error:  # safetensors' own is nothing more special
+        raise damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
+    built: torch.nn.Module = module.eval()
+    return built
+
+
+def _load_pretrained(
+    folder: Path, group: Mapping[str, Any], offered: Mapping[str, Any], allow: Sequence[str]
+) -> torch.nn.Module:
+    base = Checkpoint(group["name"], group.get("revision"), bool(group.get("trust_remote_code")))
+    if base.trust_remote_code and not REMOTE_CODE.startswith(tuple(allow)):
+        raise SpecError(f"{base.name} runs its own Python code", f"if you trust it, pass allow=[{REMOTE_CODE!r}]")
+    try:
+        with torch.random.fork_rng(devices=[]):
+            return load_export(
+                folder, base, offered["per_token"], offered["causal"], group.get("pooling", "model")
+            ).eval()
+    except (OSError, ValueError, RuntimeError, SafetensorError) as error:
+        raise damaged(folder, str(error).partition("\n")[0]) from error
+
+
+def _is_network(target: str) -> bool:
+    """Return True for the name of a layer of torch or a model of torchvision."""
+    return re.fullmatch(r"torch\.nn\.[A-Z]\w*|torchvision\.models\.(?!get_|list_)[A-Za-z]\w*", target) is not None

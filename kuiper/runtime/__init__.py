@@ -1,0 +1,1 @@
+"""The life of one process of a job: build its parts, run its role, and recover from failures."""
