@@ -1,4 +1,4 @@
-"""`python -m kuiper.runtime.trial [model|steps]`: build a job once, in a temporary folder, and print what fails as JSON.
+"""`python -m kuiper.runtime.trial [model|steps]`: build a job once in a temporary folder, and print what fails as JSON.
 
 The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
 once: a gradient, a score, the rule and the attack on rows of noise.
