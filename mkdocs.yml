@@ -54,6 +54,7 @@ nav:
       - reliability.md
   - Results:
       - studies.md
+      - hydra.md
       - results.md
       - trackers.md
       - python.md
