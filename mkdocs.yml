@@ -86,6 +86,7 @@ nav:
       - limits.md
   - Project:
       - evals/README.md
+      - architecture.md
       - compatibility.md
       - CHANGELOG.md
       - CONTRIBUTING.md

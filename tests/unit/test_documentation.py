@@ -81,3 +81,8 @@ def test_the_pages_that_the_source_names_exist() -> None:
     for source in [*ROOT.glob("kuiper/**/*.py"), *ROOT.glob("kuiper/**/*.yaml"), *ROOT.glob("configs/*.yml")]:
         for page, anchor in re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", source.read_text()):
             assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
+
+
+def test_the_transport_of_the_architecture_page_is_the_tested_one() -> None:
+    tested = (ROOT / "tests/integration/toy_transport.py").read_text()
+    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/architecture.md").read_text()
