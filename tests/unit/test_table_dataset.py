@@ -95,6 +95,7 @@ def test_listed_classes_numbers_and_tokens_as_targets(tmp_path) -> None:
     ({"text": "note", "label": "size"}, "task: regression"),
     ({"text": "note", "features": ["size"]}, "is set together with text"),
     ({"features": ["size", "label"]}, "'label' is also an input"),
+    ({"text": "note", "test": TEST.assign(note="")}, "test.csv: the column 'note' is empty in every row"),
     ({"text_pair": "note"}, "dataset.text: is missing"),
     ({"features": ["size"], "test": TEST.assign(size=[None, 1])}, "dataset.test: .*test.csv:2: size is empty"),
     ({"features": ["size"], "label": "time", "targets": "numbers"}, "float32 cannot tell"),

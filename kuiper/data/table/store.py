@@ -14,6 +14,7 @@ from kuiper.data.arrays import parsed
 from kuiper.data.cache import Entry
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
+from kuiper.files.messages import FileError
 from kuiper.files.table import Table
 
 
@@ -105,6 +106,9 @@ def _convert(batches: Iterable[Table], layout: Layout, entry: Entry) -> None:
         for role, columns in layout.numbers.items():
             entry.append(role, np.hstack([_matrix(batch, column, widths) for column in columns]))
         progress.advance(len(batch))
+    for role, column in layout.texts.items():
+        if not written[role]:
+            raise FileError(batch.origin.path, f"the column {column!r} is empty in every row", "name another column")
     entry.values |= {"rows": progress.done, "categories": {role: list(known) for role, known in codes.items()}}
 
 

@@ -96,11 +96,10 @@ class Preprocessor:
     def texts(self, texts: Sequence[str], pairs: Sequence[str] | None, length: int) -> dict[str, Tensor]:
         """Tokenize a batch, truncated to `length` tokens and padded to its longest text."""
         second = None if pairs is None else list(pairs)
-        options = {"padding": True, "truncation": True, "max_length": length, "return_attention_mask": True}
-        encoded = self.tokenizer(list(texts), second, return_tensors="pt", **options)
+        options = {"truncation": True, "return_attention_mask": True, "return_tensors": "pt"}
+        encoded = self.tokenizer(list(texts), second, padding=True, max_length=length, **options)
         if not encoded["input_ids"].numel():  # only empty texts, and no special tokens
-            options |= {"padding": "max_length", "max_length": 1}
-            encoded = self.tokenizer(list(texts), second, return_tensors="pt", **options)
+            encoded = self.tokenizer(list(texts), second, padding="max_length", max_length=1, **options)
         return dict(encoded)
 
     def image(self, image: Image) -> Tensor:
