@@ -40,7 +40,13 @@ class Link:
         group: operations of all processes together.
     """
 
-    def __init__(self, schedule: Schedule) -> None:
+    _standalone = True
+    """True without a schedule: a subclass then moves the rows itself, sets the attributes, and loses no node."""
+
+    def __init__(self, schedule: Schedule | None = None) -> None:
+        if schedule is None:
+            return
+        self._standalone = False
         self._schedule = schedule
         self.transport = schedule.transport
         self._attendance = schedule.transport.attendance
@@ -71,21 +77,24 @@ class Link:
 
         A server on the virtual clock also counts processes that may rejoin: the moment of a death decides nothing.
         """
+        if self._standalone:
+            return np.ones(len(nodes), bool)
         return self._attendance.expected(nodes) if self._schedule.simulated else self._attendance.live(nodes)
 
     def lost(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the given nodes whose process is lost; one that has ended in order is not."""
-        ranks = list(self._attendance.lost())
+        ranks = [] if self._standalone else list(self._attendance.lost())
         return np.isin(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
 
     def losses(self, nodes: np.ndarray) -> np.ndarray:
         """Return how often each of the given nodes (m,) has lost its process, and all state with it."""
-        losses = self._attendance.losses
-        return np.zeros(len(nodes), np.int64) if self.transport.in_process else losses[nodes]
+        never_lost = self._standalone or self.transport.in_process
+        return np.zeros(len(nodes), np.int64) if never_lost else self._attendance.losses[nodes]
 
     def live(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the given nodes that are connected, and available now on the virtual clock."""
-        self._attendance.reassign()
+        if not self._standalone:
+            self._attendance.reassign()
         return self.connected(nodes) & self.clock.available(nodes)
 
     async def wait_until(self, time: float) -> None:
@@ -286,15 +295,15 @@ class Link:
 
     def charge(self, samples: float) -> None:
         """Advance the clocks of this block's nodes: each has processed so many samples."""
-        self.clock.charge(self._schedule.timed, samples)
+        self.clock.charge(self._timed, samples)
 
     def times(self) -> np.ndarray:
         """Return the seconds (k,) of each node of this block; of all nodes where processes copy the virtual clock."""
-        return self.clock.times_of(self._schedule.timed)
+        return self.clock.times_of(self._timed)
 
     def set_times(self, times: np.ndarray) -> None:
         """Continue from times that `times` returned, or from one time for all nodes."""
-        timed = self._schedule.timed
+        timed = self._timed
         self.clock.set_times(timed, times if len(times) == len(timed) else times.max(keepdims=True))
 
     async def meet(self, step: int) -> None:
@@ -305,6 +314,10 @@ class Link:
     async def close(self, failed: bool = False) -> None:
         """Say goodbye, or that this process has failed; nothing more is sent."""
         await self.transport.close(failed)
+
+    @property
+    def _timed(self) -> np.ndarray:
+        return self.nodes if self._standalone else self._schedule.timed
 
     def _count(self, channel: Channel, transfers: int, rows: int, late: int) -> None:
         """Count the rows of a gather, and its bytes unless the transport measures them."""
