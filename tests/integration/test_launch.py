@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster import agents as cluster_start
 from kuiper.cluster import launch, watch
+from kuiper.cluster import start as cluster_start
 from kuiper.cluster.logs import merge_new, readers
 from kuiper.cluster.remote.processes import myself
 from kuiper.cluster.runs import identity, ledger
