@@ -58,6 +58,9 @@ lint: install
 docs: .venv/docs
 	$(BIN)/python -m mkdocs build --strict
 
+# As in jobs, the allocator keeps freed tensors' memory instead of returning it to the system.
+test: export MALLOC_MMAP_THRESHOLD_ := 16777216
+test: export MALLOC_TRIM_THRESHOLD_ := 268435456
 test: install
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
 

@@ -27,6 +27,7 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.enable()
         gc.freeze()
+        gc.set_threshold(20_000)  # Numba and late imports create many objects that all survive
 
 
 @pytest.fixture(autouse=True)

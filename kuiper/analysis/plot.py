@@ -105,8 +105,8 @@ def check_clocks(curves: Sequence[Curve], x: X | None) -> None:
     virtual, wall = ([curve.label for curve in curves if curve.virtual is kind] for kind in (True, False))
     if virtual and wall and x is None:
         raise UsageError(
-            f"{virtual[0]} has simulated time and {wall[0]} wall time, which do not compare",
-            "draw them against steps or rounds with --x round, or with --x time if they do for you",
+            f"the curve {virtual[0]!r} uses simulated time and {wall[0]!r} uses wall time, which are not comparable",
+            "plot them with --x step or --x round; --x time puts both on one time axis anyway",
         )
 
 

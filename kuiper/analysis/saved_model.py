@@ -6,6 +6,7 @@ Nothing in its files is run. `load` builds only what is in a known module, or in
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from safetensors.torch import load_file
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
 from kuiper.errors import RecordError, SpecError
-from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about
+from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests
 from kuiper.models import pretrained
 from kuiper.models.pretrained.checkpoint import Checkpoint
 from kuiper.models.pretrained.export import load_export
@@ -65,6 +66,13 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         raise damaged(folder / ABOUT, f"{type(error).__name__}: {error}") from error
     with torch.random.fork_rng(devices=[]):  # initial weights are drawn, and the caller's draws stay as they are
         module = call(group, make, {"shape": shape, "classes": classes}, **offered)
+    for name, digest in source_digests(module, group["_target_"]).items():
+        if about.get("sources", {}).get(name, digest) != digest:
+            warnings.warn(
+                f"the module {name} has changed since this model was trained, so its outputs may differ. Its copy "
+                "is in <log_path>/.code/<digest>/spec, with the digest from its code.json; put that first on sys.path",
+                stacklevel=2,
+            )
     try:
         module.load_state_dict(load_file(folder / WEIGHTS))
     except Exception as error:  # safetensors' own is nothing more special

@@ -82,7 +82,12 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
     except (ImportError, AttributeError) as error:
         raise SpecError(
             f"_target_: {target!r} cannot be imported: {error}",
-            "check the spelling; modules beside the spec are importable",
+            "check the spelling; a job finds modules beside the spec, and your own script needs them on sys.path",
+        ) from error
+    except SystemExit as error:
+        raise SpecError(
+            f"_target_: importing {module_name} runs the script, which exits with {error.code!r}",
+            'move its argument parsing and its training loop under `if __name__ == "__main__":`',
         ) from error
     if not callable(found):
         raise SpecError(f"_target_: {target!r} is no function but {type(found).__name__}", "name a function or a class")

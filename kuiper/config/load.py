@@ -44,6 +44,9 @@ def load(
     """
     if not isinstance(path, str | Path | Mapping):
         raise UsageError(f"{path!r} is no spec", "give the path of a conf.yml, or a mapping with its content")
+    for text in arguments:
+        if "=" not in text and not text.startswith("~"):
+            raise UsageError(f"the argument {text!r} has no '='", "give one spec, then overrides such as seed=3")
     document = source.written(_resolved(path), IN_PYTHON) if isinstance(path, Mapping) else source.load(path)
     path = Path(IN_PYTHON if isinstance(path, Mapping) else path)
     files = {"servers": servers, "workers": workers}

@@ -47,7 +47,10 @@ def refusal(
     if not isinstance(target, str) or not all(part.isidentifier() for part in target.split(".")):
         return f"is {schema.shown(target)}, and must be a dotted path", "write module.name"
     if not target.startswith(prefixes):
-        remedy = f"built are only {', '.join(prefixes)}; add a module of your own to `allow:` in the spec"
+        remedy = (
+            f"if you trust it, add {target.partition('.')[0]} to `allow:` in the spec; "
+            f"allowed now: {', '.join(prefix.rstrip('.') for prefix in prefixes)}"
+        )
         return f"is {target!r}, which is not in a module that may be built from", remedy
     module, rest = modules.find(target.split("."), folder)
     if module is None:

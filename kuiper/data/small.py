@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -12,7 +13,6 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper.data.dataset import Dataset, as_names
-from kuiper.data.kept import kept
 from kuiper.errors import SpecError
 
 
@@ -59,7 +59,7 @@ def digits(seed: int, test_samples: int = 297, augment: Sequence[str] = ()) -> D
     return _dataset(x, y, train, test, classes=10, augment=as_names(augment))
 
 
-@kept
+@cache
 def _table(name: str, skip: int = 0) -> Tensor:
     """A table inside scikit-learn, float64, the label last; read without importing it (1 s a process)."""
     package = importlib.util.find_spec("sklearn")

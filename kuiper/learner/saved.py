@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import shutil
+import sys
 import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -124,6 +126,18 @@ def _export(exporter: Exporter, folder: Path) -> None:
                 file.replace(folder / file.name)
     except (OSError, SafetensorError) as error:
         raise RecordError(f"cannot write {folder}: {error}", REMEDY) from error
+
+
+def source_digests(module: torch.nn.Module, target: str) -> dict[str, str]:
+    """Return digests of the user's source files that build a model or define its layers, by module name."""
+    names = {target.rpartition(".")[0], *(type(layer).__module__ for layer in module.modules())}
+    files = {name: Path(getattr(sys.modules.get(name), "__file__", None) or "") for name in sorted(names)}
+    return {
+        name: hashlib.sha256(file.read_bytes()).hexdigest()[:16]
+        for name, file in files.items()
+        if file.is_file() and not name.startswith("kuiper.")
+        if not {"site-packages", "dist-packages"} & set(file.parts)
+    }
 
 
 def read_about(path: Path) -> dict[str, Any]:

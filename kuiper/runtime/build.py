@@ -32,7 +32,7 @@ from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.personal import PersonalLearner
-from kuiper.learner.saved import ModelWriter
+from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.pretrained.model import PRETRAINED
@@ -291,6 +291,8 @@ class Builder:
             "dataset": conf["dataset"]["_name_"],
             "unit": registry.unit(conf),
         }
+        if module is not None and (sources := source_digests(module, conf["model"]["_target_"])):
+            about["sources"] = sources
         exporter = Exporter(module, self.preprocessor, data.names) if self.preprocessor and module else None
         return ModelWriter(folder, keep, about, self.task.leading, exporter)
 

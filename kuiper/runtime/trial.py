@@ -239,6 +239,7 @@ class _Trial:
         with Recorder(self.folder, "trial") as recorder:
             job = self.builder.job(adversary, learner, recorder, CheckpointManager())
             algorithm = self.builder.algorithm(job, records=False)
+            self.attempt("algorithm", lambda: (algorithm.channels, algorithm.stateful))  # these build its state
             if job.rule is not None:
                 self.attempt("aggregator", algorithm.warm_up)
                 self.attempt("aggregator", lambda: self.aggregate(learner))

@@ -12,7 +12,6 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
 from hydra.errors import HydraException
 
-from kuiper.errors import UsageError
 from kuiper.spec import schema
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import ANY, Edit
@@ -24,17 +23,11 @@ from kuiper.spec.study import MAX_CELLS
 def parse(
     arguments: Sequence[str], multirun: bool, document: Document, folder: Path, names: Names
 ) -> tuple[list[Edit], list[Override]]:
-    """Return the edits of values, and the selections of files for the defaults list. Problems go to `document`.
-
-    Raises:
-        UsageError: an argument is neither `key=value` nor `~key`.
-    """
+    """Return the edits of values, and the selections of files for the defaults list. Problems go to `document`."""
     parser = OverridesParser.create()
     edits, selections = [], []
     for text in arguments:
         location = f"{ARGUMENT}{text if text.isprintable() else repr(text)}`"
-        if "=" not in text and not text.startswith("~"):
-            raise UsageError(f"the {location} has no '='", "give one spec, then overrides such as seed=3")
         try:
             override = parser.parse_override(text)
             key = override.key_or_group
@@ -57,7 +50,7 @@ def parse(
 def _check_sweep(override: Override, location: str, multirun: bool, is_folder: bool) -> None:
     key, sweep = override.key_or_group, override.value()
     if not multirun:
-        message, remedy = "has several values", f"add -m to run one job per value, or write a list: {key}=[a,b]"
+        message, remedy = "has several values", "add -m to run one job per value; a key that takes a list needs [a,b]"
     elif is_folder or override.is_delete() or key.removeprefix("job_conf.").partition(".")[0] in schema.SPEC:
         message, remedy = "cannot be swept: a study varies only values of job_conf", "submit once per value"
     elif override.is_interval_sweep():

@@ -477,7 +477,8 @@ def nearest(word: str, known: Iterable[str], also: Mapping[str, str] | None = No
     if (here := (also or {}).get(registry.plain(str(word)))) is not None:
         return f"did you mean {here!r}?"
     known = list(map(str, known))
-    close = difflib.get_close_matches(str(word).lower(), known, n=1, cutoff=0.6)
+    other_case = [name for name in known if name.lower() == str(word).lower()]
+    close = other_case or difflib.get_close_matches(str(word).lower(), known, n=1, cutoff=0.6)
     if close:
         return f"did you mean {close[0]!r}?"
     return f"known: {', '.join(known)}" if known else "none is known here"

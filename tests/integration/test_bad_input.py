@@ -100,9 +100,9 @@ TABLE: dict[str, tuple[str | bytes | None, tuple[str, ...]]] = {
         "write `dataset: {npz: {path: ...}}`")),
     "relative dataset": (conf("dataset: {npz: {path: data.npz}}"), (
         "'data.npz' is relative", "write it in full: /")),
-    "_target_": (conf("model: {_target_: os.system}"), ("job_conf.model names a _target_", "choose by name")),
+    "_target_": (conf("model: {_target_: os.system}"), ("job_conf.model._target_ is 'os.system'", "not in a module that may be built")),
     "_target_ as a parameter": (conf("model: {softmax: {_target_: os.system}}"), (
-        "job_conf.model._target_ is not a parameter of softmax",)),
+        "job_conf.model._target_ is 'os.system'", "not in a module that may be built")),
     "python object": (instead("hello", "!!python/object/apply:os.system ['id']"), (
         "tags are not read", "remove the tag")),
     "anchors that explode": (BOMB + SPEC, ("expands to more than 50000 values", "write the values out")),

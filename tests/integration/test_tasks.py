@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import pickle
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from kuiper.analysis.summary import compare
 from kuiper.display.output import evaluation_text
 from tests.integration import forked
 from tests.integration.jobs import events, write_spec
+from tests.laws import plain_pytorch
 
 BASE = {"algorithm": "parameter_server", "num_workers": 3, "model": "softmax", "steps": 60, "eval_interval": 20}
 LINEAR = {"optimizer": {"sgd": {"lr": 0.5}}}
@@ -28,6 +30,10 @@ JOBS: dict[str, tuple[dict[str, Any], str, float, str, str]] = {
         "perplexity", 7.5, "Test perplexity", "nlp"),
     "regression": ({"dataset": "synthetic_regression", "optimizer": {"sgd": {"lr": 0.1}}}, "rmse", 0.2, "Test RMSE", "nlp"),
     "tagging": ({"dataset": "synthetic_tags", "optimizer": {"sgd": {"lr": 5.0}}}, "top_1", 80, "Test accuracy", "cv"),
+    "custom": ({"dataset": "synthetic_regression", "task": "custom", "loss": {"_target_": "torch.nn.HuberLoss"}, **LINEAR}, "loss", 0.1, "Test loss", "nlp"),
+    "segmentation": (
+        {"dataset": {"_target_": "plain_pytorch.data", "kind": "masks"}, "task": "segmentation",
+         "model": {"_target_": "torch.nn.Conv2d", "_args_": [2, 2, 1]}, **LINEAR}, "mean_iou", 90, "Test mean IoU", "speech"),
 }  # fmt: skip
 THEIRS = {"cv": "top_5: ", "speech": "top_1: ", "nlp": "loss"}
 """The key that Oort's plot script takes by `task`; it squares that of nlp."""
@@ -40,7 +46,8 @@ def test_every_task_is_in_the_table() -> None:
 @pytest.mark.parametrize("task", JOBS)
 def test_a_job_is_told_by_its_tasks_score(task: str, tmp_path: Path) -> None:
     conf, name, target, axis, word = JOBS[task]
-    run_dir = forked.follow(write_spec(tmp_path, task, BASE | conf, 0), simulate=True)
+    shutil.copy(plain_pytorch.__file__, tmp_path)
+    run_dir = forked.follow(write_spec(tmp_path, task, BASE | conf, 0, allow=["plain_pytorch"]), simulate=True)
     first, *_, last = events(run_dir, "evaluation")
     assert last["score"]["name"] == name and last["score"]["label"] in evaluation_text(last)
     lower = last["score"]["lower_is_better"]

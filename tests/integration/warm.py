@@ -14,6 +14,7 @@ from unittest import mock
 import numpy as np
 import rich.table
 import torch
+import torch._dynamo  # every torch optimizer imports it
 
 import kuiper.algorithms
 import kuiper.attacks

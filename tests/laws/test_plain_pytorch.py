@@ -261,6 +261,7 @@ def test_a_build_refuses_what_would_train_differently(conf, key, says, tmp_path)
     ({"model": own("mlp", output=3)}, "did you mean 'outputs'"),
     ({"model": own("mlp", outputs={"_target_": "os.getpid"})}, "not in a module that may be built"),
     ({"loss": {"_target_": "os.getpid"}}, "not in a module that may be built"),
+    ({"model": own("Convnet")}, "did you mean 'ConvNet'"),
     ({"loss": {"_target_": 3}}, "must be text"),
     ({"attack": own("mlp")}, "groups/attack/<name>.yaml"),
     ({"task": "custom"}, "has no loss of its own"),
@@ -300,3 +301,15 @@ def test_a_saved_inline_model_is_rebuilt_from_layers_only(tmp_path):
     about.write_text(about.read_text().replace("nn.Flatten", "nn.utils.skip_init"))
     with pytest.raises(SpecError, match="skip_init' is not on the allow-list"):
         load_model(tmp_path)
+
+
+def test_loading_a_model_warns_if_its_source_has_changed(tmp_path, monkeypatch, recwarn):
+    monkeypatch.delitem(sys.modules, "plain_pytorch", raising=False)
+    monkeypatch.syspath_prepend(tmp_path)
+    train(tmp_path, configure(tmp_path, steps=1))
+    load_model(tmp_path, ["plain_pytorch"])
+    assert not [one for one in recwarn if "has changed" in str(one.message)]
+    source = tmp_path / "plain_pytorch.py"
+    source.write_text(source.read_text().replace("ReLU", "Tanh"))
+    with pytest.warns(UserWarning, match="plain_pytorch has changed since"):
+        load_model(tmp_path, ["plain_pytorch"])

@@ -238,6 +238,7 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
     "an attack on the sender": ({"attack": "mine", "num_byzantine": 2}, "_acts_on_: rows",
                                 "def mine(rows):\n    return rows[:, :1]\n", "attack", "makes shape [2, 1]"),
     "a dataset of another type": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2, 3]\n", "dataset", "returns list"),
+    "a script without a main guard": ({"dataset": "mine"}, "", "import sys\ndef mine(seed): pass\nsys.exit(2)\n", "dataset", "__main__"),
     "a pair of other things": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2]\n", "dataset", "not a map-style Dataset"),
     "a partition of fewer": ({"partition": "mine"}, "", "def mine(labels, nodes, rng):\n    return [[0], [1]]\n", "partition",
                              "2 shards for 10 nodes"),
