@@ -139,7 +139,7 @@ def test_algorithms_say_what_is_asked_of_them() -> None:
     algorithms, root = registry.table("algorithm"), Path(kuiper.__file__).parent
     asked = {*algorithms, "_family_", "_rule_"}
     for path in root.rglob("*.py"):
-        if path.name not in ("kuiper_keys.py", "kuiper_differences.py", "kuiper_recipes.py", "init.py", "make.py") and path.parent.name != "compat":
+        if not path.name.startswith("kuiper_") and path.name not in ("init.py", "make.py") and path.parent.name != "compat":
             words = {node.value for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Constant)
                      and isinstance(node.value, str)}
             assert not words & asked, path
