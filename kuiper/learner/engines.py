@@ -228,8 +228,8 @@ class Batched:
             training.keep_state(state, block)
             if each is not None:
                 of_samples = torch.cat(each, dim=1).cpu().double().numpy()
-                first = np.arange(of_samples.shape[1]) < samples[block, None]
-                squares[block] = (of_samples**2).sum(1, where=first)
+                in_first_pass = np.arange(of_samples.shape[1]) < samples[block, None]
+                squares[block] = (of_samples**2).sum(1, where=in_first_pass)
         columns = {"loss": losses}
         return columns | {"utility": utilities(squares, samples)} if training.utility else columns
 
