@@ -25,7 +25,7 @@ RECIPES = {
 }
 """Title -> a job that uses what the recipe adds."""
 DEFAULTS = {"algorithm": "parameter_server", "aggregator": "average", "attack": "none"}
-FILES = (r"kuiper/\w+/\w+\.py", r"kuiper/config/groups/\w+/\w+\.yaml")
+FILES = (r"kuiper/(\w+/)+\w+\.py", r"kuiper/config/groups/\w+/\w+\.yaml")
 """What a recipe adds, besides a row to a table of tests."""
 
 

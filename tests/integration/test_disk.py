@@ -63,7 +63,7 @@ class Disk:
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Disk]:
     disk = Disk(tmp_path / "disk")
-    mounted = disk.mount("size=12m")
+    mounted = disk.mount("size=32m")  # it also holds the copy of the code, with its bytecode
     if mounted.returncode:
         pytest.skip(f"needs root, who may mount a tmpfs: {mounted.stderr.strip()}")
     yield disk

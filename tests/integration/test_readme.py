@@ -87,13 +87,14 @@ def split_at_hosts(page: str) -> tuple[list[tuple[str, str]], list[tuple[str, st
 
 
 def follow(folder: Path, steps: list[tuple[str, str]]) -> str:
-    """Save the specs and run the code among these blocks; return the output."""
+    """Save the named files and run the code among these blocks; return the output."""
     printed = ""
     for language, text in steps:
-        if language in ("bash", "python"):
-            printed += paste(folder, language, text)
-        elif named := SPEC_NAME.match(text):
+        if named := re.match(r"# ([\w/]+\.(py|ya?ml))\n", text):
+            (folder / named[1]).parent.mkdir(parents=True, exist_ok=True)
             (folder / named[1]).write_text(text)
+        elif language in ("bash", "python"):
+            printed += paste(folder, language, text)
     return printed
 
 
