@@ -205,7 +205,10 @@ class Batched:
             found = torch.autograd.grad(values.sum(), list(parameters.values()), allow_unused=True)
             gradients, flags = model.completed(found, (count,))
             changes = (before[name] - now.detach().float() for name, now in statistics.items() if name in before)
-            torch.cat([to_flat(part, 1) for part in (*gradients, *changes, *flags)], dim=1, out=rows[block])
+            for place, part in zip(model.unflatten(rows[block]).values(), (*gradients, *changes), strict=True):
+                place.copy_(part)  # Gradients come transposed, so flattening them first would copy them twice.
+            if flags:
+                rows[block, -model.flags :] = flags[0]
             losses[block] = values.detach().cpu()
         return losses
 
