@@ -52,12 +52,12 @@ def write_results(script: str, lines: list[str]) -> None:
 
 def _run(conf: dict[str, Any], folder: Path, started: float) -> dict[str, Any]:
     import yaml
+    from kuiper.process import Process  # the path that every release has
     from safetensors.numpy import load_file
 
     from kuiper.config.compose import compose
     from kuiper.config.load import load
     from kuiper.data import kept
-    from kuiper.process import Process  # the path that every release has
 
     if conf["dataset"] == "digits":
         kept.keep()  # so that no release parses the table again in the timed runs
