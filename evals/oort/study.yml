@@ -1,5 +1,5 @@
-# Guided selection against random, and without its parts: 2,000 clients with skewed labels, on phones that are there some
-# hours a day. 20 simulations; see README.md.
+# Oort, its two ablations and random selection: 2,000 clients with skewed labels, on phones that are online for a few
+# hours a day. See README.md.
 job_name: oort
 mode: simulate
 study:
