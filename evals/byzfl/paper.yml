@@ -1,24 +1,23 @@
 # The heat maps of ByzFL's default benchmark, at their size. See docs/reproductions.md.
 job_name: byzfl-paper
 mode: simulate
-allow: [byzfl_search]
+allow: [byzfl_search, byzfl_split]
 study:
   grid:
     aggregator: [rfa, trimmed_mean]
-    partition.gamma_similarity.gamma: [0, 0.33, 0.66, 1]
+    partition.byzfl_split.gamma: [0, 0.33, 0.66, 1]
     attack: [{ipm: {eps: 1}}, byzfl_ipm, byzfl_alie]
     seed: [1, 2, 3]
   together:
     - {num_byzantine: [1, 2, 3, 4], num_workers: [11, 12, 13, 14]}
   exclude:  # not run; this leaves rfa with gamma 0 and 0.33, and with 1 and 4 attackers
     - {aggregator: trimmed_mean}
-    - {partition.gamma_similarity.gamma: [0.66, 1]}
+    - {partition.byzfl_split.gamma: [0.66, 1]}
     - {num_byzantine: [2, 3]}
 job_conf:
   algorithm: parameter_server
   pre_aggregator: [clip, nnm]
   dataset: mnist
-  validation: 0.2
   partition_among: honest
   model: mnist_cnn
   worker_momentum: {damped: {beta: 0.9}}

@@ -21,8 +21,10 @@ NAMES = {
     "ipm.0.5": "ipm",
     "ipm.0.1": "ipm",
     "rfa.8": "geometric median",
+    "centered_clipping.100": "centered clipping, tau = 100",
     "bucketing.2": "buckets of 2",
     "clipped_gossip.1": "clipped gossip",
+    "trimmed_mean": "trimmed mean",
     "oort.50": "Oort",
     "oort": "Oort",
     "oort.pacer_delta.0": "Oort without pacer",
@@ -166,7 +168,7 @@ TABLES = {
     "corrupted": Table("oort/corrupted.yml", {"num_byzantine": "Corrupted clients of 2,000", "selector": "Selector"}),
     "byzfl": Table(
         "byzfl/paper.yml",
-        {"partition.gamma_similarity.gamma": "gamma", "num_byzantine": "Attackers"},
+        {"partition.byzfl_split.gamma": "gamma", "num_byzantine": "Attackers"},
         best_under_worst_attack,
         {("0", "1"): (87, None), ("0", "4"): (27, None), ("0.33", "1"): (98, 2), ("0.33", "4"): (94, 2)},
     ),
@@ -178,7 +180,7 @@ TABLES = {
             ("rfa.8", "bucketing.2", "sign_flip"): (96.78, 1.5),
             ("rfa.8", "bucketing.2", "label_flip"): (97.40, 1.5),
             ("rfa.8", "bucketing.2", "ipm.0.1"): (95.90, 1.5),
-            ("centered_clipping", "none", "sign_flip"): (97.65, 1.5),
+            ("centered_clipping.100", "none", "sign_flip"): (97.65, 1.5),
         },
     ),
     "robust_gossip": Table(

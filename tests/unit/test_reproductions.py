@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +13,7 @@ import torch
 import yaml
 from torch.nn import functional as F
 
+from evals.byzfl import byzfl_split
 from evals.reproductions import __main__ as reproductions
 from evals.reproductions import tables
 from evals.robust_gossip.cliques import cliques
@@ -109,6 +111,14 @@ def test_the_advice_for_every_name_of_byzfl_is_that_of_the_migration_table() -> 
 def test_a_name_that_libraries_use_differently_gets_each_meaning() -> None:
     assert registry.elsewhere("attack", "SignFlippingAttack") == "write `sign_flip`"
     assert registry.elsewhere("attack", "sign_flipping") == "write `ipm: {eps: 1}` or `sign_flip`"
+
+
+def test_the_split_of_byzfl_sorts_four_fifths_of_the_samples_by_label() -> None:
+    labels = np.tile(np.arange(10), 50)
+    parts = byzfl_split.split(labels, 10, np.random.default_rng(1), gamma=0)
+    assert [len(part) for part in parts] == [40] * 10 and len(set(np.concatenate(parts))) == 400
+    assert all(labels[a].max() <= labels[b].min() for a, b in pairwise(parts))
+    assert set(labels[np.concatenate(parts)]) == set(range(10))
 
 
 def test_the_cliques_share_no_digit() -> None:
