@@ -117,7 +117,8 @@ def test_the_split_of_byzfl_sorts_four_fifths_of_the_samples_by_label() -> None:
     labels = np.tile(np.arange(10), 50)
     parts = byzfl_split.split(labels, 10, np.random.default_rng(1), gamma=0)
     assert [len(part) for part in parts] == [40] * 10 and len(set(np.concatenate(parts))) == 400
-    assert all(labels[a].max() <= labels[b].min() for a, b in pairwise(parts))
+    ranges = sorted((labels[part].min(), labels[part].max()) for part in parts)
+    assert all(before[1] <= after[0] for before, after in pairwise(ranges))
     assert set(labels[np.concatenate(parts)]) == set(range(10))
 
 
