@@ -10,7 +10,17 @@ from kuiper import registry
 from kuiper.config.signatures import Call
 from kuiper.spec import schema
 
-GROUPS = ("model", "dataset", "loss", "optimizer", "schedule")
+GROUPS = (
+    "model",
+    "dataset",
+    "loss",
+    "optimizer",
+    "schedule",
+    "train_step",
+    "local_update",
+    "evaluate",
+    "client_dataset",
+)
 _METADATA: dict[str, dict[str, Any]] = {
     "model": {"_engine_": "sequential"},
     "optimizer": {"_beside_": ["param_groups"]},
@@ -20,6 +30,15 @@ _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
     "dataset": ("seed", "preprocessor", "preprocess"),
     "schedule": ("optimizer", "step", "steps"),
+    "train_step": ("node", "step", "state", "global_model", "label_counts"),
+    "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer"),
+}
+_POSITIONAL = {
+    "optimizer": ("params",),
+    "train_step": ("model", "batch"),
+    "local_update": ("model", "batches"),
+    "evaluate": ("model", "batches"),
+    "client_dataset": ("client",),
 }
 _IMPLIED = ("_partial_", "_convert_")
 """Hydra's keys that have no effect at the top of an object: kuiper makes the call, and passes plain containers."""
@@ -41,7 +60,7 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
     """Return the call of an inline target, for the check of its signature."""
     extra = [f"_args_[{index}]" for index in range(len(conf.get("_args_", ())))]
     return Call(
-        ["params", *extra] if group == "optimizer" else extra,
+        [*_POSITIONAL.get(group, ()), *extra],
         list(registry.target_parameters(conf)),
         _OFFERED.get(group, ()),
         only_keywords=group == "loss",
@@ -66,7 +85,7 @@ def relative_paths(conf: Mapping[str, Any]) -> list[str]:
     return [
         f"{group}.{key} looks like a relative path, but jobs run in a copy of the code: write {os.path.abspath(value)}"
         for group in GROUPS
-        if isinstance(conf[group], Mapping) and conf[group].get("_inline_")
+        if isinstance(conf.get(group), Mapping) and conf[group].get("_inline_")
         for key, value in registry.target_parameters(conf[group]).items()
         if isinstance(value, str) and not os.path.isabs(value)
         if value.startswith(("./", "../")) or os.path.exists(value)

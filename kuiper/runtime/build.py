@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -25,24 +23,16 @@ from kuiper.attacks.poisoning import window
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import call, factory, offer
-from kuiper.data import Dataset, hold_out
-from kuiper.data.client_holdout import split_shards
-from kuiper.data.clients import with_client_map
-from kuiper.data.digest import digests, form
-from kuiper.data.from_torch import as_dataset
-from kuiper.data.prefetch import with_prefetch
+from kuiper.data import Dataset
 from kuiper.data.seeding import seed_globals
-from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
-from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner import FlatModel, Learner
 from kuiper.learner.node_scores import NODES, NodeScoring
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.export import Exporter
-from kuiper.models.pretrained.model import PRETRAINED
-from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.models.weights import load_weights
 from kuiper.optim import Optimizer, SplitOptimizer
 from kuiper.optim.model_optimizer import ModelOptimizer
@@ -50,6 +40,7 @@ from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
 from kuiper.runtime import torch_objects
+from kuiper.runtime.build_data import DataBuilder
 from kuiper.score import Score
 from kuiper.selection.forced import Forced
 from kuiper.tasks import Classification, Task
@@ -60,42 +51,8 @@ from kuiper.topology.needs import require
 from kuiper.topology.topology import METROPOLIS
 
 
-class Builder:
-    """Builds from one resolved configuration.
-
-    Args:
-        config: as written to config.yaml by the submitter.
-
-    Attributes:
-        digests: of the data set that was loaded, by its parts; before any sample is held out.
-        form: shape and classes of its samples, as a line.
-    """
-
-    def __init__(self, config: Mapping[str, Any]) -> None:
-        self.config = config
-        if config["job"]["allow"] and config["job"]["spec_folder"] not in sys.path:
-            sys.path.append(config["job"]["spec_folder"])  # modules of the user's own, beside the spec
-        self.conf = config["conf"]
-        self.seed: int = self.conf["seed"]
-        self.n: int = self.conf["num_workers"]
-        declared = self.conf["f"]
-        self.f: int = self.conf["num_byzantine"] if declared is None else declared
-        self.servers = np.arange(self.n, self.n + registry.servers(self.conf))
-        self.digests: dict[str, str] = {}
-        self.form = ""
-
-    def make(self, group: str, *args: Any) -> Any:
-        return self.factory(group)(*args)
-
-    def factory(self, group: str) -> partial[Any]:
-        return factory(self.conf[group], self.config["job"]["allow"])
-
-    def byzantine(self) -> np.ndarray:
-        """Node ids of the Byzantine workers, ascending."""
-        listed = self.conf["byzantine"]
-        if listed is None:
-            listed = random.chosen(self.seed, "byzantine", self.n, self.conf["num_byzantine"])
-        return np.sort(np.asarray(listed, np.int64))
+class Builder(DataBuilder):
+    """Builds from one resolved configuration, as written to config.yaml by the submitter."""
 
     def adversary(self) -> Adversary:
         group = self.conf["attack"]
@@ -147,95 +104,12 @@ class Builder:
 
         The adversary gets to know the rule, which goes by what the model's rows hold.
         """
-        # The processes of a pool use all cores already.
-        data = with_prefetch(data or self.dataset(), 0 if self.conf.get("pool") else self.conf.get("loader_workers"))
-        resident = self.conf["dataset"].get("storage") == "memory"
-        if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
-            data = data.to(device)
-        if adversary.acts_on == "labels" and not data.in_memory and kind_of(data.targets) not in ("classes", "tokens"):
-            raise SpecError(
-                f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
-                "choose an attack on gradients, such as sign_flip",
-            )
-        if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
-            raise SpecError(
-                f"attack: {self.conf['attack']['_name_']} changes numbers, and the samples are tokens",
-                "choose an attack on rows, such as sign_flip",
-            )
-        shards = self.shards(data)
-        if fraction := self.conf.get("client_holdout"):
-            shards, held_out = split_shards(shards, fraction, self.seed)
-            data = replace(data, held_out=held_out)
-        empty = [node for node, shard in enumerate(shards) if not len(shard)]
-        if empty:
-            raise SpecError(
-                f"partition: nodes {empty[:10]} got no samples of {len(data.train)}",
-                "use fewer workers, more data or a milder partition",
-            )
-        if self.conf.get("byzantine_data") == "all":
-            attackers, everything = set(self.byzantine()), data.trainable
-            shards = [everything if node in attackers else shard for node, shard in enumerate(shards)]
-        batch_size = self.conf["batch_size"] * self.conf.get("grad_accumulation", 1)
-        batches = Batches(data, shards, batch_size, self.seed, adversary, device)
+        batches = self._batches(adversary, device, data or self.dataset())
+        data = batches.data
         by_class = [name for name in self.conf.get("scores", ()) if name not in ("nodes", "client_models")]
         learner = Learner(self.model(data, device), data, batches, self.conf["engine"], by_class)
         adversary.rule = self.rule(learner)
         return learner
-
-    def shards(self, data: Dataset) -> list[np.ndarray]:
-        """Indices of the training samples of each node."""
-        partition = self.conf["partition"]
-        by = data.train_clients if partition.get("_by_client_") else data.labels
-        if by is None:
-            raise SpecError(
-                f"partition: {partition['_name_']} gives each node the samples of one client, and the samples of "
-                f"{self.conf['dataset']['_name_']} are nobody's",
-                "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
-            )
-        rng = random.numpy_generator(self.seed, "partition")
-        if self.conf.get("partition_among", "all") == "all":
-            return self.make("partition", by.cpu().numpy(), self.n, rng)
-        byzantine = self.byzantine()
-        honest = np.setdiff1d(np.arange(self.n), byzantine)
-        parts = self.make("partition", by.cpu().numpy(), len(honest), rng)
-        owner_n = np.empty(self.n, np.int64)
-        owner_n[honest], owner_n[byzantine] = np.arange(len(honest)), np.arange(len(byzantine)) % len(honest)
-        return [parts[owner] for owner in owner_n]
-
-    @cached_property
-    def preprocessor(self) -> Preprocessor | None:
-        """The tokenizer or image processor of a pretrained model; None for any other model."""
-        model = self.conf["model"]
-        if model["_target_"] != PRETRAINED:
-            return None
-        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False))
-
-    def samples(self) -> Dataset:
-        """The data set as it is read, with the clients of a client map."""
-        seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
-        group, extras, defaults = self.conf["dataset"], dict[str, Any](), dict[str, Any]()
-        if self.preprocessor is not None:
-            extras |= {"preprocessor": self.preprocessor, "preprocess": self.preprocessor.image}
-            if not self.preprocessor.takes_images:
-                defaults = {"pad_value": self.preprocessor.tokenizer.pad_token_id, "tokens": self.preprocessor.size}
-                if self.conf["task"]["_targets_"] == "tokens":
-                    defaults["classes"] = self.preprocessor.size
-        if group.get("_follows_task_"):
-            extras["targets"] = self.conf["task"]["_targets_"]
-        data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
-        partition = self.conf["partition"]
-        file = partition.get("_client_map_")
-        return with_client_map(data, partition[file]) if file else data
-
-    def dataset(self) -> Dataset:
-        data = self.samples()
-        self.digests, self.form = digests(data), form(data)
-        return self.split(data)
-
-    def split(self, data: Dataset) -> Dataset:
-        """With the validation set held out, where the job has one."""
-        validation = self.conf["validation"]
-        return hold_out(data, validation, self.seed) if validation else data
 
     @cached_property
     def task(self) -> Task:

@@ -405,6 +405,7 @@ VALUES: dict[str, Key] = {
         "training data of each Byzantine worker: its shard of the partition, or all of the training set",
         choices=("shard", "all"),
     ),
+    "client_dataset": Key("mapping", "function that loads one client's own data, as {_target_: ...}", null=True),
     "allow_different_data": Key("bool", "allow each process to load a different dataset"),
     "loss": Key(
         "text",
@@ -413,6 +414,17 @@ VALUES: dict[str, Key] = {
         choices=("cross_entropy", "nll", "mse", "bce"),
         also=LOSSES_ELSEWHERE,
     ),
+    "train_step": Key(
+        "text",
+        "your own step (model, batch) as {_target_: ...}, or model_loss or lightning; empty: loss(model(x), y)",
+        null=True,
+        choices=("model_loss", "lightning"),
+    ),
+    "local_update": Key("mapping", "your own local training (model, batches) as {_target_: ...}", null=True),
+    "self_check": Key("bool", "compare a job that uses your own objects with a plain PyTorch loop before it starts"),
+    "evaluate": Key("mapping", "your own evaluation (model, batches) as {_target_: ...}", null=True),
+    "metrics": Key("mapping", "your own metrics by name, each as {_target_: ...}", null=True),
+    "primary_metric": Key("any", "metric that plots, status and targets use; empty: the task's", null=True),
     "buffers": Key(
         "text",
         "running statistics such as BatchNorm's: re-estimate at evaluation, aggregate with updates, or keep local",

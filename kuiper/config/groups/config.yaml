@@ -39,8 +39,15 @@ fine_tune_lr: null
 client_state_memory: 2GB
 partition_among: all
 byzantine_data: shard
+client_dataset: null
 allow_different_data: false
 loss: null
+train_step: null
+local_update: null
+self_check: true
+evaluate: null
+metrics: null
+primary_metric: null
 buffers: reestimate
 running_buffers: []
 unused_parameters: auto
