@@ -14,6 +14,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.config.targets import ALLOWED
 from kuiper.errors import SpecError
+from kuiper.user_code import call_user
 
 
 def factory(
@@ -54,7 +55,7 @@ def factory(
 def offer(function: Callable[..., Any], *args: Any, **offered: Any) -> Any:
     """Call a function, with those of the offered values that it has parameters for."""
     taken = inspect.signature(function).parameters.keys() if offered else set()
-    return function(*args, **{name: value for name, value in offered.items() if name in taken})
+    return call_user("", function, *args, **{name: value for name, value in offered.items() if name in taken})
 
 
 def call(group: Mapping[str, Any], make: Callable[..., Any], positional: Mapping[str, Any], **offered: Any) -> Any:

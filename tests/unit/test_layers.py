@@ -26,6 +26,7 @@ LAYERS: dict[str, str] = {
     "roles": "",
     "memory": "",
     "score": "",
+    "user_code": "",
     "identity": "",
     "files": "errors",
     "registry": "errors files.yaml_text",
@@ -70,7 +71,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
@@ -130,7 +131,7 @@ def test_the_packages_of_the_cluster_do_not_import_its_commands(package: str, be
 
 
 def test_few_modules_are_outside_packages() -> None:
-    assert len(list(ROOT.glob("*.py"))) <= 10
+    assert len(list(ROOT.glob("*.py"))) <= 11
 
 
 def test_no_files_import_one_another_in_a_circle() -> None:
