@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from kuiper import user_code
 from kuiper.compat import formats
 from kuiper.errors import KuiperError, RecordError
 from kuiper.files.yaml_text import parse
@@ -48,10 +49,13 @@ def inherited_listener() -> socket.socket | None:
 def report_error(error: BaseException, folder: Path, name: str) -> int:
     """Write error.json and the last line of the log; return the exit code."""
     known = error if isinstance(error, KuiperError) else None
+    cause = known.__cause__ if known else error
+    details = user_code.details(cause) if cause else ""
+    remedy = user_code.REMEDY if details else "see the traceback in the log"
     report = {
         "type": type(error).__name__,
-        "message": known.message if known else str(error),
-        "remedy": known.remedy if known else "see the traceback in the log",
+        "message": (known.message if known else str(error)) + details,
+        "remedy": known.remedy if known else remedy,
         "node": name,
     }
     text = f"{report['type']}: {report['message']}\n  -> {report['remedy']}"
@@ -118,7 +122,7 @@ def main() -> int:
         while isinstance(leaves[0], BaseExceptionGroup):
             leaves = list(leaves[0].exceptions)
         return report_error(leaves[0], folder, name)
-    except Exception as error:
+    except (Exception, SystemExit) as error:  # The user's code may call sys.exit.
         return report_error(error, folder, name)
     return 0
 

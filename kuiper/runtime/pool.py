@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.files.yaml_text import parse
+from kuiper.user_code import details
 
 MEMORIES = 5  # samples, the call, and three matrices of rows
 
@@ -62,7 +63,8 @@ def main() -> None:
         work(parse((Path(run_dir) / "config.yaml").read_text()), int(rank), memories, chunk_pipe, link)
     except Exception as error:
         remedy = getattr(error, "remedy", "") or "see the traceback in the log"
-        said = {"message": f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000], "remedy": remedy}
+        message = f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000] + details(error)
+        said = {"message": message, "remedy": remedy}
         link.sendall(bytes(8) + json.dumps(said).encode() + b"\n")  # see `kuiper.learner.pool._DONE`
         raise
 

@@ -15,6 +15,7 @@ from kuiper.learner import FlatModel
 from kuiper.optim.torch_optimizer import ParameterGroup, TorchOptimizer
 from kuiper.optim.torch_schedule import torch_schedule
 from kuiper.tasks.custom import LossFunction
+from kuiper.user_code import call_user
 
 Conf = Mapping[str, Any]
 
@@ -30,7 +31,7 @@ def loss_function(conf: Conf, allow: Sequence[str]) -> LossFunction:
             inspect.signature(make).bind()
         except TypeError:
             return make
-    made: LossFunction = make()
+    made: LossFunction = call_user("loss", make)
     return made
 
 
@@ -44,7 +45,7 @@ def optimizer(conf: Conf, allow: Sequence[str], model: FlatModel) -> TorchOptimi
 
     def maker(group: Conf) -> Callable[[Any], torch.optim.Optimizer]:
         make = factory({**group, "_inline_": True}, allow)
-        return lambda parameters: make.func(parameters, *make.args, **make.keywords)
+        return lambda parameters: call_user("optimizer", make.func, parameters, *make.args, **make.keywords)
 
     groups = []
     for group in conf.get("param_groups", ()):

@@ -14,7 +14,6 @@ import re
 import sys
 import tempfile
 import time
-import traceback
 from collections.abc import Callable, Mapping
 from contextlib import redirect_stdout
 from functools import partial
@@ -25,7 +24,7 @@ import numpy as np
 import torch
 from torch.nn.parameter import is_lazy
 
-from kuiper import registry
+from kuiper import registry, user_code
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.sizes import shape
 from kuiper.data import Dataset
@@ -179,16 +178,16 @@ class _Trial:
             message = error.message
             if found and found[1].split(".")[0] in self.conf:
                 key, message = found[1], found[2]
+            message += user_code.details(error.__cause__) if error.__cause__ else ""
             self.note(key, message if message.startswith(_VERBS) else f"fails: {message}", error.remedy)
         except (Exception, SystemExit) as error:
+            called = user_code.failed_call(error).partition(": ")[0]
+            key = called if called in self.conf else key
             group = self.conf.get(key)
             target = group.get("_target_", key) if isinstance(group, Mapping) else key
             lines = str(error).strip().splitlines() or [""]
-            self.note(
-                key,
-                f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{self.location(error)}",
-                "correct the function, or the parameters that the spec gives it",
-            )
+            message = f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{self.location(error)}"
+            self.note(key, message + user_code.details(error), user_code.REMEDY)
         return None
 
     def note(self, key: str, message: str, remedy: str) -> None:
@@ -198,10 +197,8 @@ class _Trial:
 
     def location(self, error: BaseException) -> str:
         """Return the last line of the user's own code in a traceback; '' without one."""
-        folder = Path(self.config["job"]["spec_folder"])
-        frames = traceback.extract_tb(error.__traceback__)
-        own = [frame for frame in frames if Path(frame.filename).parent == folder]
-        return f" ({Path(own[-1].filename).name}:{own[-1].lineno})" if own else ""
+        own = user_code.own_frames(error)
+        return f" ({own[0].filename}:{own[0].lineno})" if own else ""
 
     def schedule(self, schedule: Callable[[int, int], float]) -> None:
         steps = self.conf["steps"] or self.conf["rounds"] or 100

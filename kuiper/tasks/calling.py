@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from kuiper.errors import SpecError
+from kuiper.user_code import call_user
 
 _PREDICTION_KEYS = ("logits", "out", "output", "prediction", "pred")
 
@@ -34,12 +35,12 @@ def call_module(module: nn.Module, inputs: Any) -> Any:
     In all other cases the module gets the inputs as one argument.
     """
     if isinstance(inputs, Tensor):
-        return module(inputs)
+        return call_user("model", module, inputs)
     if isinstance(inputs, Mapping) and _accepts(module.forward, 0, tuple(inputs)):
-        return module(**inputs)
+        return call_user("model", module, **inputs)
     if isinstance(inputs, tuple | list) and _accepts(module.forward, len(inputs), ()):
-        return module(*inputs)
-    return module(inputs)
+        return call_user("model", module, *inputs)
+    return call_user("model", module, inputs)
 
 
 def predictions(outputs: Any) -> Tensor:

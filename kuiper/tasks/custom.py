@@ -13,6 +13,7 @@ from kuiper.errors import SpecError
 from kuiper.score import Score
 from kuiper.tasks.calling import call_module, predictions, select
 from kuiper.tasks.task import Task
+from kuiper.user_code import call_user
 
 LossFunction = Callable[[Any, Any], Tensor]
 
@@ -64,7 +65,7 @@ class Custom(Task):
             outputs = predictions(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        return self._loss(outputs, targets)
+        return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         count = len(_first_tensor(targets))
