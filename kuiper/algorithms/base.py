@@ -22,7 +22,7 @@ from kuiper.aggregation.gram import combine
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.budgets import Budgets
-from kuiper.algorithms.checkpointing import BUDGETS, RULE, Checkpointer, Stateful
+from kuiper.algorithms.checkpointing import BUDGETS, NODES, RULE, Checkpointer, Stateful
 from kuiper.algorithms.evaluation import Evaluator
 from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
 from kuiper.algorithms.parts import AttackState, JobParts, Nodes, Recording
@@ -31,6 +31,7 @@ from kuiper.compat.names import moved_names
 from kuiper.compression import ERROR
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Learner
+from kuiper.learner._own_code import OwnCode
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.memory.pieces import spans
 from kuiper.optim import State
@@ -103,7 +104,49 @@ class Algorithm(ABC):
 
     def warm_up_rows(self) -> None:
         """Compute a row before the clock starts, in every process: the first one is slow."""
-        self.job.learner.gradients(self.job.theta, self.job.nodes[:1], batch=1)
+        self.job.learner._rehearse(self.job.theta, self.job.nodes[:1])
+
+    @property
+    def _own(self) -> OwnCode | None:
+        return self.job.learner.model._own
+
+    @property
+    def _keeps_own_state(self) -> bool:
+        """True if the user's `train_step` or `local_update` keeps state for each node."""
+        return self._own is not None and self._own.stateful
+
+    def _own_state_refusal(self) -> str:
+        """Return the reason why this algorithm cannot keep such state; '' if it can."""
+        if self._root is not None:
+            return "the aggregator lets the server train on root data without one"
+        return "" if self.stateful else "this algorithm does not checkpoint its workers"
+
+    def _check_own_code(self) -> None:
+        """Raise SpecError if the user's function keeps state that this algorithm cannot keep."""
+        if self._own is not None and self._own.stateful and (reason := self._own_state_refusal()):
+            raise SpecError(
+                f"{self._own.key}: it needs a state for each node, and {reason}",
+                "choose another algorithm or aggregator, or a function that takes no `state`",
+            )
+
+    @property
+    def _number_columns(self) -> tuple[str, ...]:
+        """Columns for the numbers that the user's function returns besides the loss."""
+        return () if self._own is None else self._own.names
+
+    def _numbers(self, nodes: np.ndarray) -> dict[str, np.ndarray]:
+        """Return these columns (k,) for nodes of this process, since they were last asked for."""
+        return {} if self._own is None else self._own.take_numbers(nodes)
+
+    def _honest_numbers(self, gathered: Gathered) -> dict[str, float]:
+        """Return the mean of each of these columns over the honest nodes that have a value."""
+        honest = self.honest(gathered.nodes)
+        found = {name: gathered.columns[name][honest] for name in self._number_columns if name in gathered.columns}
+        return {name: float(np.nanmean(each)) for name, each in found.items() if not np.isnan(each).all()}
+
+    def _known_loss(self, loss: Any) -> Any:
+        """Return a training loss for the record; None if the user's function returns none."""
+        return loss if self._own is None or self._own.returns_loss else None
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
@@ -156,7 +199,7 @@ class Algorithm(ABC):
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)
         if role != "serve":
-            return parts
+            return {**parts, NODES: self._own.states} if self._own and self._own.stateful else parts
         return {**parts, BUDGETS: self.budgets, **({} if self._root is None else {ROOT: self._root})}
 
     def steps(self) -> Iterator[int]:
@@ -284,7 +327,7 @@ class Algorithm(ABC):
         losses = gathered.columns["loss"][self.honest(gathered.nodes)]
         if self.job.on_nan == "drop" and np.isfinite(losses).any():
             losses = losses[np.isfinite(losses)]
-        return float(losses.mean()) if len(losses) else None
+        return self._known_loss(float(losses.mean())) if len(losses) else None
 
     def under_attack(
         self,

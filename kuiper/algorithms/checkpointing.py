@@ -15,7 +15,7 @@ from kuiper.link import Link
 from kuiper.optim import State
 from kuiper.record.checkpoint import TensorRows
 
-RULE, ATTACK, SELECTOR, BUDGETS = "rule ", "attack ", "selector ", "budgets "
+RULE, ATTACK, SELECTOR, BUDGETS, NODES = "rule ", "attack ", "selector ", "budgets ", "state of node "
 """Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
 
 
@@ -127,7 +127,8 @@ class Checkpointer:
         if due is None:
             return False
         for prefix, part in parts_of(role, link.nodes).items():
-            state = state | {f"{prefix}{name}": each.clone() for name, each in part.state.items()}
+            copies = part.state if prefix == NODES else {name: each.clone() for name, each in part.state.items()}
+            state = state | {f"{prefix}{name}": each for name, each in copies.items()}
         if role == "serve":
             for prefix, attack_state in self._attack_states(link.nodes):
                 state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
@@ -149,6 +150,6 @@ class Checkpointer:
                 yield f"{ATTACK}on models {node} ", self._attacks.server_attack_states.setdefault(node, {})
 
     def _with_prefix(self, state: Mapping[str, torch.Tensor], prefix: str) -> State:
-        """Return the part of a checkpoint's state under a prefix, without the prefix; selectors work on the CPU."""
-        device = "cpu" if prefix == SELECTOR else self._device
+        """Return the part of a checkpoint's state under a prefix, without the prefix; some parts live on the CPU."""
+        device = "cpu" if prefix in (SELECTOR, NODES) else self._device
         return {name.removeprefix(prefix): each.to(device) for name, each in state.items() if name.startswith(prefix)}

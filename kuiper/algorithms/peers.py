@@ -5,6 +5,7 @@ The traffic of the observer is not charged, and attacks do not act on it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cached_property
@@ -38,7 +39,7 @@ class PeerAlgorithm(Algorithm):
 
     @cached_property
     def report(self) -> Channel:
-        columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs))
+        columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs), *self._number_columns)
         return Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
 
     @cached_property
@@ -91,7 +92,8 @@ class PeerAlgorithm(Algorithm):
             for name, each in spent.items():
                 each.numpy()[reports.nodes] += columns[f"own {name}"]
             if self.records:
-                self.record_step(step, clock, loss=self.honest_loss(reports), **traffic_of(reports), **self.about(step))
+                values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
+                self.record_step(step, clock, loss=self.honest_loss(reports), **values)
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
                 if len(bad):
                     more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
@@ -115,6 +117,8 @@ class PeerAlgorithm(Algorithm):
         """Return the ids of the evaluated peers, and of each the training loss and the clock of this step."""
         place = np.searchsorted(reports.nodes, models.nodes).clip(max=len(reports.nodes) - 1)
         columns = {name: reports.columns[name][place].tolist() for name in ("loss", "clock")}
+        if self._known_loss(columns["loss"]) is None:
+            columns["loss"] = [math.nan] * len(place)
         return {"nodes": models.nodes.tolist(), **columns}
 
     @asynccontextmanager
@@ -142,7 +146,12 @@ class PeerAlgorithm(Algorithm):
 
     async def _report(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray) -> None:
         moved = link.traffic.take()
-        columns = {"loss": losses, **report_columns(thetas, moved), **self.own_columns(link)}
+        columns = {
+            "loss": losses,
+            **report_columns(thetas, moved),
+            **self.own_columns(link),
+            **self._numbers(link.nodes),
+        }
         if self.records:
-            self.job.recorder.step(step, clock=link.now(), loss=float(losses.mean()), **moved)
+            self.job.recorder.step(step, clock=link.now(), loss=self._known_loss(float(losses.mean())), **moved)
         await link.send(self.report, step, link.nodes, torch.empty(len(thetas), 0), along=self.reports, columns=columns)

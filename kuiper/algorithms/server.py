@@ -63,8 +63,9 @@ class ServerAlgorithm(Algorithm):
             server.step = step
             self.supply_context(self.job.rule, step, server.theta, server.state)
             yield step, server
-            attacked = self.under_attack(server.usable, server.aggregate, server.weights)
-            self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **attacked)
+            measured = self.under_attack(server.usable, server.aggregate, server.weights)
+            measured |= self._honest_numbers(server.usable)
+            self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **measured)
             server.release()
             if self.evaluates(step):
                 await self._evaluate_step(server)
@@ -102,8 +103,9 @@ class ServerAlgorithm(Algorithm):
         """Send the rows of a request's nodes with error feedback, and record their loss."""
         channel, nodes = self.model.reply, request.nodes
         assert channel is not None
+        columns = columns | {name: each for name, each in self._numbers(nodes).items() if name in channel.columns}
         with self.job.recorder.phase("communicate"):
             rows = feedback.corrected(nodes, rows)
             sent = await link.send(channel, request.step, nodes, rows, along=request.back, columns=columns)
             feedback.keep(nodes, rows, sent)
-        self.record(link, request.step, nodes=len(nodes), loss=float(columns["loss"].mean()))
+        self.record(link, request.step, nodes=len(nodes), loss=self._known_loss(float(columns["loss"].mean())))

@@ -17,6 +17,7 @@ from kuiper.attacks.poisoning import Trigger
 from kuiper.data import Dataset
 from kuiper.data.source import probe_indices
 from kuiper.data.tokens import UNKNOWN
+from kuiper.data.whole_batch import model_inputs, on_model_inputs
 from kuiper.errors import SpecError
 from kuiper.models._shapes import PADDING
 
@@ -30,7 +31,7 @@ def white(data: Dataset) -> Tensor:
     Raises:
         SpecError: the samples are not images.
     """
-    example = data.example[0]
+    example = model_inputs(data.example[0])
     if not (isinstance(example, Tensor) and example.is_floating_point() and example.ndim == 4):
         raise SpecError(
             "attack.patches: needs images (channels, height, width), and the samples of this dataset are not",
@@ -38,7 +39,7 @@ def white(data: Dataset) -> Tensor:
         )
     indices = probe_indices(len(data.train), _PROBED)
     parts = np.array_split(indices, -(-len(indices) // 32))
-    return torch.stack([data.train.take(part)[0].amax((0, 2, 3)) for part in parts]).amax(0)
+    return torch.stack([model_inputs(data.train.take(part)[0]).amax((0, 2, 3)) for part in parts]).amax(0)
 
 
 def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequence[int]) -> Trigger:
@@ -60,7 +61,7 @@ def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequ
             painted[:count, :, top : top + height, left : left + width] = color
         return painted
 
-    return paint
+    return on_model_inputs(paint)
 
 
 def word_trigger(words: str, data: Dataset) -> Trigger:

@@ -119,10 +119,14 @@ def summary(config: dict[str, Any]) -> list[str]:
         f = expected(conf, f, arriving.rows)
         needs = f"needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
         rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
+    trained_by = conf["local_update"] or conf["train_step"] or conf["loss"]
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
         ("data", f"{_call(conf['dataset'])}, {_call(conf['partition'])}, batch {conf['batch_size']}"),
-        ("model", f"{_call(conf['model'])}, {_call(conf['loss'])}, {conf['engine']} engine"),
+        (
+            "model",
+            f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine",
+        ),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
     ]
     momentum = conf.get("worker_momentum")

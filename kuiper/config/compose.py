@@ -14,6 +14,7 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
+from kuiper.config.bounds import own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -195,11 +196,16 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
+        if self.spec.job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
+            at = self.spec.location("job_conf", "train_step")
+            self.chosen["optimizer"] = Choice("configure_optimizers", at, {"_target_": own_step.LIGHTNING_OPTIMIZER})
         for group in known.groups:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
                     default = known.tasks.get(dataset.name, default)
+                if group == "task" and own_step.has_no_task(self.spec.job_conf):
+                    default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
                 self.unset.add(group)
             names, choice = known.files[group], self.chosen.get(group)
@@ -420,9 +426,10 @@ class _Composer:
         conf["tracker"] = [name for name in dict.fromkeys(names) if name != "none"]
         if conf["quorum"] == "n-f":
             conf["quorum"] = conf["num_workers"] - conf["f"]
-        conf["loss"] = conf["loss"] or conf["task"]["_losses_"][0]
+        conf["loss"] = conf["loss"] or next(iter(conf["task"]["_losses_"]), None)
         if conf["engine"] == "auto":
-            conf["engine"] = conf["model"]["_engine_"] if conf["grad_accumulation"] == 1 else "sequential"
+            one_by_one = conf["grad_accumulation"] > 1 or conf["train_step"] or conf["local_update"]
+            conf["engine"] = "sequential" if one_by_one else conf["model"]["_engine_"]
         if conf["clock"] == "auto":
             conf["clock"] = "virtual" if self.simulate else conf["algorithm"].get("_clock_", "wall")
         return conf

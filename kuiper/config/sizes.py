@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.config import inline
-from kuiper.config.bounds import poisoning, privacy
+from kuiper.config.bounds import own_step, poisoning, privacy
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -196,14 +196,14 @@ def task(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
         )
         return
     needed = conf["partition"].get("_targets_", targets)
-    if needed != targets:
+    if targets not in (needed, "any"):
         report(
             "partition",
             f"is {conf['partition']['_name_']}, which goes by {needed}, and task {name} has {targets}",
             "choose iid or zipf",
         )
     changed = registry.acts_on(conf["attack"])
-    if changed in ("labels", "samples") and targets != "classes":
+    if changed in ("labels", "samples") and targets not in ("classes", "any"):
         report(
             "attack",
             f"is {conf['attack']['_name_']}, which changes classes, and task {name} has {targets}",
@@ -216,10 +216,10 @@ def task_loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     has = conf["task"]["_losses_"]
     if isinstance(conf["loss"], Mapping):  # an inline target
         return
-    if not has:
+    if not has and not own_step.has_no_task(conf):
         message = f"names no _target_, and task {conf['task']['_name_']} has no loss of its own"
         report("loss", message, "name one, for example `loss: {_target_: torch.nn.L1Loss}`")
-    elif conf["loss"] not in (None, *has):
+    elif has and conf["loss"] not in (None, *has):
         message = f"is {conf['loss']}, and task {conf['task']['_name_']} has {', '.join(has)}"
         report("loss", message, f"write `loss: {has[0]}`, or leave it out")
 

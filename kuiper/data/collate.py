@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from numbers import Number
 from pathlib import PurePath
 from typing import Any
@@ -15,6 +16,7 @@ from torch.utils._pytree import tree_map_only
 
 from kuiper.data.dataset import IGNORED
 from kuiper.data.source import Batch, tensors_in
+from kuiper.data.whole_batch import joinable, without_targets
 from kuiper.errors import SpecError
 
 TARGET_KEYS = ("labels", "label", "targets", "target", "y", "mask")
@@ -31,16 +33,22 @@ class Collator:
         inputs: key or position of the input, or a list of them; None for everything but the target.
         target: key or position of the target, or a list of them; None for the last item or one of `TARGET_KEYS`.
         pad_value: fills up shorter inputs. Integer targets are padded with `IGNORED`, and masks with 0.
+        _whole: True if the user's functions get the batches, see `kuiper.data.whole_batch`. They need no targets.
     """
 
     collate_fn: Callable[[list[Any]], Any] | None = None
     inputs: Keys = None
     target: Keys = None
     pad_value: float = 0
+    _whole: bool = False
 
     def __call__(self, samples: list[Any]) -> Batch:
+        given = samples[0] if self.collate_fn is None else self.collate_fn(samples)
+        if self._whole and not self._has_target(given):
+            batch = stack(samples, self.pad_value) if self.collate_fn is None else given
+            return without_targets(dict(batch) if isinstance(batch, Mapping) else batch, len(samples))
         if self.collate_fn is not None:
-            inputs, targets = self._split(self.collate_fn(samples))
+            inputs, targets = self._split(given)
         else:
             each_input, each_target = zip(*map(self._split, samples), strict=True)
             inputs, targets = stack(each_input, self.pad_value), stack(each_target, None)
@@ -53,10 +61,30 @@ class Collator:
             inputs = tuple(inputs)
         elif isinstance(inputs, Mapping):  # such as a tokenizer's BatchEncoding
             inputs = dict(inputs)
+        if self._whole:
+            collate = partial(self._item, samples) if self.collate_fn is None else given.__getitem__
+            inputs = joinable(given, collate, inputs, targets, *self._keys(given))
         return inputs, tree_map_only(Tensor, _for_losses, targets)
+
+    def _has_target(self, sample: Any) -> bool:
+        if self.target is not None:
+            return True
+        if isinstance(sample, Mapping):
+            targets = [sample[key] for key in TARGET_KEYS if key in sample]
+        else:
+            targets = list(sample[-1:]) if isinstance(sample, tuple | list) else []
+        return bool(targets) and len(sample) > 1 and not _is_text(targets[0])
+
+    def _item(self, samples: list[Any], key: Any) -> Any:
+        return stack([sample[key] for sample in samples], self.pad_value)
 
     def _split(self, sample: Any) -> Batch:
         """Return the inputs and the targets of a sample or of a collated batch."""
+        inputs, target = self._keys(sample)
+        return _pick(sample, inputs), _pick(sample, target)
+
+    def _keys(self, sample: Any) -> tuple[Any, Any]:
+        """Return the places of the inputs and the targets. Each is a key, or a list of keys."""
         keys: list[Any]
         if isinstance(sample, Mapping):
             keys, usual = list(sample), [key for key in TARGET_KEYS if key in sample]
@@ -77,7 +105,7 @@ class Collator:
             )
         if self.inputs is None and isinstance(sample, Mapping):  # file names and raw texts are not inputs
             inputs = [key for key in inputs if not _is_text(sample[key])] or inputs
-        return _pick(sample, inputs, self.inputs), _pick(sample, target, self.target)
+        return _unwrapped(inputs, self.inputs), _unwrapped(target, self.target)
 
 
 def stack(values: Sequence[Any], pad_value: float | None) -> Any:
@@ -146,8 +174,12 @@ def _listed(keys: str | int | Sequence[str | int]) -> list[Any]:
     return [keys] if isinstance(keys, str | int) else list(keys)
 
 
-def _pick(sample: Any, keys: list[Any], given: Keys) -> Any:
-    """Select items of a sample. A single item is unwrapped unless the user gave its key in a list."""
-    if len(keys) == 1 and not isinstance(given, list | tuple):
-        return sample[keys[0]]
+def _unwrapped(keys: list[Any], given: Keys) -> Any:
+    """Return a single key by itself, unless the user gave it in a list."""
+    return keys[0] if len(keys) == 1 and not isinstance(given, list | tuple) else keys
+
+
+def _pick(sample: Any, keys: Any) -> Any:
+    if not isinstance(keys, list):
+        return sample[keys]
     return {key: sample[key] for key in keys} if isinstance(sample, Mapping) else tuple(sample[key] for key in keys)

@@ -37,7 +37,7 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
         return from_torch(*result, **defaults)
     if not isinstance(result, Mapping):
         raise SpecError(f"dataset: the function returns {type(result).__name__}", _RETURN)
-    known = list(inspect.signature(from_torch).parameters)
+    known = [name for name in inspect.signature(from_torch).parameters if not name.startswith("_")]
     if not {"train", "test"} <= set(result) <= set(known):
         raise SpecError(
             f"dataset: the function returns a dict with the keys {list(result)}",
@@ -59,6 +59,7 @@ def from_torch(
     tokens: int | None = None,
     train_clients: Any = None,
     test_clients: Any = None,
+    _whole: bool = False,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
 
@@ -76,7 +77,9 @@ def from_torch(
     sources, clients = {}, {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         dataset, own_collate, ids = _unwrap(given, name)
-        sources[name] = TorchSource(dataset, Collator(collate_fn or own_collate, inputs, target, pad_value), name)
+        sources[name] = TorchSource(
+            dataset, Collator(collate_fn or own_collate, inputs, target, pad_value, _whole), name
+        )
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):
             raise SpecError(

@@ -50,7 +50,7 @@ class Sequential:
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         model, losses = self.model, []
-        if is_large(model.size):
+        if is_large(model.size) and model._streams:
             return self.stream(thetas, nodes, number, lambda index: into(rows[index]))
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
             if thetas.dim() == 2 or index == 0:
@@ -73,7 +73,8 @@ class Sequential:
     ) -> Columns:
         each: list[torch.Tensor] | None = [] if training.utility else None
         losses, squares, samples = [], [], _first_pass(self.batches, nodes, numbers)
-        in_pieces = is_large(self.model.size) and training.plain and is_elementwise(training.optimizer)
+        large = is_large(self.model.size) and self.model._streams
+        in_pieces = large and training.plain and is_elementwise(training.optimizer)
         train = partial(self._train_in_pieces, len(numbers)) if in_pieces else self._train
         for index, walk in enumerate(self._walks(nodes, numbers)):
             losses += train(theta if theta.dim() == 1 else theta[index], walk, training, index, rows[index], each)

@@ -17,8 +17,10 @@ from kuiper import random
 from kuiper.compat.names import keeps_old_names
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import to_device
+from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner.probe import Behaviour, probe, recording_calls
+from kuiper.learner._own_code import LOCAL_UPDATE, OwnCode
+from kuiper.learner.probe import Behaviour, eager, probe, recording_calls
 from kuiper.learner.recurrent import keep_weights_in_place
 from kuiper.learner.streaming import EarlyGradients
 from kuiper.learner.tensors import (
@@ -29,13 +31,14 @@ from kuiper.learner.tensors import (
     batch_norm_statistics,
     named_tensors,
     owner,
+    require_separate_memory,
     running_tensors,
 )
 from kuiper.memory.pieces import Sink, is_aligned
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
-from kuiper.tasks.calling import Substituted
+from kuiper.tasks.calling import Substituted, call_module
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.classification import Classification
 from kuiper.tasks.task import Gradients
@@ -64,6 +67,8 @@ class FlatModel:
             gradient as zero, 'auto' to flag them if the probe finds it necessary.
         accumulation: number of equal parts in which a batch is computed.
         eval_batch_size: samples per forward pass in evaluation; None chooses by the size of a sample.
+        _own: the user's `train_step` or `local_update`, which replaces the task's loss.
+        _shortcuts: False to leave every gradient to autograd, and to step only after the backward pass.
 
     Attributes:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
@@ -98,6 +103,8 @@ class FlatModel:
         unused_parameters: str = "auto",
         accumulation: int = 1,
         eval_batch_size: int | None = None,
+        _own: OwnCode | None = None,
+        _shortcuts: bool = True,
     ) -> None:
         self.module = module.to(device)
         task = Classification(task) if isinstance(task, str) else task
@@ -107,6 +114,7 @@ class FlatModel:
         self.eval_batch_size = eval_batch_size
         self._device_type = torch.device(device).type
         self._modes = TrainingModes(module)
+        self._own, self._streams = _own, _shortcuts and _own is None
         self.calls: list[str] = []
         """Names of the submodules, in the order in which the example called them."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device)
@@ -118,8 +126,10 @@ class FlatModel:
         self.frozen = {name: each for name, each in others.items() if name not in running}
         self.statistics = batch_norm_statistics(module, buffers) | running
         self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
-        skips = unused_parameters == "skip" or (unused_parameters == "auto" and self.behaviour.skips_parameters)
-        self.flags = len(self.trainable) if skips else 0
+        require_separate_memory(tensors, {*self.trainable, *running})
+        branches = self.behaviour.skips_parameters or bool(_own and _own.takes & {"node", "step", "state"})
+        skips = unused_parameters == "skip" or (unused_parameters == "auto" and branches)
+        self.flags = len(self.trainable) if skips and not (_own and _own.key == LOCAL_UPDATE) else 0
         self._expects_all_gradients = example is not None and unused_parameters == "auto" and not skips
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
@@ -127,7 +137,7 @@ class FlatModel:
         self.guard = FrozenGuard(module, {} if example is None else self.frozen, self.behaviour.skips_parameters)
         plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
         self._early = EarlyGradients(self.trainable, self.slices)
-        self._written_out = task.backpropagation(module) if plain and not self.frozen else None
+        self._written_out = task.backpropagation(module) if plain and self._streams and not self.frozen else None
 
     def _probe(self, example: tuple[Any, Any, int], device: torch.device | str) -> Behaviour:
         inputs, targets, classes = to_device(example, device)
@@ -136,17 +146,26 @@ class FlatModel:
 
         if any(map(is_lazy, named_tensors(self.module).values())):
             with torch.no_grad():  # Lazy layers draw their weights now: on the CPU, like all others.
-                self.task.forward(self.module.cpu().eval(), to_device(inputs, "cpu"))
+                forward = self.task.forward if self._own is None else call_module
+                forward(self.module.cpu().eval(), to_device(inputs, "cpu"))
             self.module.to(device)
             self._modes.apply()
 
+        if self._own is not None:
+            self._own.bind(self.module, classes, device)
+            with torch.no_grad(), eager():
+                self.task.check(self.task.forward(self.module.eval(), inputs), targets, classes)
+            self._modes.apply()
+
         def loss(batch: Any) -> Tensor:
+            if self._own is not None:
+                return self._own.trial(whole_batch(batch, targets))
             outputs = self.forward(batch)
             self.task.check(outputs, targets, classes)
             return self.task.loss(outputs, targets)
 
-        with recording_calls(self.module, self.calls):
-            return probe(self.module, loss, inputs)
+        with eager(), recording_calls(self.module, self.calls):
+            return probe(self.module, loss, inputs, self._own.key if self._own else "")
 
     def _lay_out(
         self, held: Mapping[str, Tensor], running: Mapping[str, Tensor], channels_last: bool, device: torch.device | str
@@ -176,6 +195,7 @@ class FlatModel:
                 tensor.data = view  # not the view itself: autograd counts the writes to each of them apart
         self._owners = {name: owner(self.module, name) for name in self._copies if name not in self.trainable}
         self.parts = [views[name] for name in self.trainable]
+        self._views = [(held[name], view) for name, view in views.items() if name not in self._copies]
 
     @property
     def size(self) -> int:
@@ -194,7 +214,7 @@ class FlatModel:
 
     def seed(self, key: int) -> None:
         """Seed the global generators that the module draws from, with a key of `kuiper.random.keys`."""
-        if self.behaviour.draws_outside_torch:
+        if self.behaviour.draws_outside_torch or self._own is not None:
             seed_globals(key)
         random.key_torch(key)
 
@@ -206,6 +226,26 @@ class FlatModel:
             if tensor.grad_fn is not None:
                 tensor.detach_()
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
+
+    def _reattach(self) -> None:
+        """Make tensors views into theta again, with their values, after the user's code has assigned their `.data`."""
+        for tensor, view in self._views:
+            if tensor.data_ptr() != view.data_ptr():
+                tensor.data = view.copy_(tensor.detach())
+
+    def _read_back(self) -> None:
+        """Copy the module's tensors to theta, after the user's code has trained it."""
+        tensors = named_tensors(self.module)
+        for name in self.slices:
+            if name in self.trainable and tensors.get(name) is not self.trainable[name]:
+                raise JobFailed(
+                    f"local_update: it replaced the parameter {name}, in a module that other nodes use too",
+                    "change parameters in place, for example with copy_ or load_state_dict",
+                )
+        self._reattach()
+        for name, (_, view) in self._copies.items():
+            view.copy_(tensors[name].detach())
+        self.guard.check()
 
     @contextmanager
     def at(self, theta: Tensor) -> Iterator[None]:
@@ -278,6 +318,8 @@ class FlatModel:
             parts = _micro_batches((inputs, targets), self.accumulation)
             loss = torch.stack([self._backward(x, y, each) for x, y in parts]).mean()
         self.guard.check()
+        if self._own is not None and self.accumulation > 1:
+            torch._foreach_div_([p.grad for p in self.trainable.values() if p.grad is not None], self.accumulation)
         delivered = dict.fromkeys(self._early.delivered, self.theta[:0]) if self._early.delivered else {}
         gradients, flags = self.completed([delivered.get(name, each.grad) for name, each in self.trainable.items()])
         for parameter in self.trainable.values():
@@ -305,6 +347,12 @@ class FlatModel:
         return loss
 
     def _backward(self, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
+        if self._own is not None:
+            loss = self._own.train(whole_batch(inputs, targets))
+            self._reattach()
+            if each is not None:  # A step has no loss per sample.
+                each.append(loss.expand(len(targets)))
+            return loss
         outputs = self.forward(inputs)
         loss = self.task.loss(outputs, targets)
         if each is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
 from typing import Any, TypeVar
 
@@ -12,6 +13,8 @@ import torch
 from kuiper.aggregation.sums import partial_sum
 from kuiper.compat.names import keeps_old_names
 from kuiper.data import Dataset
+from kuiper.learner._own_code import LOCAL_UPDATE
+from kuiper.learner._own_engines import StepEngine, UpdateEngine
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines import ENGINES, Sequential
 from kuiper.learner.evaluate import evaluate, evaluate_nodes, put, trusted_batches
@@ -21,7 +24,7 @@ from kuiper.learner.poisoned import Poisoned
 from kuiper.learner.training import Columns, LocalTraining
 from kuiper.memory.buffers import empty
 from kuiper.memory.pieces import Sink
-from kuiper.optim import Optimizer
+from kuiper.optim import SGD, Optimizer
 
 _Values = TypeVar("_Values")
 
@@ -51,7 +54,10 @@ class Learner:
         self.batches = batches
         self.engine = engine
         self.by_class = by_class
-        honest, poisoning = ENGINES[engine](model, batches), batches.poisoning
+        own, poisoning = model._own, batches.poisoning
+        self._updates_only = own is not None and own.key == LOCAL_UPDATE
+        own_engine = UpdateEngine if self._updates_only else StepEngine
+        honest = ENGINES[engine](model, batches) if own is None else own_engine(model, batches, own)
         self._engine = Poisoned(honest, poisoning) if poisoning and poisoning.triggers else honest
 
     @property
@@ -112,7 +118,7 @@ class Learner:
             losses (k,).
         """
         own_engine = type(self) is Learner and self.batches.adversary.acts_on != "batches"
-        if own_engine and isinstance(self._engine, Sequential):
+        if own_engine and self.model._streams and isinstance(self._engine, Sequential):
             return self._engine.stream(thetas, nodes, batch, sinks)
         losses = np.empty(len(nodes))
         for start in range(0, len(nodes), self.block_size):
@@ -159,6 +165,17 @@ class Learner:
 
         rows, columns = self._rows(nodes, range(batch, batch + local_steps), compute, theta.device, out)
         return rows, columns | {"samples": self.samples(nodes)}
+
+    def _rehearsal(self) -> AbstractContextManager[None]:
+        """Return a context in which training leaves the state that the user's function keeps for nodes as it is."""
+        return nullcontext() if self.model._own is None else self.model._own.rehearsal()
+
+    def _rehearse(self, theta: torch.Tensor, nodes: np.ndarray, batch: int = 1) -> torch.Tensor:
+        """Return gradients (k, d) of one batch, or updates where there are none, and leave no state behind."""
+        with self._rehearsal():
+            if self._updates_only:
+                return self.updates(theta, nodes, batch, 1, SGD(), 1.0)[0]
+            return self.gradients(theta, nodes, batch=batch)[0]
 
     def _rows(
         self,

@@ -74,7 +74,8 @@ class NodeScorer:
         if steps := self._settings.fine_tune_steps:
             lr = self._settings.fine_tune_lr
             scale = 1.0 if lr is None else lr / self._optimizer.lr
-            model = model + self._whole.updates(model, np.array([node]), 1, steps, self._optimizer, scale)[0][0]
+            with self._whole._rehearsal():
+                model = model + self._whole.updates(model, np.array([node]), 1, steps, self._optimizer, scale)[0][0]
         [score] = self._evaluate(model, self._own_batches(node), [self._samples[node]])
         return score
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -67,6 +68,8 @@ class Poisoned:
         plan, before, columns = self._poisoning, (numbers.start - 1) // len(numbers), []
         steps = plan.local_steps or len(numbers)
         own_numbers = range(before * steps + 1, (before + 1) * steps + 1)
+        if (own := self._honest.model._own) and own.received is not None:  # These batches are steps of the job.
+            before, own_numbers = numbers.start - 1, numbers
         for attacks, part in self._runs(nodes, before + 1):
             first, local = theta if theta.dim() == 1 else theta[part], training.at(part)
             if not attacks:
@@ -94,6 +97,7 @@ class Poisoned:
             return None
         total, rows = thetas.new_zeros(2, len(nodes), thetas.shape[-1])
         for number in numbers:
-            self._honest.gradients(thetas, nodes, number, rows)
+            with own.rehearsal() if (own := self._honest.model._own) else nullcontext():
+                self._honest.gradients(thetas, nodes, number, rows)
             total += rows
         return self._poisoning.mask(total[:, : self._parameters])

@@ -5,8 +5,9 @@ from __future__ import annotations
 import inspect
 import logging
 import random as python_random
+import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +21,7 @@ from kuiper import random
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import tensors_in
 from kuiper.errors import SpecError
-from kuiper.learner.tensors import batch_norm_buffers, is_persistent, named_tensors, owner, same_values
+from kuiper.learner.tensors import batch_norm_buffers, is_persistent, named_tensors, owner, same_values, storage_of
 
 log = logging.getLogger(__name__)
 
@@ -61,21 +62,28 @@ def recording_calls(module: nn.Module, order: list[str]) -> Iterator[None]:
         yield
 
 
-def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -> Behaviour:
+def eager() -> AbstractContextManager[Any]:
+    """Return a context in which compiled modules run their Python code, where it can be observed."""
+    may_be_compiled = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
+    return torch.compiler.set_stance("force_eager") if may_be_compiled else nullcontext()
+
+
+def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str = "") -> Behaviour:
     """Run one forward and backward pass, and leave the module as it was.
 
     Args:
         module: in training mode.
         loss: computes the module's loss on a copy of `inputs`.
+        own: train_step if `loss` also runs the backward pass, local_update if it also changes the weights.
 
     Raises:
         SpecError: the module keeps state in a way that cannot be kept apart for each node.
     """
     attributes = _attributes(module)
-    first, behaviour = _trial_step(module, loss, inputs)
+    first, behaviour = _trial_step(module, loss, inputs, own)
     after_first = _attributes(module)
     if _changed(attributes, after_first):  # A cache or a saved activation is harmless; a second pass tells.
-        second, _ = _trial_step(module, loss, inputs)
+        second, _ = _trial_step(module, loss, inputs, own)
         changed = _changed(after_first, _attributes(module))
         if changed and not torch.allclose(first, second, rtol=1e-6, atol=0, equal_nan=True):
             raise SpecError(
@@ -89,7 +97,7 @@ def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -> Beha
     return behaviour
 
 
-def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -> tuple[Tensor, Behaviour]:
+def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str) -> tuple[Tensor, Behaviour]:
     tensors = named_tensors(module)
     trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
     # Frozen parameters may be most of the memory, so the observer copies one only when it is about to be written.
@@ -102,10 +110,16 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -
         value = loss(given)
     writes_inputs = any(each._version for each in tensors_in(given))
     draws = _generator_states() != generators
-    if value.dim() or not value.requires_grad:
+    if not own and (value.dim() or not value.requires_grad):
         found = f"has shape {list(value.shape)}" if value.dim() else "does not depend on any trainable parameter"
         raise SpecError(f"loss: its value {found}", "return one number for the batch, and do not detach the output")
-    value.backward()
+    if not own:
+        value.backward()
+    if own == "train_step" and all(each.grad is None for each in trainable.values()):
+        raise SpecError(
+            "train_step: it leaves no gradient",
+            "return a loss that is not detached, or call backward(); optimizer steps belong in a `local_update`",
+        )
     unused = any(each.grad is None for each in trainable.values())
     module.zero_grad()
 
@@ -119,14 +133,19 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any) -
                     "create it in __init__ with its final shape; register a cache with `persistent=False`",
                 )
         elif name in observer.written or now is not before or (name in saved and not same_values(now, saved[name])):
-            if name in trainable:
+            if name in trainable and own == "train_step" and not torch.allclose(now, saved[name], 1e-5, 1e-6):
+                raise SpecError(
+                    f"train_step: it changes the weights of {name}, and a gradient cannot carry that change",
+                    "restore them before it returns, or write the method as a `local_update`",
+                )
+            if name in trainable and not own:
                 raise SpecError(
                     f"model: forward writes to the trainable parameter {name}, and a gradient cannot carry that change",
                     "compute with a changed copy instead, for example with torch.nn.utils.parametrize",
                 )
             setattr(*owner(module, name), before)
             before.data = saved.get(name, before.data)
-            if name not in batch_norm:
+            if name not in batch_norm and name not in trainable:
                 running.append(name)
     return value.detach(), Behaviour(tuple(running), unused or draws or observer.reads_values, draws, writes_inputs)
 
@@ -137,7 +156,7 @@ class _Observer(TorchFunctionMode):
     def __init__(self, tensors: Mapping[str, Tensor], saved: dict[str, Tensor]) -> None:
         super().__init__()
         self._tensors, self._saved = tensors, saved
-        self._names = {_storage(each): name for name, each in tensors.items() if _storage(each)}
+        self._names = {storage_of(each): name for name, each in tensors.items() if storage_of(each)}
         self.written: set[str] = set()
         self.reads_values = False
 
@@ -147,7 +166,7 @@ class _Observer(TorchFunctionMode):
         sets_data = called == "__set__" and getattr(function.__self__, "__name__", "") == "data"
         if (in_place or sets_data or called in _WRITES) and args:
             for written in args[0] if isinstance(args[0], list | tuple) else args[:1]:
-                if isinstance(written, Tensor) and (name := self._names.get(_storage(written))):
+                if isinstance(written, Tensor) and (name := self._names.get(storage_of(written))):
                     self.written.add(name)
                     self._saved.setdefault(name, self._tensors[name].detach().clone())
         elif called in _READS_VALUES or (called == "where" and len(args) == 1):
@@ -155,13 +174,6 @@ class _Observer(TorchFunctionMode):
             caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
             self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
         return function(*args, **(kwargs or {}))
-
-
-def _storage(tensor: Tensor) -> int:
-    try:
-        return tensor.untyped_storage().data_ptr()
-    except RuntimeError:  # Sparse tensors, and tensors inside vmap, have no storage.
-        return 0
 
 
 def _generator_states() -> tuple[Any, ...]:

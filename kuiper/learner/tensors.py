@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -124,6 +124,33 @@ def running_tensors(tensors: Mapping[str, Tensor], names: Sequence[str], pattern
                 "start it from finite values",
             )
     return running
+
+
+def storage_of(tensor: Tensor) -> int:
+    """Return the address of a tensor's storage; 0 for sparse tensors and those inside vmap, which have none."""
+    try:
+        return tensor.untyped_storage().data_ptr()
+    except RuntimeError:
+        return 0
+
+
+def require_separate_memory(tensors: Mapping[str, Tensor], changing: Collection[str]) -> None:
+    """Raise SpecError if a tensor that training changes overlaps another. Each gets memory of its own."""
+    by_storage: dict[int, list[str]] = {}
+    for name, tensor in tensors.items():
+        by_storage.setdefault(storage_of(tensor), []).append(name)
+    for names in (names for address, names in by_storage.items() if address and len(names) > 1):
+        first = tensors[names[0]]
+        owners = torch.full((first.untyped_storage().nbytes() // first.element_size(),), -1, dtype=torch.int32)
+        for index, name in enumerate(names):
+            place = owners.as_strided(tensors[name].shape, tensors[name].stride(), tensors[name].storage_offset())
+            other = int(place.max()) if place.numel() else -1
+            if other >= 0 and (name in changing or names[other] in changing):
+                raise SpecError(
+                    f"model: {names[other]} and {name} share memory, and would drift apart in training",
+                    "tie them by assigning the same Parameter, or use one in forward, as in F.linear(x, weight.t())",
+                )
+            place.fill_(index)
 
 
 def same_values(first: Tensor, second: Tensor) -> bool:

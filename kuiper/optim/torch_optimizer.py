@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
 
 from kuiper.errors import SpecError
+from kuiper.optim._nested import nested
 from kuiper.optim.base import State
 from kuiper.optim.layout import Slices, shaped_views
+from kuiper.user_code import call_user
 
 _STARTED = "started tensors"
+_INNER = ">"
+"""Marks the state entries of a wrapped optimizer, once for each level."""
 MakeOptimizer = Callable[[Any], torch.optim.Optimizer]
 
 
@@ -44,6 +49,7 @@ class TorchOptimizer:
     Args:
         make: builds the optimizer from parameters or parameter groups.
         slices: of the trainable parameters.
+        _parameters: the module's own, by name. They hold a node's values during a step only. None makes stand-ins.
 
     Attributes:
         learning_rates: of all parameter groups, the default group first.
@@ -58,18 +64,42 @@ class TorchOptimizer:
         slices: Slices,
         groups: Sequence[ParameterGroup] = (),
         device: torch.device | str = "cpu",
+        *,
+        _parameters: Mapping[str, nn.Parameter] | None = None,
     ) -> None:
         self._slices = slices
-        self._parameters = {name: nn.Parameter(torch.ones(shape, device=device)) for name, (_, shape) in slices.items()}
-        self._optimizers = _optimizers(make, groups, self._parameters)
-        self._groups = [group for optimizer in self._optimizers for group in optimizer.param_groups]
-        if not all(isinstance(group.get("lr"), int | float) for group in self._groups):
-            raise SpecError("optimizer: it has no learning rate for the schedule to scale", "give it a number as `lr`")
-        self.learning_rates: list[float] = [group["lr"] for group in self._groups]
-        self._optimizer_of = {p: one for one in self._optimizers for group in one.param_groups for p in group["params"]}
+        self._parameters = _parameters or {
+            name: nn.Parameter(torch.ones(shape, device=device)) for name, (_, shape) in slices.items()
+        }
+        with self._borrowed(copies=True):
+            self._build(make, groups)
+            self._templates = self._find_state()
+        with self._borrowed(copies=True):  # again, so that nothing of the trial step is left in it
+            self._build(make, groups)
+        self.learning_rates = learning_rates(self._optimizers)
         self._initial = {name: copy.deepcopy(self._state_of(name)) for name in slices}
-        self._templates = self._find_state()
         self._flat_keys = sorted({key for name in slices for key in self._templates[name] if self._is_flat(name, key)})
+
+    def _build(self, make: MakeOptimizer, groups: Sequence[ParameterGroup]) -> None:
+        self._optimizers = optimizers(make, groups, self._parameters)
+        self._groups = [group for optimizer in self._optimizers for group in optimizer.param_groups]
+        self._optimizer_of = {p: one for one in self._optimizers for group in one.param_groups for p in group["params"]}
+        self._states = {
+            one: list({id(each.state): each.state for each in nested(one)}.values()) for one in self._optimizers
+        }
+        """For each optimizer, its `state` and those of the optimizers that it wraps."""
+
+    @contextmanager
+    def _borrowed(self, copies: bool = False) -> Iterator[None]:
+        """Give the parameters their own memory back after a `with` block, which may begin with float32 copies."""
+        own = [(parameter, parameter.data) for parameter in self._parameters.values()]
+        for parameter, data in own if copies else ():
+            parameter.data = data.to(torch.float32, memory_format=torch.contiguous_format, copy=True)
+        try:
+            yield
+        finally:
+            for parameter, data in own:
+                parameter.grad, parameter.data = None, data
 
     @property
     def lr(self) -> float:
@@ -117,9 +147,11 @@ class TorchOptimizer:
         for group, lr in zip(self._groups, self.learning_rates, strict=True):
             group["lr"] = lr * lr_scale
         nodes: Sequence[Any] = range(len(theta)) if theta.dim() == 2 else [...]
-        for node in nodes:
-            has_gradient = [True] * len(self._slices) if used is None else used[node].tolist()
-            self._step_node(out[node], gradient[node], {name: each[node] for name, each in state.items()}, has_gradient)
+        with self._borrowed():
+            for node in nodes:
+                has_gradient = [True] * len(self._slices) if used is None else used[node].tolist()
+                own = {name: each[node] for name, each in state.items()}
+                self._step_node(out[node], gradient[node], own, has_gradient)
         return out, state
 
     def _step_node(self, theta: Tensor, gradient: Tensor, state: State, used: list[bool]) -> None:
@@ -129,8 +161,8 @@ class TorchOptimizer:
         flat = {key: shaped_views(state[f"optimizer {key}"], self._slices) for key in self._flat_keys}
         started, stored = state[_STARTED].flatten().tolist(), dict[str, State]()
         for index, (name, parameter) in enumerate(self._parameters.items()):
-            parameter.data, parameter.grad = views[name].contiguous(), None
-            if not used[index]:
+            parameter.grad, parameter.data = None, views[name].contiguous()
+            if not used[index] or parameter not in self._optimizer_of:
                 continue
             self._set_gradient(parameter, gradients[name].contiguous())
             template = self._templates[name]
@@ -138,11 +170,17 @@ class TorchOptimizer:
                 key: flat[key][name] if self._is_flat(name, key) else state[f"optimizer {key} {name}"]
                 for key in template
             }
-            self._optimizer_of[parameter].state[parameter] = (
+            entries = (
                 {key: _like(template[key], value) for key, value in stored[name].items()}
                 if started[index]
                 else copy.deepcopy(self._initial[name])
             )
+            for depth, holder in enumerate(self._states[self._optimizer_of[parameter]]):
+                holder[parameter] = {
+                    key.lstrip(_INNER) if depth else key: value
+                    for key, value in entries.items()
+                    if key.count(_INNER) == depth
+                }
         for optimizer in self._optimizers:
             optimizer.step()
         for name, places in stored.items():
@@ -163,8 +201,17 @@ class TorchOptimizer:
             closure = inspect.signature(optimizer.step).parameters.get("closure")
             if closure is not None and closure.default is closure.empty:
                 raise _unsupported(f"{type(optimizer).__name__} needs a closure that computes the loss again")
-            optimizer.step()
-        foreign = any(key not in self._optimizer_of for optimizer in self._optimizers for key in optimizer.state)
+            try:
+                call_user("optimizer", optimizer.step)
+            except (AssertionError, RuntimeError, TypeError, ValueError) as error:
+                if "closure" in str(error).lower() or "'NoneType' object is not callable" in str(error):
+                    raise _unsupported(
+                        f"{type(optimizer).__name__} needs a closure that computes the loss again"
+                    ) from error
+                raise
+        foreign = any(
+            key not in self._optimizer_of for states in self._states.values() for one in states for key in one
+        )
         if foreign or self._shared_numbers() != before:
             raise _unsupported("it keeps state outside `state[parameter]`, which nodes would share")
         templates = {name: self._state_of(name) for name in self._slices}
@@ -177,20 +224,31 @@ class TorchOptimizer:
         return templates
 
     def _shared_numbers(self) -> list[Any]:
-        places = (*self._groups, *map(vars, self._optimizers))
+        places = [
+            place for one in self._optimizers for each in nested(one) for place in (*each.param_groups, vars(each))
+        ]
         return [value for place in places for value in place.values() if type(value) in (int, float)]
 
     def _state_of(self, name: str) -> dict[str, Any]:
         parameter = self._parameters[name]
-        entries = self._optimizer_of[parameter].state.get(parameter, {})
-        return {key: value for key, value in entries.items() if value is not None}
+        states = self._states[self._optimizer_of[parameter]] if parameter in self._optimizer_of else []
+        return {
+            _INNER * depth + key: value
+            for depth, state in enumerate(states)
+            for key, value in state.get(parameter, {}).items()
+            if value is not None
+        }
 
     def _is_flat(self, name: str, key: str) -> bool:
         value, shape = self._templates[name][key], self._slices[name][1]
-        return isinstance(value, Tensor) and key != "step" and (value.shape, value.dtype) == (shape, torch.float32)
+        return (
+            isinstance(value, Tensor)
+            and key.lstrip(_INNER) != "step"
+            and (value.shape, value.dtype) == (shape, torch.float32)
+        )
 
     def _set_gradient(self, parameter: Tensor, gradient: Tensor) -> None:
-        sparse = isinstance(self._optimizer_of[parameter], torch.optim.SparseAdam)
+        sparse = isinstance(self._optimizer_of.get(parameter), torch.optim.SparseAdam)
         parameter.grad = gradient.to_sparse(1) if sparse else gradient
 
 
@@ -198,7 +256,15 @@ def _like(template: Any, stored: Tensor) -> Any:
     return stored.to(template.device).contiguous() if isinstance(template, Tensor) else stored.item()
 
 
-def _optimizers(
+def learning_rates(optimizers: Sequence[torch.optim.Optimizer]) -> list[float]:
+    """Return the learning rates of all parameter groups."""
+    rates = [group.get("lr") for optimizer in optimizers for group in optimizer.param_groups]
+    if not all(isinstance(rate, int | float) for rate in rates):
+        raise SpecError("optimizer: it has no learning rate for the schedule to scale", "give it a number as `lr`")
+    return cast(list[float], rates)
+
+
+def optimizers(
     make: MakeOptimizer, groups: Sequence[ParameterGroup], parameters: Mapping[str, nn.Parameter]
 ) -> list[torch.optim.Optimizer]:
     """Divide the parameters among the groups. Return the main optimizer, then those of groups with their own."""
@@ -233,5 +299,6 @@ def _optimizers(
 def _unsupported(reason: str) -> SpecError:
     return SpecError(
         f"optimizer: {reason}",
-        "choose one that steps from the gradients alone and keeps tensors or numbers in `state[parameter]`",
+        "step it yourself in a `local_update`, which takes it as `optimizer`; elsewhere an optimizer must step from "
+        "the gradients alone and keep tensors or numbers in `state[parameter]`",
     )

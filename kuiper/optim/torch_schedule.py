@@ -31,16 +31,23 @@ def torch_schedule(
     """
     groups = [{"params": [torch.zeros(1)], "lr": lr} for lr in learning_rates]
     optimizer = torch.optim.SGD(groups, momentum=_MOMENTUM)
-    scheduler = make(optimizer)
+    return scheduler_factors(make(optimizer), optimizer, learning_rates, steps, every)
+
+
+def scheduler_factors(
+    scheduler: Any, optimizer: torch.optim.Optimizer, learning_rates: Sequence[float], steps: int, every: float
+) -> Callable[[int, int], float]:
+    """Run a scheduler on an optimizer whose parameters have no gradients. See `torch_schedule`."""
     name = type(scheduler).__name__
     if isinstance(scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
         raise SpecError(f"schedule: {name} needs evaluation results, which workers do not see", "use MultiStepLR")
     optimizer.step()  # Schedulers warn if they step first.
     factors: list[float] = []
+    momentum = optimizer.defaults.get("momentum")
     for _ in range(math.ceil(steps / every)):
         if factors:
             scheduler.step()
-        if optimizer.param_groups[0]["momentum"] != _MOMENTUM:
+        if getattr(scheduler, "cycle_momentum", False) or optimizer.param_groups[0].get("momentum") != momentum:
             raise SpecError(f"schedule: {name} also changes the momentum", "add `cycle_momentum: false`")
         rates = [float(group["lr"]) for group in optimizer.param_groups]
         factor = max(rates) / (max(learning_rates) or 1.0)

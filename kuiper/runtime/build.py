@@ -21,21 +21,25 @@ from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messagin
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
 from kuiper.compression import Compressor, SplitCompressor
+from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.seeding import seed_globals
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
-from kuiper.learner import FlatModel, Learner
+from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner._node_states import NodeStates
+from kuiper.learner._own_code import TRAIN_STEP, OwnCode
 from kuiper.learner.node_scores import NODES, NodeScoring
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.weights import load_weights
-from kuiper.optim import Optimizer, SplitOptimizer
+from kuiper.optim import SGD, Optimizer, SplitOptimizer
 from kuiper.optim.model_optimizer import ModelOptimizer
+from kuiper.optim.torch_optimizer import learning_rates
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
@@ -43,7 +47,8 @@ from kuiper.runtime import torch_objects
 from kuiper.runtime.build_data import DataBuilder
 from kuiper.score import Score
 from kuiper.selection.forced import Forced
-from kuiper.tasks import Classification, Task
+from kuiper.tasks import Classification, Task, ready_steps
+from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.custom import Custom
 from kuiper.topology import Topology
 from kuiper.topology.graphs import complete
@@ -53,6 +58,9 @@ from kuiper.topology.topology import METROPOLIS
 
 class Builder(DataBuilder):
     """Builds from one resolved configuration, as written to config.yaml by the submitter."""
+
+    _shortcuts = True
+    """False once the self-check has found that the model needs plain autograd."""
 
     def adversary(self) -> Adversary:
         group = self.conf["attack"]
@@ -104,16 +112,31 @@ class Builder(DataBuilder):
 
         The adversary gets to know the rule, which goes by what the model's rows hold.
         """
-        batches = self._batches(adversary, device, data or self.dataset())
-        data = batches.data
+        return self._learner(self._batches(adversary, device, data or self.dataset()), device)
+
+    def _learner(self, batches: Batches, device: str) -> Learner:
+        data, adversary = batches.data, batches.adversary
         by_class = [name for name in self.conf.get("scores", ()) if name not in ("nodes", "client_models")]
         learner = Learner(self.model(data, device), data, batches, self.conf["engine"], by_class)
         adversary.rule = self.rule(learner)
         return learner
 
     @cached_property
+    def _own(self) -> OwnCode | None:
+        return torch_objects.own_code(self.conf, self.config["job"]["allow"])
+
+    @cached_property
     def task(self) -> Task:
         """The task of the job."""
+        own, conf = self._own, self.conf
+        scored = self._task_with_loss() if own is None or conf["loss"] else None
+        if own is None:
+            assert scored is not None
+            return scored
+        test_loss = own.test_loss if own.key == TRAIN_STEP and not conf["evaluate"] else None
+        return StepTask(test_loss, scored, ready_steps.model_outputs if conf[TRAIN_STEP] == "model_loss" else None)
+
+    def _task_with_loss(self) -> Task:
         if "task" not in self.conf:  # of runs that older versions made
             return Classification(self.conf["loss"])
         loss, built_in = self.conf["loss"], self.conf["task"]["_losses_"]
@@ -139,8 +162,8 @@ class Builder(DataBuilder):
             )
         self.task.output_shape(data.targets, data.classes)  # which refuses the targets of another task
         module = self.module(data.shape, data.classes, offered(data))
-        target = conf["model"]["_target_"]
-        built_in = target.startswith("kuiper.models.") and not target.startswith("kuiper.models.pretrained")
+        ready_steps.check_lightning(module, conf.get(TRAIN_STEP), bool(self._own))
+        built_in = self._channels_last
         probed = np.arange(2 if built_in else conf["batch_size"]) % len(data.train)
         return FlatModel(
             module,
@@ -154,6 +177,16 @@ class Builder(DataBuilder):
             unused_parameters=conf.get("unused_parameters", "zero"),  # older checkpoints have no room for flags
             accumulation=conf.get("grad_accumulation", 1),
             eval_batch_size=conf.get("eval_batch_size") or (conf["batch_size"] if self.preprocessor else None),
+            _own=self._own,
+            _shortcuts=self._shortcuts,
+        )
+
+    @property
+    def _channels_last(self) -> bool:
+        """True if only kuiper's own code sees the model's tensors, so that their memory format is free."""
+        target = self.conf["model"]["_target_"]
+        return (
+            target.startswith("kuiper.models.") and not target.startswith("kuiper.models.pretrained") and not self._own
         )
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
@@ -191,8 +224,11 @@ class Builder(DataBuilder):
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.conf.get("clip_grad_norm")
+        if learner._updates_only:  # It has no state and takes no step: algorithms only read its learning rate.
+            made: Optimizer = SGD(self._learning_rates(learner)[0])
+            return SplitOptimizer(made, model.parameters) if model.keeps_statistics else made
         if torch_objects.is_torch_optimizer(group):
-            made: Optimizer = torch_objects.optimizer(group, self.config["job"]["allow"], model)
+            made = torch_objects.optimizer(group, self.config["job"]["allow"], model)
         else:
             made = self.make("optimizer")
         if model.flags or max_norm:
@@ -200,20 +236,27 @@ class Builder(DataBuilder):
             return ModelOptimizer(made, model.parameters, flagged, max_norm)
         return SplitOptimizer(made, model.parameters) if model.keeps_statistics else made
 
+    def _learning_rates(self, learner: Learner) -> list[float]:
+        """Return the learning rates of the optimizer that the user's `local_update` gets."""
+        own = learner.model._own
+        return learning_rates([own.make_optimizer(learner.model.module)]) if own and "optimizer" in own.takes else [1.0]
+
     def schedule(self, learner: Learner, optimizer: Optimizer) -> Callable[[int, int], float]:
         """Return the factor of the learning rate as a function of the step and the length of the job."""
         group = self.conf["schedule"]
-        if not group.get("_inline_"):
+        of_lightning = self.conf["optimizer"]["_target_"] == LIGHTNING_OPTIMIZER and is_constant(group)
+        if not (group.get("_inline_") or of_lightning):
             return self.factory("schedule")
-        if group.get("step_every") == "epoch" and registry.unit(self.conf) == "round":
+        in_rounds = registry.unit(self.conf) == "round"
+        if group.get("step_every") == "epoch" and in_rounds:
             raise SpecError("schedule.step_every: is epoch, and this job counts in rounds", "give a number of rounds")
         inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
-        rates, per_epoch = (
-            getattr(inner, "learning_rates", [inner.lr]),
-            len(learner.data.trainable) / learner.batch_size,
-        )
-        allow = self.config["job"]["allow"]
-        return torch_objects.schedule(group, allow, rates, self.steps(learner), per_epoch / self.n)
+        rates = self._learning_rates(learner) if learner._updates_only else getattr(inner, "learning_rates", [inner.lr])
+        steps, per_epoch = self.steps(learner), len(learner.data.trainable) / learner.batch_size / self.n
+        if of_lightning:
+            found = torch_objects.lightning_schedule(learner.model, rates, steps, None if in_rounds else per_epoch)
+            return found or self.factory("schedule")
+        return torch_objects.schedule(group, self.config["job"]["allow"], rates, steps, per_epoch)
 
     def rule(self, learner: Learner) -> Rule | SplitRule | None:
         """The job's rule behind its pre-aggregators; None for an algorithm that uses none."""
@@ -256,6 +299,9 @@ class Builder(DataBuilder):
         checkpoints: CheckpointManager,
         saved: ModelWriter | None = None,
     ) -> JobParts:
+        if (own := learner.model._own) is not None:
+            own.states = NodeStates(self.conf["client_state_memory"], recorder.metrics.path.parent)
+            own.last_step = self.steps(learner)
         if private := self.private_tensors(learner.model):
             learner = PersonalLearner(learner, private)
             adversary.rule = self.rule(learner)
@@ -348,7 +394,10 @@ class Builder(DataBuilder):
         )
 
     def algorithm(self, job: JobParts, records: bool) -> Algorithm:
-        return self.factory("algorithm")(job, records=records, **self.parts)
+        algorithm: Algorithm = self.factory("algorithm")(job, records=records, **self.parts)
+        if self._own is not None and not records:
+            algorithm._check_own_code()
+        return algorithm
 
     @cached_property
     def parts(self) -> dict[str, Any]:

@@ -137,6 +137,8 @@ class DataBuilder:
                 defaults = {"pad_value": self.preprocessor.tokenizer.pad_token_id, "tokens": self.preprocessor.size}
                 if self.conf["task"]["_targets_"] == "tokens":
                     defaults["classes"] = self.preprocessor.size
+        if any(self.conf.get(key) for key in ("train_step", "local_update", "evaluate")):
+            defaults["_whole"] = True
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
         data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)

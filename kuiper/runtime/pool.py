@@ -75,13 +75,14 @@ def work(config: dict[str, Any], rank: int, memories: list[int], chunk_pipe: int
 
     from kuiper.learner import pool
     from kuiper.runtime.build import Builder
+    from kuiper.runtime.self_check import checked_learner
 
     logging.getLogger("kuiper").setLevel(logging.ERROR)  # of the samples and the model, the parent has warned
     torch.set_num_threads(config["conf"]["threads"])
     torch.autograd.set_multithreading_enabled(False)  # as in kuiper.runtime.process
     builder = Builder(config)
     device = config["processes"][rank]["device"]  # the CPU: no other has a pool
-    learner = builder.learner(builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
+    learner = checked_learner(builder, builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
     learner.gradients(learner.model.theta.clone(), np.arange(1), 1)  # the first call is slow
     gc.freeze()
     pool.serve(learner, builder.optimizer(learner), memories, chunk_pipe, parent)

@@ -8,6 +8,7 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,7 @@ from kuiper.runtime.gpu_start import start_on_gpu
 from kuiper.runtime.pool import Pool
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
+from kuiper.runtime.self_check import checked_learner
 
 REPORT_SECONDS = 60.0
 
@@ -158,7 +160,7 @@ class Process:
         builder = self.builder
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = builder.adversary()
-            learner = builder.learner(adversary, self.device)
+            learner = (partial(checked_learner, builder) if self._trains else builder.learner)(adversary, self.device)
             self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
         if self.pool:
             pool = self.pool
@@ -178,6 +180,13 @@ class Process:
         asyncio.run(role(builder, job, adversary))
         if not self.rolls_back:  # else `deploy` has, before its goodbye
             self.finish(job)
+
+    @property
+    def _trains(self) -> bool:
+        """True if nodes train in this process. A server may train on root data, or fine-tune before it scores."""
+        if self.config["job"]["mode"] == "simulate" or self.placement.roles[self.rank] == WORKER:
+            return True
+        return bool(self.conf.get("fine_tune_steps")) or "root" in self.conf.get("aggregator", {}).get("_context_", ())
 
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
@@ -299,6 +308,7 @@ class Process:
             samples=len(job.learner.data.trainable),
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
+            **({} if self.builder._shortcuts else {"shortcuts": False}),
         )
 
     def continue_from(self, job: JobParts, step: int, now: float | None = None) -> None:

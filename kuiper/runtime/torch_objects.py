@@ -1,4 +1,4 @@
-"""A plain PyTorch loss, optimizer or scheduler that the spec names inline, adapted to kuiper's interfaces."""
+"""A plain PyTorch loss, step, optimizer or scheduler that the spec names inline, adapted to kuiper's interfaces."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from functools import partial
 from typing import Any
 
 import torch
+from torch import nn
 
 from kuiper import registry
 from kuiper.config.instantiate import factory, offer
+from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
-from kuiper.optim.torch_optimizer import ParameterGroup, TorchOptimizer
-from kuiper.optim.torch_schedule import torch_schedule
+from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
+from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, TorchOptimizer, optimizers
+from kuiper.optim.torch_schedule import scheduler_factors, torch_schedule
+from kuiper.tasks import ready_steps
 from kuiper.tasks.custom import LossFunction
 from kuiper.user_code import call_user
 
@@ -42,18 +46,90 @@ def is_torch_optimizer(conf: Conf) -> bool:
 
 def optimizer(conf: Conf, allow: Sequence[str], model: FlatModel) -> TorchOptimizer:
     """Build a torch optimizer for the trainable parameters of a model."""
+    slices = {name: model.slices[name] for name in model.trainable}
+    make, groups = _maker(conf, allow, model.module), _groups(conf, allow, model.module)
+    return TorchOptimizer(make, slices, groups, model.theta.device, _parameters=model.trainable)
 
-    def maker(group: Conf) -> Callable[[Any], torch.optim.Optimizer]:
-        make = factory({**group, "_inline_": True}, allow)
-        return lambda parameters: call_user("optimizer", make.func, parameters, *make.args, **make.keywords)
 
+def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[torch.optim.Optimizer]:
+    """Build the spec's optimizer on a module as a plain loop would, and those of parameter groups with their own.
+
+    Raises:
+        SpecError: a built-in optimizer has no counterpart in `torch.optim`.
+    """
+    trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
+    if is_torch_optimizer(conf):
+        return optimizers(_maker(conf, allow, module), _groups(conf, allow, module), trainable)
+    package, _, name = conf["_target_"].rpartition(".")
+    if not (package.startswith("kuiper.optim.") and hasattr(torch.optim, name)):
+        raise SpecError(
+            f"optimizer: is {conf['_name_']}, and local_update needs a torch optimizer",
+            "choose sgd, adam, adamw, adagrad or rmsprop, or name one with `_target_`",
+        )
+    options = dict(registry.target_parameters(conf))
+    if "beta1" in options:
+        options["betas"] = (options.pop("beta1"), options.pop("beta2"))
+    if "initial" in options:
+        options["initial_accumulator_value"] = options.pop("initial")
+    return [getattr(torch.optim, name)(list(trainable.values()), **options)]
+
+
+def _maker(conf: Conf, allow: Sequence[str], module: nn.Module) -> MakeOptimizer:
+    """Return a function of the parameters. A target that names `model` gets the module, instead of them or as well."""
+    make = factory({**conf, "_inline_": True}, allow)
+    named = list(inspect.signature(make.func).parameters)
+
+    def build(parameters: Any) -> Any:
+        first = module if named[:1] == ["model"] else parameters
+        also = {"model": module} if "model" in named[1:] else {}
+        return call_user("optimizer", make.func, first, *make.args, **also | make.keywords)
+
+    if named[:1] == ["model"] and conf.get("param_groups"):
+        raise SpecError("optimizer.param_groups: is set, and the target takes the model", "make the groups there")
+    return build
+
+
+def _groups(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[ParameterGroup]:
     groups = []
     for group in conf.get("param_groups", ()):
         patterns, options = registry.as_list(group["params"]), {key: group[key] for key in group if key != "params"}
-        own = "_target_" in options
-        groups.append(ParameterGroup(patterns, make=maker(options)) if own else ParameterGroup(patterns, options))
-    slices = {name: model.slices[name] for name in model.trainable}
-    return TorchOptimizer(maker(conf), slices, groups, model.theta.device)
+        make = _maker(options, allow, module) if "_target_" in options else None
+        groups.append(ParameterGroup(patterns, {} if make else options, make))
+    return groups
+
+
+def own_code(conf: Conf, allow: Sequence[str]) -> OwnCode | None:
+    """Return the `train_step` or `local_update` of a job's configuration; None if it has neither."""
+    key = LOCAL_UPDATE if conf.get(LOCAL_UPDATE) else TRAIN_STEP
+    if not (given := conf.get(key)):
+        return None
+    function = partial(getattr(ready_steps, given)) if isinstance(given, str) else factory(given, allow)
+    if function.args or inspect.isclass(function.func):
+        raise SpecError(f"{key}: its target is a class or has `_args_`", "name a function, with keyword arguments")
+
+    def make_optimizer(module: nn.Module) -> torch.optim.Optimizer:
+        return plain_optimizers(conf["optimizer"], allow, module)[0]
+
+    max_norm = conf["clip_grad_norm"] if key == LOCAL_UPDATE else None
+    own = OwnCode(key, function, make_optimizer, max_norm, getattr(torch, conf["precision"]))
+    own.keeps_optimizer = registry.unit(conf) == "step"
+    return own
+
+
+def lightning_schedule(
+    model: FlatModel, learning_rates: Sequence[float], steps: int, steps_per_epoch: float | None
+) -> Callable[[int, int], float] | None:
+    """Build a schedule from the scheduler of `configure_optimizers`; None without one. A round counts as an epoch."""
+    if (found := ready_steps.lightning_scheduler(model.module)) is None:
+        return None
+    scheduler, interval, frequency = found
+    if interval == "step" and steps_per_epoch is None:
+        raise SpecError(
+            "schedule: the scheduler of configure_optimizers advances every step, and this job counts in rounds",
+            "set `schedule` in the spec",
+        )
+    every = frequency * (1 if interval == "step" else steps_per_epoch or 1)
+    return scheduler_factors(scheduler, scheduler.optimizer, learning_rates, steps, every)
 
 
 def schedule(

@@ -34,6 +34,7 @@ from kuiper.learner import FlatModel, Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
+from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.torch_objects import is_torch_optimizer
 from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate
@@ -44,7 +45,7 @@ BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
 _KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
-_VERBS = ("is ", "needs ")  # of messages that continue a sentence which begins with their key
+_VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
 
@@ -115,7 +116,7 @@ class _Trial:
         self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
-        learner = self.attempt("engine", lambda: builder.learner(adversary, "cpu", data))
+        learner = self.attempt("model", lambda: checked_learner(builder, adversary, "cpu", data))
         if learner is None:
             return
         if (optimizer := self.attempt("optimizer", lambda: builder.optimizer(learner))) is not None:
@@ -236,8 +237,11 @@ class _Trial:
         """Compute one gradient, of an attacker if there is one, and take one step along it."""
         attackers = learner.batches.adversary.byzantine
         nodes = np.array([attackers[0] if len(attackers) else 0])
-        rows, _ = learner.gradients(learner.model.theta.clone(), nodes, batch=1)
+        rows = learner._rehearse(learner.model.theta.clone(), nodes)
         with self.meter.peak("training"):
+            if learner._updates_only:
+                learner._rehearse(learner.model.theta, nodes)
+                return
             learner.stream(learner.model.theta, nodes, 1, lambda _: lambda offset, values: None)
         optimizer = self.builder.optimizer(learner)
 
@@ -317,7 +321,7 @@ def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
     steps: list[float] = []
     while len(steps) < MIN_TIMED or sum(steps) < TIMING:
         before = time.process_time()
-        learner.gradients(learner.model.theta, nodes, batch=1 + len(steps))
+        learner._rehearse(learner.model.theta, nodes, 1 + len(steps))
         steps.append(time.process_time() - before)
     return 1000 * min(steps) / (3 * len(nodes) * learner.batch_size * torch.get_num_threads())
 

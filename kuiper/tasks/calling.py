@@ -10,6 +10,7 @@ from typing import Any
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from kuiper.data.whole_batch import model_inputs
 from kuiper.errors import SpecError
 from kuiper.user_code import call_user
 
@@ -34,6 +35,7 @@ def call_module(module: nn.Module, inputs: Any) -> Any:
 
     In all other cases the module gets the inputs as one argument.
     """
+    inputs = model_inputs(inputs)
     if isinstance(inputs, Tensor):
         return call_user("model", module, inputs)
     if isinstance(inputs, Mapping) and _accepts(module.forward, 0, tuple(inputs)):

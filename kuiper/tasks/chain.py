@@ -63,7 +63,8 @@ class Chain:
                 dropout = each
             else:
                 return None
-        own = len(parameters) == 2 * len(layers) and all(each.requires_grad for each in parameters)
+        in_order = list(map(id, parameters)) == [id(each) for layer in layers for each in (layer.weight, layer.bias)]
+        own = in_order and all(each.requires_grad for each in parameters)
         return Chain(layers) if layers and own and dropout is None else None  # none shared between layers, none frozen
 
     @torch.no_grad()

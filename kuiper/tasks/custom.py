@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import torch
@@ -14,6 +16,8 @@ from kuiper.score import Score
 from kuiper.tasks.calling import call_module, predictions, select
 from kuiper.tasks.task import Task
 from kuiper.user_code import call_user
+
+log = logging.getLogger(__name__)
 
 LossFunction = Callable[[Any, Any], Tensor]
 
@@ -43,6 +47,7 @@ class Custom(Task):
         self._loss, self._task = loss, scored_as
         self._from_torch = getattr(loss, "func", loss).__module__.startswith("torch.")
         self._device = torch.device("cpu")
+        self._warned = False
         if scored_as is not None:
             self.leading = scored_as.leading
 
@@ -68,8 +73,18 @@ class Custom(Task):
         return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
+        """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""
         count = len(_first_tensor(targets))
-        return torch.stack([self.loss(*select((outputs, targets), slice(at, at + 1), count)) for at in range(count)])
+        with suppress(RuntimeError, ValueError, IndexError, AssertionError):
+            samples = (select((outputs, targets), slice(at, at + 1), count) for at in range(count))
+            each = torch.stack([self.loss(*sample) for sample in samples])
+            if self._from_torch or (each.any() and not each.isnan().any()):
+                return each
+        loss = self.loss(outputs, targets)
+        if loss.isfinite() and loss != 0 and not self._warned:
+            self._warned = True
+            log.warning("loss: it has no value for a single sample, so the selector uses the loss of the batch")
+        return loss.expand(count)
 
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         count = len(_first_tensor(targets))

@@ -48,6 +48,7 @@ LAYERS: dict[str, str] = {
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
     "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks score attacks.adversary attacks.poisoning aggregation.sums",  # and on labels
+    "learner._node_states": "errors record.atomic record.checkpoint",
     "learner.device": "errors identity.gpus",
     "learner.saved": "errors score models.pretrained record.atomic record.plain",
     "record": "errors files.phases files.plain_pickle files.wandb_run score",
@@ -58,7 +59,7 @@ LAYERS: dict[str, str] = {
     "config": "errors files roles registry random spec topology privacy.accountant",
     "config.instantiate": "errors registry config.targets models._torchvision",
     # the data plane's way in
-    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes",
+    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets",
     "run": "errors record.atomic record.log runtime.process runtime.pool files.yaml_text",
     "compile_ahead": "aggregation attacks compression cluster.staging.snapshot",
     "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.nvidia",

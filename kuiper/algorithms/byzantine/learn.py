@@ -65,6 +65,9 @@ class Learn(RobustPeers):
     def channels(self) -> tuple[Channel, ...]:
         return (self.asking, self.gradient, self.aggregate_of, self.models, self.report, self.snapshot)
 
+    def _own_state_refusal(self) -> str:
+        return "in LEARN a node computes gradients for all its peers, in no fixed order"
+
     def rounds(self, step: int) -> int:
         """Return the number of contraction rounds of a step."""
         return math.ceil(math.log2(step + 1)) if self.non_iid else 0

@@ -101,7 +101,12 @@ class ReplicatedServers(Algorithm):
     @cached_property
     def gradient(self) -> Channel:
         layout = NODE if self.at_median else EDGE
-        return self.gradient_channel(SERVER, layout, newest=self.at_median and self.lag, last=self.job.steps)
+        newest, columns = self.at_median and self.lag, ("loss", *self._number_columns)
+        return self.gradient_channel(SERVER, layout, newest=newest, last=self.job.steps, columns=columns)
+
+    def _own_state_refusal(self) -> str:
+        reason = "a worker computes gradients for several servers, in no fixed order"
+        return super()._own_state_refusal() if self.at_median else reason
 
     @cached_property
     def model(self) -> Channel:
@@ -115,7 +120,7 @@ class ReplicatedServers(Algorithm):
 
     @cached_property
     def report(self) -> Channel:
-        columns = ("loss", "clock", "finite", *_MEASURES, *MOVED)
+        columns = ("loss", "clock", "finite", *_MEASURES, *MOVED, *self._number_columns)
         return Channel("report", 100, 0, SERVER, SERVER, columns=columns, charged=False)
 
     @cached_property
@@ -161,7 +166,7 @@ class ReplicatedServers(Algorithm):
         link.expect(self.snapshot, lambda step: self.to_first if self.observes(step) else self.nothing)
         if first:
             self.evaluate_first(link, job.theta)
-        seen = {name: np.full(len(mine), np.nan) for name in ("loss", *_MEASURES)}
+        seen = {name: np.full(len(mine), np.nan) for name in ("loss", *_MEASURES, *self._number_columns)}
         for step in self.steps() if first or len(mine) else ():
             if len(mine) and step >= self.reached:
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
@@ -204,8 +209,9 @@ class ReplicatedServers(Algorithm):
             usable = self.policy.gathered(step, gathered)
             directions.append(self.aggregate(step, usable, self.job.f, rule))
             attacked = self.under_attack(usable, directions[-1], rule=rule)
-            measured.append({"loss": self.honest_loss(gathered), **attacked})
-        seen = {name: np.array([one.get(name) for one in measured], float) for name in ("loss", *_MEASURES)}
+            measured.append({"loss": self.honest_loss(gathered), **attacked, **self._honest_numbers(gathered)})
+        names = ("loss", *_MEASURES, *self._number_columns)
+        seen = {name: np.array([one.get(name) for one in measured], float) for name in names}
         return buffers.stack(directions), seen
 
     async def record_servers(
@@ -246,6 +252,7 @@ class ReplicatedServers(Algorithm):
         losses = dict(zip(map(str, reports.nodes[honest]), columns["loss"][honest].tolist(), strict=True))
         loss = float(np.mean(list(losses.values()))) if losses else None
         each: dict[str, Any] = {"servers": losses} if len(self.job.servers) > 1 else {}
+        each |= self._honest_numbers(reports)
         deviations = np.where(honest, columns["deviation"], np.nan)
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
@@ -265,9 +272,8 @@ class ReplicatedServers(Algorithm):
             with phase("compute"):
                 rows, losses = answers.gradients(request)
             with phase("communicate"):
-                await link.send(
-                    self.gradient, request.step, request.nodes, rows, along=request.back, columns={"loss": losses}
-                )
+                columns = {"loss": losses, **self._numbers(request.nodes)}
+                await link.send(self.gradient, request.step, request.nodes, rows, along=request.back, columns=columns)
             self.record(link, request.step, server=request.asker, nodes=len(losses), loss=float(losses.mean()))
             del rows  # before the next ones are computed
 
@@ -291,7 +297,8 @@ class ReplicatedServers(Algorithm):
                 rows, losses = job.learner.gradients(_medians(models, nodes), nodes, batch=step)
                 link.charge(job.learner.batch_size)
             with phase("communicate"):
-                await link.send(self.gradient, step, nodes, rows, along=self.star.back, columns={"loss": losses})
+                columns = {"loss": losses, **self._numbers(nodes)}
+                await link.send(self.gradient, step, nodes, rows, along=self.star.back, columns=columns)
             self.record(link, step, nodes=len(losses), loss=float(losses.mean()))
 
 

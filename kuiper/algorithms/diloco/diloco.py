@@ -111,6 +111,7 @@ class DiLoCo(ServerAlgorithm):
             reply = self.gradient_channel(
                 SERVER, name="outer gradient", number=number + 1, width=fragment.width, compressor=fragment.compressor
             )
+            reply = replace(reply, columns=("loss", *self._number_columns))
             channels.append(Channel("model", number, width, SERVER, WORKER, SHARED, reply=reply))
         return channels
 

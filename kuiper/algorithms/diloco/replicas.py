@@ -46,8 +46,16 @@ class Replicas:
         """Take inner steps on each worker, and return its mean loss (k,)."""
         learner, losses = self._job.learner, np.zeros(len(self._nodes))
         lr_scales = [self._lr_scale(step) for step in steps]
+        if (own := learner.model._own) is not None:
+            own.received, own.lr_scales = self._global, lr_scales
         for start in range(0, len(self._nodes) if steps else 0, learner.block_size):
             block = slice(start, start + learner.block_size)
+            if learner._updates_only:
+                how = (steps.start, len(steps), self._job.optimizer, 1.0)
+                changes, columns = learner.updates(self._local[block], self._nodes[block], *how)
+                self._local[block] += changes
+                losses[block] = columns["loss"]
+                continue
             models, state = self._local[block], {name: each[block] for name, each in self._inner.items()}
             for step, lr_scale in zip(steps, lr_scales, strict=True):
                 gradients, loss = learner.gradients(models, self._nodes[block], batch=step)
@@ -55,6 +63,8 @@ class Replicas:
                 losses[block] += loss / len(steps)
             for name, each in self._inner.items():
                 each[block] = state[name]
+        if own is not None:
+            own.received = own.lr_scales = None
         return losses
 
     def outer_gradients(self, span: slice) -> torch.Tensor:
@@ -65,6 +75,8 @@ class Replicas:
         """Let workers whose model has NaN or Inf continue from the global model, with a new optimizer."""
         for index in np.flatnonzero(~finite_models(self._local)).tolist():
             self._local[index] = self._global
+            if (own := self._job.learner.model._own) is not None and own.stateful:
+                own.states.put(int(self._nodes[index]), {})
             for name, each in self._job.optimizer.init(self._global).items():
                 self._inner[name][index] = each
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Mapping
@@ -30,6 +31,8 @@ from kuiper.record.privacy import EPSILON_COVERS
 from kuiper.roles import SERVER, WORKER
 from kuiper.selection import Selector
 from kuiper.topology import Exchange
+
+log = logging.getLogger(__name__)
 
 _AVERAGE = SGD(1.0)
 COHORTS = 1000
@@ -120,6 +123,11 @@ class FederatedMethod(Clients):
         if self.job.central_dp is not None:
             PrivateRounds(self.job, self.wanted)  # imports the accountant and calibrates the noise
 
+    def _check_own_code(self) -> None:
+        super()._check_own_code()
+        if self.guided and self._own is not None and self._own.returns_loss:
+            log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", self._own.key)
+
     def row_scale(self, step: int) -> float:
         return 1.0
 
@@ -165,6 +173,11 @@ class FederatedMethod(Clients):
             yield step, server
             if self._scoring is not None:
                 self._scoring.require_all(link)
+            if self._keeps_own_state and (lost := np.flatnonzero(link.losses(self.job.nodes))).size:
+                raise JobFailed(
+                    f"a lost process held the `state` of {len(lost)} clients, from client {lost[0]} on",
+                    "continue from a checkpoint with `kuiper resume JOB`; `checkpoint_interval` writes them",
+                )
             server.state |= _participation(server.state, server.answers)
 
     @contextmanager

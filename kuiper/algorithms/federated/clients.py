@@ -78,6 +78,8 @@ class Clients(ServerAlgorithm):
     ) -> None:
         super().__init__(job, **base)
         self.local_dp = local_dp
+        if self._own is not None:
+            self._own.keeps_optimizer = self.keeps_optimizer_state
         self.steps_of = np.full(len(job.nodes), local_steps)
         if local_epochs is not None:
             batches = job.learner.samples(job.nodes) * local_epochs / job.learner.batch_size
@@ -141,23 +143,23 @@ class Clients(ServerAlgorithm):
 
     @cached_property
     def update(self) -> Channel:
-        columns = ("loss", "samples", "utility") if self.guided else ("loss", "samples")
+        columns = ("loss", "samples", *(["utility"] if self.guided else []), *self._number_columns)
         layout, work = SUM if self.sums else EDGE, self.steps_of * self.job.learner.batch_size
         return self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
 
     @property
     def stateful(self) -> bool:
-        return bool(self._state_names) or self.corrects_errors
+        return bool(self._state_names) or self.corrects_errors or self._keeps_own_state
 
     @property
     def reassigns(self) -> bool:
-        return self._scoring is None
+        return self._scoring is None and not self._keeps_own_state
 
     def warm_up_rows(self) -> None:
         if self._personal is None:
             super().warm_up_rows()
         else:
-            self._personal.whole.gradients(self._personal.model.theta.clone(), self.job.nodes[:1], batch=1)
+            self._personal.whole._rehearse(self._personal.model.theta.clone(), self.job.nodes[:1])
         if self.job.averages:
             self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 

@@ -40,6 +40,9 @@ class Ditto(FedAvg):
     def client_state(self, clients: int) -> State:
         return {PERSONAL: self.job.theta.repeat(clients, 1)}
 
+    def _own_state_refusal(self) -> str:
+        return "Ditto trains two models on each client, which would share it"
+
     def personal_model(self, theta: torch.Tensor, own: State) -> torch.Tensor:
         return own[PERSONAL]
 
@@ -54,4 +57,5 @@ class Ditto(FedAvg):
             )
             if change.sum(dtype=torch.float64).isfinite():
                 model += change
+        self._numbers(nodes)  # Only those of the global model are recorded.
         return super().train(row, nodes, step, own, **terms)

@@ -67,6 +67,9 @@ class FedBuff(FedAvg):
             )
         super().warm_up()
 
+    def _own_state_refusal(self) -> str:
+        return "no checkpoint matches the state of asynchronous clients, which answer for older rounds"
+
     async def serve(self, link: Link) -> None:
         self.in_flight = link.in_flight
         await super().serve(link)

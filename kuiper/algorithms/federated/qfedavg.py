@@ -9,6 +9,7 @@ import torch
 
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
+from kuiper.errors import SpecError
 from kuiper.link import Gathered, Link
 
 
@@ -30,6 +31,18 @@ class QFedAvg(FedAvg):
         if self.q > 1:
             self.job.recorder.log.warning("qfedavg: q is %g; runs with q above 1 often diverge", self.q)
         await super().serve(link)
+
+    def _check_own_code(self) -> None:
+        super()._check_own_code()
+        if (
+            self.job.learner._updates_only
+            and self._own
+            and not (self._own.returns_loss and "optimizer" in self._own.takes)
+        ):
+            raise SpecError(
+                "local_update: qfedavg needs each client's loss and learning rate",
+                "take the argument `optimizer`, and return the mean loss",
+            )
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
         return np.maximum(updates.columns["loss"], 1e-10) ** self.q

@@ -128,7 +128,17 @@ class Block:
 
     def descended(self, x: torch.Tensor) -> torch.Tensor:
         """Return the models (k, d) after one local step from x (k, d)."""
-        return self.moved(x, self.gradients(x))
+        job = self._job
+        if not job.learner._updates_only:
+            return self.moved(x, self.gradients(x))
+        with self.costs.phase("compute"):
+            lr_scale = self._method.lr_scale(self.step)
+            changes, columns = job.learner.updates(x, self.nodes, self.step, 1, job.optimizer, lr_scale)
+            self.link.charge(job.learner.batch_size)
+            self.losses = columns["loss"]
+            self._usable = self._method.policy.passed(self.step, self.nodes, changes, self.losses)
+            changes[torch.from_numpy(~self._usable).to(x.device)] = 0
+        return changes.add_(x)
 
     def trained(self, x: torch.Tensor) -> torch.Tensor:
         """Return what `descended` does, in less memory: it may overwrite the tensors of `optimizer_state`.
@@ -136,7 +146,8 @@ class Block:
         The result need not be contiguous.
         """
         job = self._job
-        if not (is_large(x.shape[1]) and is_elementwise(job.optimizer) and job.on_nan is None):
+        streams = is_large(x.shape[1]) and job.learner.model._streams
+        if not (streams and is_elementwise(job.optimizer) and job.on_nan is None):
             return self.descended(x)
         moved, lr_scale = aligned_like(x), self._method.lr_scale(self.step)
 

@@ -59,7 +59,8 @@ class SynchronousMethod(ServerAlgorithm):
 
     @cached_property
     def gradient(self) -> Channel:
-        return self.gradient_channel(SERVER, SUM if self.sums else EDGE, work=self.momentum_rows.work)
+        columns = ("loss", *self._number_columns)
+        return self.gradient_channel(SERVER, SUM if self.sums else EDGE, work=self.momentum_rows.work, columns=columns)
 
     @cached_property
     def model(self) -> Channel:
@@ -71,7 +72,7 @@ class SynchronousMethod(ServerAlgorithm):
 
     @property
     def stateful(self) -> bool:
-        return self.momentum_rows.stateful or self.corrects_errors
+        return self.momentum_rows.stateful or self.corrects_errors or self._keeps_own_state
 
     def warm_up(self) -> None:
         if not self.sums:

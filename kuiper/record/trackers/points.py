@@ -70,6 +70,8 @@ def _point(event: Mapping[str, Any]) -> Point:
 
 
 def _step_name(key: str) -> str:
+    if key.startswith("train_"):  # a number that the user's step returned
+        return f"train/{key.removeprefix('train_')}" if key != "train_clock" else f"train/{key}"
     return f"{'seconds' if key in PHASES else 'traffic' if key in _TRAFFIC else 'train'}/{key}"
 
 

@@ -3,6 +3,7 @@ _doc_: asynchronous decentralized SGD; a node averages with one neighbour after 
 _copies_: {worker: 1, node: 7}
 _source_: Lian et al. 2018
 _uses_: [topology, compressor]
+_refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
 _clock_: virtual
 _own_models_: true

@@ -2,6 +2,7 @@ _target_: kuiper.algorithms.synchronous.AllReduce
 _doc_: synchronous data-parallel SGD; equivalent to one process with the combined batch
 _copies_: {worker: 1, node: 1}
 _uses_: [compressor]
+_refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
 _transports_: [mesh, collective]
 _attacks_: [rows, labels, inputs, batches]

@@ -3,7 +3,9 @@ _doc_: fedavg over normalised updates, for clients that take different numbers o
 _copies_: {server: 3, worker: 3, input: 1}
 _source_: Wang et al. 2020 (FedNova), equation 6
 _uses_: [aggregator, pre_aggregator, compressor, selector, availability, server_optimizer, local_dp, deadline]
-_refuses_: {central_dp: "it rescales updates by the cohort's numbers of steps, which have no noise"}
+_refuses_:
+  central_dp: "it rescales updates by the cohort's numbers of steps, which have no noise"
+  local_update: normalizes each update by its number of plain SGD steps
 _server_: true
 _unit_: round
 _cohort_: clients_per_round

@@ -3,6 +3,7 @@ _doc_: each node tracks the global mean gradient; sends twice the bytes of d_psg
 _copies_: {worker: 2, node: 8, sent: 2}
 _source_: Di Lorenzo & Scutari 2016
 _uses_: [topology, compressor]
+_refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
 _own_models_: true
 _sends_models_: true

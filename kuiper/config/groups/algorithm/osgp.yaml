@@ -3,6 +3,7 @@ _doc_: overlap SGP; communication overlaps with the next step
 _copies_: {worker: 1, node: 7}
 _source_: Assran et al. 2019
 _uses_: [deadline, topology, compressor]
+_refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
 _own_models_: true
 _sends_models_: true

@@ -4,7 +4,9 @@ _copies_: {server: 6, worker: 9, input: 2, sum: 2, node: 1}
 _source_: Karimireddy et al. 2020, algorithm 1, option II
 _uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]
 _no_context_: {root: the server has no control variate of its own to train with}
-_refuses_: {central_dp: "its control variates need an exact mean of the clients' variates, which clipping and noise destroy"}
+_refuses_:
+  central_dp: "its control variates need an exact mean of the clients' variates, which clipping and noise destroy"
+  local_update: derives its control variates from the number of plain SGD steps
 _server_: true
 _unit_: round
 _cohort_: clients_per_round

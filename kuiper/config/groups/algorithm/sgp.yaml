@@ -3,6 +3,7 @@ _doc_: stochastic gradient push (push-sum); supports directed graphs
 _copies_: {worker: 2, node: 6}
 _source_: Assran et al. 2019
 _uses_: [deadline, topology, compressor]
+_refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
 _own_models_: true
 _rejoins_: true

@@ -1,0 +1,97 @@
+"""Checks of jobs with the user's `train_step` or `local_update`: nothing that the spec asks for is left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kuiper import registry
+from kuiper.config import inline, targets
+
+if TYPE_CHECKING:
+    from kuiper.config.sizes import Report
+    from kuiper.spec.job import Spec
+
+LIGHTNING_OPTIMIZER = "kuiper.tasks.ready_steps.lightning_optimizer"
+_KEYS = ("train_step", "local_update")
+_USE_A_STEP = "write the method as a `train_step`"
+
+
+def is_constant(schedule: Mapping[str, Any]) -> bool:
+    """Return True if a schedule never changes the learning rate."""
+    return schedule["_name_"] == "constant" and not schedule.get("warmup")
+
+
+def has_no_task(job_conf: Mapping[str, Any]) -> bool:
+    """Return True if the user's functions give all the scores, unless the spec names a task."""
+    return bool(job_conf.get("train_step") or (job_conf.get("local_update") and job_conf.get("evaluate")))
+
+
+def either(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check the settings that both kinds of function exclude."""
+    given = [key for key in _KEYS if conf[key]]
+    if not given:
+        return
+    if len(given) > 1:
+        report("local_update", "is set, and so is train_step", "keep one; local_update can call your step itself")
+    if isinstance(conf["local_update"], Mapping) and not inline.is_inline(conf["local_update"]):
+        report("local_update", "names no _target_", "write `local_update: {_target_: mine.update}`")
+    if conf["engine"] == "batched":
+        report("engine", f"is batched, and {given[0]} runs for one node at a time", "leave it out")
+    if conf["pool"]:
+        report("pool", f"is {conf['pool']}, and {given[0]} runs in one process", "leave it out, or use worker_ips")
+    if conf["train_step"] and conf["loss"]:
+        report("loss", "is set, and train_step computes the loss itself", "leave it out (-o loss=null)")
+
+
+def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check that all that the job does inside a local step can be applied to the user's function."""
+    function, algorithm = conf["local_update"], conf["algorithm"]
+    if not inline.is_inline(function):
+        return
+    built_in = [one for one in registry.table("algorithm").values() if one["_target_"] == algorithm["_target_"]]
+    if reason := next((one.get("_refuses_", {}).get("local_update") for one in built_in), None):
+        remedy = f"{_USE_A_STEP}, or choose an algorithm that trains locally, such as fedavg, diloco or d_psgd"
+        report("local_update", f"is set, and algorithm {algorithm['_name_']} {reason}", remedy)
+        return
+    for key, reason in _impossible(conf):
+        report(key, f"is set, and cannot be applied to local_update: {reason}", f"leave it out, or {_USE_A_STEP}")
+    call = inline.call_of("local_update", function)
+    call = replace(call, keywords=[*call.keywords, "optimizer"], only_keywords=True)
+    needing = list(_needing_optimizer(conf))
+    if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call, here=False)[0]:
+        message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
+        report("local_update", message, "add that argument and call `optimizer.step()`, or do this in the function")
+
+
+def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    algorithm = conf["algorithm"]
+    if conf["grad_accumulation"] > 1:
+        yield "grad_accumulation", "the function decides when to step"
+    if conf["attack"].get("neurotoxin"):
+        yield "attack.neurotoxin", "its mask needs the gradient of a single loss"
+    for key, default in (("fragments", 1), ("delay", 0)) if "outer_lr" in algorithm else ():
+        if algorithm.get(key, default) != default:
+            yield f"algorithm.{key}", "streaming merges fragments between the function's steps"
+    if algorithm.get("momentum") in ("mixed", "reset"):
+        yield "algorithm.momentum", "the state of its optimizer stays with the node"
+    if any("_target_" in group for group in conf["optimizer"].get("param_groups", ())):
+        yield "optimizer.param_groups", "the function gets one optimizer, and a group has another"
+
+
+def _needing_optimizer(conf: Mapping[str, Any]) -> Iterator[str]:
+    algorithm = conf["algorithm"]
+    if algorithm.get("proximal_mu") or algorithm["_name_"] == "feddyn":
+        yield f"the terms of {algorithm['_name_']}"
+    if not is_constant(conf["schedule"]):
+        yield "schedule"
+    if conf["attack"].get("lr_scale") not in (None, 1):
+        yield "attack.lr_scale"
+    yield from (key for key in ("clip_grad_norm", "fine_tune_lr") if conf[key])
+
+
+CHECKS = (
+    ({*_KEYS, "engine", "pool", "loss"}, either),
+    ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, local_update),
+)

@@ -1,0 +1,223 @@
+"""Calls of the user's `train_step` or `local_update` on the one module that all nodes of a process share."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from numbers import Real
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from kuiper.errors import SpecError
+from kuiper.learner._node_states import NodeStates, unshare
+from kuiper.learner.tensors import named_tensors, storage_of
+from kuiper.user_code import call_user
+
+log = logging.getLogger(__name__)
+
+TRAIN_STEP, LOCAL_UPDATE = "train_step", "local_update"
+OPTIONAL = ("node", "step", "state", "global_model", "label_counts", "optimizer")
+NUMBERS = "train_"
+"""Prefix of the numbers that the function returns, in messages and records."""
+
+
+class OwnCode:
+    """The user's function, with the arguments that it names and the state that it keeps.
+
+    Args:
+        key: TRAIN_STEP or LOCAL_UPDATE.
+        function: with the spec's keyword arguments.
+        make_optimizer: builds the spec's optimizer on a module.
+        max_norm: of the gradient at each step of that optimizer.
+        precision: of autocast.
+
+    Attributes:
+        takes: the optional arguments that the function names.
+        states: of the nodes of this process.
+        keeps_optimizer: True if a node continues with the state of its optimizer.
+        names: of the numbers that the function returned when the job was built, with their prefix.
+        returns_loss: False if it returned no loss then.
+        last_step: the `step` of calls that compute the test loss.
+        received, lr_scales: set by an algorithm whose nodes take inner steps: the weights (d,) that they received, and
+            the factor of the learning rate for each batch.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        function: partial[Any],
+        make_optimizer: Callable[[nn.Module], torch.optim.Optimizer],
+        max_norm: float | None = None,
+        precision: torch.dtype = torch.float32,
+    ) -> None:
+        self.key, self.function, self.make_optimizer, self.max_norm = key, function, make_optimizer, max_norm
+        named = inspect.signature(function).parameters.keys() - function.keywords.keys()
+        self.takes = {name for name in OPTIONAL if name in named} - ({"optimizer"} if key == TRAIN_STEP else set())
+        self.states = NodeStates()
+        self.keeps_optimizer = False
+        self.names: tuple[str, ...] = ()
+        self.returns_loss = True
+        self.last_step = 1
+        self.received: Tensor | None = None
+        self.lr_scales: list[float] | None = None
+        self._precision = precision
+        self._arguments: dict[str, Any] = {}
+        self._numbers: dict[int, dict[str, tuple[Any, int]]] = {}  # sums and counts
+        self._unrecorded: set[str] = set()
+
+    def bind(self, module: nn.Module, classes: int, device: torch.device | str) -> None:
+        """Attach the module, in its training modes. Each call leaves it with these modes and `requires_grad`."""
+        self._module, self._device = module, torch.device(device)
+        self._modes = [(layer, layer.training) for layer in module.modules()]
+        self._parameters = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
+        self._equal_counts = torch.ones(classes, dtype=torch.int64, device=device)
+        self._global_model: nn.Module | None = None
+
+    @property
+    def stateful(self) -> bool:
+        """True if nodes keep something between calls."""
+        return "state" in self.takes or (self.keeps_optimizer and "optimizer" in self.takes)
+
+    @contextmanager
+    def at_node(self, node: int, step: int, label_counts: Tensor | None = None) -> Iterator[dict[str, Any]]:
+        """Make the calls within a `with` block those of one node. Yield what it keeps, and store that afterwards."""
+        kept = self.states.get(node, self._device) if self.stateful else {}
+        counts = self._equal_counts if label_counts is None else label_counts.to(self._device)
+        self._arguments = {"node": node, "step": step, "state": kept.setdefault("state", {}), "label_counts": counts}
+        yield kept
+        if self.stateful:
+            self.states.put(node, kept)
+
+    @contextmanager
+    def rehearsal(self) -> Iterator[None]:
+        """Let the calls within a `with` block start without state, and keep neither their state nor their numbers."""
+        kept = self.states, self._numbers
+        self.states, self._numbers = NodeStates(), {}
+        try:
+            yield
+        finally:
+            self.states, self._numbers = kept
+
+    def freeze_global_model(self) -> None:
+        """Copy the module's current weights to `global_model`, for the remaining calls of this node."""
+        if "global_model" not in self.takes:
+            return
+        if self._global_model is None:
+            self._global_model = frozen_copy(self._module)
+        else:
+            source = named_tensors(self._module)
+            for name, tensor in named_tensors(self._global_model).items():
+                if tensor.is_sparse or tensor.data_ptr() != source[name].data_ptr():
+                    tensor.detach().copy_(source[name].detach())
+        self._arguments["global_model"] = self._global_model.eval()
+
+    def train(self, given: Any, optimizer: torch.optim.Optimizer | None = None) -> Tensor:
+        """Call the function on a batch or on batches, and return the detached loss; 0 if it returns none.
+
+        After a `train_step`, the gradients are in `.grad`.
+        """
+        if "global_model" not in self._arguments:
+            self.freeze_global_model()
+        with autocast(self._device, self._precision):
+            loss, numbers = self._call(self._module, given, self._arguments | {"optimizer": optimizer})
+        if loss is not None and loss.requires_grad and self.key == TRAIN_STEP:
+            loss.backward()
+        for layer, training in self._modes:
+            if layer.training != training:
+                layer.training = training
+        for parameter, requires_grad in self._parameters:
+            parameter.requires_grad = requires_grad
+            if self.key == LOCAL_UPDATE or not requires_grad:
+                parameter.grad = None
+        if self._arguments["state"]:
+            unshare(self._arguments["state"], set(map(storage_of, named_tensors(self._module).values())))
+        own = self._numbers.setdefault(self._arguments["node"], {})
+        for name, value in (numbers | ({} if loss is None else {"loss": 0})).items():
+            total, count = own.get(name, (0.0, 0))
+            own[name] = (total + value, count + 1)
+        return torch.zeros((), device=self._device) if loss is None else loss.detach().float()
+
+    def trial(self, batch: Any) -> Tensor:
+        """Train on one batch as a node's first steps would, and note what the function returns."""
+        with self.rehearsal():
+            for step in (1, 2) if self.takes & {"state", "step"} else (1,):
+                with self.at_node(0, step):
+                    optimizer = self.make_optimizer(self._module) if "optimizer" in self.takes else None
+                    loss = self.train(batch if self.key == TRAIN_STEP else [batch], optimizer)
+            returned = self._numbers[0].keys()
+            self.names, self.returns_loss = tuple(sorted(returned - {"loss"})), "loss" in returned
+        return loss
+
+    def test_loss(self, module: nn.Module, batch: Any) -> Tensor:
+        """Return the loss of a `train_step` on a test batch. It is called as for a new node 0 in the last step."""
+        self._arguments = {"node": 0, "step": self.last_step, "state": {}, "label_counts": self._equal_counts}
+        self.freeze_global_model()
+        modes = [(layer, layer.training) for layer in module.modules()]
+        try:
+            loss, _ = self._call(module, batch, self._arguments)
+        except RuntimeError as error:
+            if "require grad" not in str(error):
+                raise
+            raise SpecError(
+                "train_step: it computes gradients itself, so it cannot give the test loss",
+                "add `evaluate: {_target_: ...}`, a function (model, batches) that returns a dict of numbers",
+            ) from error
+        for layer, training in modes:
+            layer.training = training
+        for parameter, requires_grad in self._parameters:
+            parameter.requires_grad = requires_grad
+        assert loss is not None
+        return loss
+
+    def take_numbers(self, nodes: np.ndarray) -> dict[str, np.ndarray]:
+        """Return each node's mean (k,) of each number since the last call of this method; NaN where there is none."""
+        found = [self._numbers.pop(node, {}) for node in nodes.tolist()]
+        for name in {name for each in found for name in each} - {"loss", *self.names, *self._unrecorded}:
+            self._unrecorded.add(name)
+            message = "%s: %s is not recorded, because the trial steps did not return it; return it in every call"
+            log.warning(message, self.key, name.removeprefix(NUMBERS))
+        sums = {name: [each.get(name, (np.nan, 1)) for each in found] for name in self.names}
+        return {name: np.array([float(total) / count for total, count in each]) for name, each in sums.items()}
+
+    def _call(self, module: nn.Module, given: Any, values: Mapping[str, Any]) -> tuple[Tensor | None, dict[str, Any]]:
+        """Call the function, and return its loss and its other numbers."""
+        result = call_user(self.key, self.function, module, given, **{name: values[name] for name in self.takes})
+        items = dict(result) if isinstance(result, Mapping) else {"loss": result}
+        loss = items.pop("loss", None)
+        if not (_is_number(loss) or (loss is None and self.key == LOCAL_UPDATE)):
+            found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else f"{loss!r:.80}"
+            raise SpecError(
+                f"{self.key}: it returns {found} as the loss",
+                "return one number for the loss, or a dict with `loss` and other numbers",
+            )
+        numbers = {
+            f"{NUMBERS}{name}": value.detach().float().sum() if isinstance(value, Tensor) else value
+            for name, value in items.items()
+            if _is_number(value)
+        }
+        return None if loss is None else torch.as_tensor(loss, device=self._device).reshape(()), numbers
+
+
+def autocast(device: torch.device, precision: torch.dtype) -> torch.autocast:
+    """Return autocast without its cache of weights, which would be stale after an optimizer step."""
+    enabled = precision is not torch.float32
+    return torch.autocast(device.type, precision if enabled else None, enabled=enabled, cache_enabled=False)
+
+
+def frozen_copy(module: nn.Module) -> nn.Module:
+    """Return a copy of a module in eval mode that needs no gradients. It shares the frozen parameters."""
+    shared: dict[int, Any] = {id(each): each for each in module.parameters() if not each.requires_grad}
+    for layer in module.modules():  # deepcopy refuses computed tensors, such as the weight under weight_norm
+        shared |= {id(one): one.detach() for one in vars(layer).values() if isinstance(one, Tensor) and one.grad_fn}
+    return copy.deepcopy(module, shared).requires_grad_(False).eval()
+
+
+def _is_number(value: Any) -> bool:
+    return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)

@@ -1,0 +1,185 @@
+"""The engines of jobs with the user's `train_step` or `local_update`. See `kuiper.learner.engines`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from itertools import starmap
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper import random
+from kuiper.data.source import Batch
+from kuiper.data.whole_batch import whole_batch
+from kuiper.errors import SpecError
+from kuiper.learner._own_code import OwnCode
+from kuiper.learner.batches import Batches
+from kuiper.learner.engines import Sequential, _first_pass, _join, _numbers
+from kuiper.learner.flat import FlatModel
+from kuiper.learner.training import Columns, LocalTraining, utilities
+from kuiper.optim._nested import innermost, load_snapshot, snapshot
+from kuiper.optim.layout import shaped_views
+
+
+class StepEngine(Sequential):
+    """Computes each gradient with the user's `train_step`. The step may write to the weights while it runs."""
+
+    def __init__(self, model: FlatModel, batches: Batches, own: OwnCode) -> None:
+        super().__init__(model, batches)
+        self._own = own
+
+    def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
+        model, losses = self.model, []
+        overwritten = thetas.data_ptr() == model.theta.data_ptr()
+        thetas = thetas.clone() if overwritten else thetas
+        for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
+            if self._own.received is not None and "global_model" in self._own.takes:
+                model.theta.copy_(self._own.received)
+                model.refresh()
+                self._own.freeze_global_model()
+            theta = thetas if thetas.dim() == 1 else thetas[index]
+            model.theta.copy_(theta)
+            loss, gradients = model.gradients(*batch)
+            _join(gradients, rows[index])
+            losses.append(loss)
+        if overwritten:
+            model.theta.copy_(thetas if thetas.dim() == 1 else thetas[0])
+        return _numbers(losses)
+
+    def _walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
+        for node, walk in zip(nodes.tolist(), super()._walks(nodes, numbers), strict=True):
+            with self._at_node(node, numbers):
+                yield walk
+
+    def _at_node(self, node: int, numbers: range) -> AbstractContextManager[dict[str, Any]]:
+        step = numbers.start if self._own.received is not None else (numbers.start - 1) // len(numbers) + 1
+        counts = label_counts(self.batches, node) if "label_counts" in self._own.takes else None
+        return self._own.at_node(node, step, counts)
+
+
+class UpdateEngine(StepEngine):
+    """Trains each node with the user's `local_update`."""
+
+    def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
+        raise SpecError(
+            "local_update: the algorithm asks for a gradient, and this function gives a change of the weights",
+            "write the method as a `train_step`, or choose an algorithm that trains locally, such as fedavg",
+        )
+
+    def updates(
+        self, theta: torch.Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: torch.Tensor
+    ) -> Columns:
+        model, own, losses = self.model, self._own, []
+        theta = theta.clone() if theta.data_ptr() == model.theta.data_ptr() else theta
+        model.train_mode()
+        keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
+        for index, node in enumerate(nodes.tolist()):
+            first = theta if theta.dim() == 1 else theta[index]
+            model.theta.copy_(first)
+            model.refresh()
+            model.seed(keys[index])
+            with self._at_node(node, numbers) as kept:
+                losses.append(self._train_node(_Batches(self.batches, node, numbers), first, training, index, kept))
+            model._read_back()
+            torch.sub(model.theta, first, out=rows[index])
+        columns, samples = {"loss": _numbers(losses)}, _first_pass(self.batches, nodes, numbers)
+        if not training.utility:
+            return columns
+        if not own.returns_loss:
+            raise SpecError("local_update: it returns no loss, and the selector needs one", "return the mean loss")
+        return columns | {"utility": utilities(samples * columns["loss"] ** 2, samples)}
+
+    def _train_node(
+        self, batches: _Batches, first: torch.Tensor, training: LocalTraining, index: int, kept: dict[str, Any]
+    ) -> torch.Tensor:
+        own = self._own
+        scales = [training.lr_scale * each for each in own.lr_scales or [1.0]]
+        adjusts = not training.plain or own.max_norm is not None or len(set(scales)) > 1
+        if "optimizer" not in own.takes:
+            if adjusts:
+                raise _not_applied("it takes no `optimizer`")
+            return own.train(batches)
+        optimizer = own.make_optimizer(self.model.module)
+        rates = [group["lr"] for group in optimizer.param_groups]
+        if "optimizer" in kept:
+            load_snapshot(optimizer, kept["optimizer"])
+        steps, add_terms = 0, self._terms(first, training, index) if adjusts else None
+
+        def set_rates() -> None:
+            for group, rate in zip(optimizer.param_groups, rates, strict=True):
+                group["lr"] = rate * scales[min(steps, len(scales) - 1)]
+
+        def before_step(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+            nonlocal steps
+            if len(scales) > 1:
+                set_rates()
+            steps += 1
+            if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
+                raise _not_applied("it passes a closure to `optimizer.step`")
+            if add_terms is not None:
+                add_terms()
+
+        set_rates()
+        with innermost(optimizer).register_step_pre_hook(before_step):
+            loss = own.train(batches, optimizer)
+        if adjusts and not steps:
+            raise _not_applied("it did not call `optimizer.step()`")
+        if own.keeps_optimizer:
+            kept["optimizer"] = snapshot(optimizer)
+        return loss
+
+    def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:
+        """Return a function that adds the algorithm's terms to the gradients, and clips them."""
+        model, max_norm = self.model, self._own.max_norm
+        slices = {name: model.slices[name] for name in model.trainable}
+        anchors = shaped_views(first, slices) if training.mu else {}
+        if training.private is not None:
+            anchors = {name: each for name, each in anchors.items() if slices[name][0] not in training.private}
+        offsets = {} if training.offsets is None else shaped_views(training.offsets[index], slices)
+
+        @torch.no_grad()
+        def add() -> None:
+            for name, parameter in model.trainable.items():
+                if parameter.grad is not None and name in anchors:
+                    parameter.grad += (parameter - anchors[name]).mul_(training.mu)
+                if parameter.grad is not None and name in offsets:
+                    parameter.grad += offsets[name]
+            if max_norm is not None:
+                torch.nn.utils.clip_grad_norm_(model.trainable.values(), max_norm)
+
+        return add
+
+
+class _Batches:
+    """A node's batches of one round. Every pass reads the same batches again."""
+
+    def __init__(self, batches: Batches, node: int, numbers: range) -> None:
+        self._batches, self._nodes, self._numbers = batches, np.array([node]), numbers
+
+    def __len__(self) -> int:
+        return len(self._numbers)
+
+    def __iter__(self) -> Iterator[Any]:
+        return starmap(whole_batch, next(self._batches.walks(self._nodes, self._numbers)))
+
+
+def label_counts(batches: Batches, node: int) -> torch.Tensor:
+    """Return a node's number of samples per class, after an attack on its labels."""
+    data = batches.data
+    if data.train.labels is None:
+        raise SpecError(
+            "dataset: the function takes `label_counts`, and the targets of this dataset are not classes",
+            "remove that argument, or give each sample one integer label",
+        )
+    shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
+    labels = batches._attack_labels(np.array([node]), data.labels[shard.to(data.labels.device)][None])[0]
+    return labels[labels >= 0].bincount(minlength=data.classes)
+
+
+def _not_applied(reason: str) -> SpecError:
+    return SpecError(
+        f"local_update: {reason}, so kuiper cannot apply the algorithm's terms, clipping or the schedule",
+        "take the argument `optimizer` and call `optimizer.step()` without a closure, or apply them yourself",
+    )

@@ -1,0 +1,120 @@
+"""The scores of a job whose loss is computed by the user's own function."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+from torch.utils._pytree import tree_map_only
+
+from kuiper.data import IGNORED
+from kuiper.data.source import tensors_in
+from kuiper.data.whole_batch import model_inputs, whole_batch
+from kuiper.errors import SpecError
+from kuiper.tasks.calling import call_module, predictions
+from kuiper.tasks.custom import Custom
+from kuiper.tasks.task import Task
+
+Forward = Callable[[nn.Module, Any], Any]
+"""A function of the module and a whole batch."""
+
+
+class _Call:
+    """A module and its inputs. The module is only called if a metric asks for its predictions."""
+
+    def __init__(self, module: nn.Module, inputs: Any) -> None:
+        self.module, self.inputs = module, inputs
+        self.outputs: Any = None
+
+    @property
+    def logits(self) -> Tensor:
+        if self.outputs is None:
+            self.outputs = call_module(self.module, self.inputs)
+        return predictions(self.outputs)
+
+
+class StepTask(Task):
+    """Scores a model by the loss of the user's step, and by the metrics of another task.
+
+    Args:
+        test_loss: returns the step's loss; None if the user's `evaluate` replaces it.
+        scored_as: a task that adds its metrics, such as accuracy.
+        outputs: returns the model's outputs where `forward` needs the targets too; None calls it on the inputs.
+    """
+
+    _per_batch = True
+
+    def __init__(self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None) -> None:
+        self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
+        self._scores_nothing = test_loss is None and scored_as is None
+        self._shifts = False
+        self.leading = Custom.leading if scored_as is None else scored_as.leading
+
+    def forward(self, module: nn.Module, inputs: Any) -> _Call:
+        return _Call(module, inputs)
+
+    def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
+        return () if self._task is None else self._task.output_shape(targets, classes)
+
+    def check(self, outputs: Any, targets: Any, classes: int) -> None:
+        if self._task is None:
+            return
+
+        def predict(inputs: Any) -> Tensor:
+            return self._predictions(_Call(outputs.module, inputs), targets)
+
+        self._task.check(predict(outputs.inputs), targets, classes)
+        self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
+
+    def losses(self, outputs: Any, targets: Any) -> Tensor:
+        raise SpecError("train_step: it gives the loss of a batch, not that of each sample", "use the batch loss")
+
+    def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
+        sums: dict[str, Any] = {}
+        if self._task is not None:
+            scored = functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
+            sums = self._task.sums(self._predictions(outputs, targets), scored)
+        if self._test_loss is not None:
+            batch = whole_batch(
+                *tree_map_only(Tensor, Tensor.clone, (outputs.inputs, targets))
+            )  # It may write to them.
+            count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
+            sums |= {"step loss": float(self._test_loss(outputs.module, batch)) * count, "step samples": count}
+        return sums
+
+    def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
+        scores = {} if self._task is None else self._task.scores(sums)
+        return scores if self._test_loss is None else scores | {"loss": sums["step loss"] / sums["step samples"]}
+
+    def _predictions(self, call: _Call, targets: Any) -> Tensor:
+        if self._outputs is not None:
+            call.outputs = self._outputs(call.module, whole_batch(call.inputs, targets))
+        return call.logits
+
+
+def has_unshifted_labels(predict: Callable[[Any], Tensor], inputs: Any, targets: Any) -> bool:
+    """Return True if a causal model's labels equal its input ids, which is the convention of Hugging Face's models.
+
+    Args:
+        predict: returns the logits (B, L, V) of inputs, in eval mode.
+    """
+    if not (isinstance(targets, Tensor) and targets.dtype == torch.int64 and targets.dim() == 2):
+        return False
+    counted = targets != IGNORED
+    candidates = [each for each in tensors_in(model_inputs(inputs)) if each.shape == targets.shape]
+    ids = next((each for each in candidates if counted[:, 1:].any() and (each == targets)[counted].all()), None)
+    if ids is None:
+        return False
+    other = ids.clone()
+    other[:, -1] = torch.where(ids[:, -1] == ids.max(), ids.min(), ids.max())
+    before, after = predict(inputs), predict(tree_map_only(Tensor, lambda one: other if one is ids else one, inputs))
+    return before.shape[:2] == targets.shape and torch.allclose(before[:, :-1], after[:, :-1], atol=1e-6)
+
+
+def _samples(batch: Any) -> int:
+    """Return the size of a batch: the length of its first item, a tensor or a list of samples."""
+    first = next(iter(batch.values() if isinstance(batch, Mapping) else batch))
+    return _samples(first) if isinstance(first, Mapping) else len(first)
