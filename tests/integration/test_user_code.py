@@ -94,7 +94,7 @@ def test_follow_and_status_show_them(write):
     key, value, _, expected = FAULTS["forward"]
     spec = write(**{key: value})
     followed = manager("submit", str(spec), "--simulate", "--follow")
-    status = manager("status", str(spec))
+    status = manager("status", "job")
     for shown in (followed.stdout, status.stdout):
         assert all(line in shown for line in expected), shown
 
