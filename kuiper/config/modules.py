@@ -104,6 +104,7 @@ def statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
             yield from statements(handler.body)
 
 
+@cache
 def names(module: ast.Module) -> set[str]:
     """Return the names that a module defines; '*' where they cannot be known."""
     found: set[str] = set()
@@ -123,6 +124,10 @@ def unimportable(module: Path, folder: Path, seen: frozenset[Path] = frozenset()
 
     Imports within `try`, `if` or a function are left to the module itself.
     """
+    return _unimportable(module, folder, {module, *seen})
+
+
+def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str]:
     for node in parsed(module).body:
         location = f"{module.name}:{getattr(node, 'lineno', 0)}"
         if isinstance(node, ast.ImportFrom) and node.level and module.parent == folder:
@@ -156,7 +161,8 @@ def unimportable(module: Path, folder: Path, seen: frozenset[Path] = frozenset()
                         schema.nearest(lacking, sorted(names(parsed(file)))),
                     )
             if own and file not in seen:
-                found = unimportable(file, folder, seen | {module, file})
+                seen.add(file)
+                found = _unimportable(file, folder, seen)
                 if found[0]:
                     return found
     return "", ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import sys
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -85,10 +86,11 @@ def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Imports:
                 seen.add((file, required))
                 package = parts[: files.index(file) + (file.name == "__init__.py")]
                 for name, line, certain in _imported(file, package):
-                    visit(name, f"{file.name}:{line}", required and certain)
+                    waiting.append((name, f"{file.name}:{line}", required and certain))
 
-    for target in sorted(named - built_in):
-        visit(target, f"_target_ {target}", True)
+    waiting = deque((target, f"_target_ {target}", True) for target in sorted(named - built_in))
+    while waiting:  # A large package has chains of imports beyond the recursion limit.
+        visit(*waiting.popleft())
     if any(CHANGES_PATH.search(file.read_bytes()) for file, _ in seen):  # then only the job can tell what it finds
         found.optional |= of_user.keys()
     else:
