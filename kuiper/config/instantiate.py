@@ -7,7 +7,8 @@ import importlib
 import inspect
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from types import ModuleType
 from typing import Any
 
@@ -58,6 +59,17 @@ def offer(function: Callable[..., Any], *args: Any, **offered: Any) -> Any:
     return call_user("", function, *args, **{name: value for name, value in offered.items() if name in taken})
 
 
+@contextmanager
+def _without_arguments() -> Iterator[None]:
+    """Hide kuiper's command line from a script that parses its own."""
+    arguments, sys.argv = sys.argv, sys.argv[:1]
+    try:
+        yield
+    finally:
+        sys.argv = arguments
+
+
+@_without_arguments()
 def call(group: Mapping[str, Any], make: Callable[..., Any], positional: Mapping[str, Any], **offered: Any) -> Any:
     """Call the target of a group.
 
@@ -87,8 +99,8 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
         ) from error
     except SystemExit as error:
         raise SpecError(
-            f"_target_: importing {module_name} runs the script, which exits with {error.code!r}",
-            'move its argument parsing and its training loop under `if __name__ == "__main__":`',
+            f"_target_: importing {module_name} runs the script without arguments, and it exits with {error.code!r}",
+            'give its arguments defaults, or move its parsing and its training loop under `if __name__ == "__main__":`',
         ) from error
     if not callable(found):
         raise SpecError(f"_target_: {target!r} is no function but {type(found).__name__}", "name a function or a class")
@@ -100,6 +112,7 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
     return found
 
 
+@_without_arguments()
 def _import(name: str) -> ModuleType:
     """Import a module, also one that imports a torchvision whose compiled operators do not fit the installed torch."""
     try:
