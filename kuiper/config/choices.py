@@ -50,6 +50,8 @@ class Choice:
     location: str
     parameters: dict[str, Any] = field(default_factory=dict)
     locations: dict[str, str] = field(default_factory=dict)
+    _nested: dict[str, Any] = field(default_factory=dict, init=False)
+    """Values of dotted keys that reach into a parameter, such as `config.n_layer`."""
 
     @property
     def is_inline(self) -> bool:
@@ -194,10 +196,12 @@ def choose(
         )
     for name, given in parameters.items():
         location = location_of(*path, name) if key == group else at
-        if name in choice.parameters and not location.startswith(source.OVERRIDES):
+        if name in choice.locations and not location.startswith(source.OVERRIDES):
             raise _invalid(
                 location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
             )
+        if key != group and "." in name and name not in choice.parameters:
+            choice._nested[name] = given
         choice.parameters[name], choice.locations[name] = given, location
     if choice.is_inline:
         if group not in inline.GROUPS:
@@ -209,7 +213,31 @@ def choose(
                 f"groups/{group}/<name>.yaml beside the spec, and its module into `allow:`",
             )
         choice.name = str(choice.parameters["_target_"])
+        for name in sorted(choice._nested, key=lambda name: name.count(".")):
+            choice.parameters.pop(name, None)
+            choice.parameters = _with_value(
+                choice.parameters, name, choice._nested[name], group, choice.locations[name]
+            )
     return choice
+
+
+def _with_value(container: Any, key: str, value: Any, above: str, location: str) -> Any:
+    """Return a copy of nested mappings and lists with a value at a dotted key. Missing mappings are created."""
+    first, _, rest = key.partition(".")
+    at: str | int
+    copy: Any
+    if isinstance(container, list) and first.isdecimal() and int(first) < len(container):
+        copy, at = container.copy(), int(first)
+    elif isinstance(container, dict | None):
+        copy = dict(container or {})
+        written = {str(name): name for name in copy}  # Keys may be numbers, or have dots themselves.
+        at, rest = (written[key], "") if key in written else (written.get(first, first), rest)
+        copy.setdefault(at, None)
+    else:
+        remedy = "name an item by its index, from 0" if isinstance(container, list) else f"set {above} as a whole"
+        raise _invalid(location, f"{above}.{key}", f"cannot be set: {above} is {schema.shown(container)}", remedy)
+    copy[at] = _with_value(copy[at], rest, value, f"{above}.{first}", location) if rest else value
+    return copy
 
 
 def _invalid(location: str, key: str, message: str, remedy: str) -> InvalidSpec:

@@ -147,7 +147,8 @@ class Spec:
         kept = {  # as in Hydra, `-m optimizer=sgd,adam optimizer.lr=0.1` sets the rate of both
             key: value
             for key, value in self.job_conf.items()
-            if key.partition(".")[0] in cell.settings and self.location("job_conf", key).startswith(ARGUMENT)
+            if any(f"{key}.".startswith(f"{axis}.") for axis in cell.settings)
+            if self.location("job_conf", key).startswith(ARGUMENT)
         }
         return replace(
             self,

@@ -77,7 +77,7 @@ def remove(node: Node, key: str, names: Names, choices: Collection[str] = ()) ->
 
     `optimizer.lr` matches itself, `optimizer.sgd.lr`, `optimizer: {lr: ...}` and `optimizer: {sgd: {lr: ...}}`.
     """
-    removed = []
+    removed, names = [], _unshadowed(node, names)
     wanted = _without_choice(key, names)
     for written, child in list(node.children.items()):
         name = _without_choice(written, names)
@@ -100,6 +100,12 @@ def name_choices(conf: Node, names: Names) -> None:
             conf.value = {group: Node(rest[0], node.location)} | conf.value
 
 
+def _unshadowed(conf: Node, names: Names) -> Names:
+    """Leave out the choices that are also arguments of an inline object, as in `model: {_target_: ..., lstm: ...}`."""
+    inline = {group: node.children for group, node in conf.children.items() if group in names and _target(node)}
+    return {**names, **{group: set(names[group]) - arguments.keys() for group, arguments in inline.items()}}
+
+
 def _without_choice(key: str, names: Names) -> str:
     group, *rest = key.split(".")
     return ".".join([group, *rest[1:]]) if rest[1:] and rest[0] in names.get(group, ()) else key
@@ -111,6 +117,7 @@ def _target(node: Node) -> Any:
 
 def _merge_job_conf(old: Node, new: Node, names: Names) -> None:
     """Merge in place. New keys are added last, so that a key which `new` itself sets twice is still reported."""
+    names = _unshadowed(old, names)
     name_choices(old, names)
     name_choices(new, names)
     merged = dict(new.children)
@@ -121,7 +128,7 @@ def _merge_job_conf(old: Node, new: Node, names: Names) -> None:
             if node.children:
                 merged[key] = merge(_take_mapping(old, key, names), node, names)
     for key, node in new.children.items():
-        if key in names or key == "loss":
+        if key in names or key == "loss" or (key in old.value and _target(old.value[key])):
             merged[key] = _merge_choice(old, key, node, names)
     old.value.update(merged)
     old.location = new.location

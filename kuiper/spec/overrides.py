@@ -28,7 +28,8 @@ class Edit:
     is_sweep: bool = False
 
     def __post_init__(self) -> None:
-        if not self.is_sweep and not re.fullmatch(rf"{schema.IDENTIFIER}(\.{schema.IDENTIFIER})*", self.key):
+        part = rf"{schema.IDENTIFIER}|[0-9]+" if self.path[0] == "job_conf" else schema.IDENTIFIER  # a list index
+        if not self.is_sweep and not re.fullmatch(rf"{schema.IDENTIFIER}(\.({part}))*", self.key):
             remedy = "write -o key=value, such as -o seed=3 or -o optimizer.lr=0.1"
             raise InvalidSpec([Problem(self.location, "", f"sets {self.key!r}, which is no key", remedy)])
 
@@ -101,6 +102,10 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
     else:
         document.put(edit.path, edit.value, edit.location)
         document.flatten_job_conf()
+        if edit.path[0] == "job_conf" and "." in edit.path[-1]:  # A new mapping replaces dotted keys within it too.
+            conf = document.data["job_conf"]
+            for key in [key for key in conf if key.startswith(f"{edit.path[-1]}.")]:
+                del conf[key]
 
 
 def _remove(root: Node, edit: Edit, names: Names) -> list[Node]:

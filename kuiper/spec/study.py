@@ -131,9 +131,11 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, 
     conf = dict(job_conf)
     for key, value in sorted(settings.items(), key=lambda pair: "." in pair[0]):
         group, _, below = key.partition(".")
-        parameter = below.rpartition(".")[2]
+        is_inline = f"{group}._target_" in conf or (isinstance(conf.get(group), dict) and "_target_" in conf[group])
+        parameter = below if is_inline else below.rpartition(".")[2]  # No name of a choice precedes an inline one.
         for other in [other for other in conf if other.partition(".")[0] == group]:
-            if not below or ("." in other and other.rpartition(".")[2] == parameter):
+            within = other.startswith(f"{key}.") and other not in settings
+            if not below or within or (not is_inline and "." in other and other.rpartition(".")[2] == parameter):
                 del conf[other]
         if below and isinstance(conf.get(group), dict):
             conf[group] = _without(conf[group], parameter)
