@@ -14,12 +14,12 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError
-from safetensors.torch import save_file
 
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import RecordError
 from kuiper.models.pretrained.export import Exporter
+from kuiper.models.state_file import save_state
 from kuiper.record.atomic import REMEDY, replacing, write_json
 from kuiper.record.plain import finite, plain
 from kuiper.score import ACCURACY, Score
@@ -177,7 +177,7 @@ def _write_tensors(path: Path, tensors: dict[str, torch.Tensor]) -> None:
         temporary.touch(0o644)
         mode = temporary.stat().st_mode  # safetensors replaces the file by one that only its owner can read
         try:
-            save_file(tensors, temporary)
+            save_state(tensors, temporary)
         except SafetensorError as error:
             raise OSError(str(error)) from error
         temporary.chmod(mode)
