@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -31,12 +32,18 @@ class FedPer(FedAvg):
 
     @staticmethod
     def private_tensors(module: nn.Module, options: Mapping[str, Any]) -> Collection[str]:
-        layer_of = {name: name.rpartition(".")[0] for name in _trainable(module)}
+        # The power iteration vectors of spectral normalisation belong to their weight.
+        vectors = [name for name in options.get("_running_", ()) if _plain_name(module, name) != name]
+        plain = {name: _plain_name(module, name) for name in (*_trainable(module), *vectors)}
+        layer_of = {name: plain[name].rpartition(".")[0] for name in plain}
         layers = _in_call_order(list(dict.fromkeys(layer_of.values())), options["_calls_"])
         if not options["head"]:
             last = layers[::-1][: options["private_layers"]]
             return [name for name, layer in layer_of.items() if layer in last]
-        found = {part: [name for name in layer_of if f"{name}.".startswith(f"{part}.")] for part in options["head"]}
+        found = {
+            part: [name for name in plain if f"{name}.".startswith(f"{part}.") or plain[name] == part]
+            for part in options["head"]
+        }
         if unknown := [part for part, names in found.items() if not names]:
             raise SpecError(
                 f"algorithm.head: the model has no layer {unknown[0]!r} with trainable parameters",
@@ -78,6 +85,15 @@ def _in_call_order(layers: list[str], calls: list[str]) -> list[str]:
         return last[name] if name in last else position(name.rpartition(".")[0]) if name else 0
 
     return sorted(layers, key=position)
+
+
+def _plain_name(module: nn.Module, name: str) -> str:
+    """Return `fc.weight` for the tensors that it is computed from, such as `fc.parametrizations.weight.original0`."""
+    if found := re.match(r"(|.*?\.)parametrizations\.(\w+)\.", name):
+        return found[1] + found[2]
+    layer, attribute = owner(module, name)
+    found = re.fullmatch(r"(\w+)_(g|v|u|orig)", attribute)  # The older API sets the weight in a hook.
+    return name.rpartition("_")[0] if found and isinstance(vars(layer).get(found[1]), torch.Tensor) else name
 
 
 def _trainable(module: nn.Module) -> list[str]:
