@@ -13,7 +13,6 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError
-from safetensors.torch import load_file
 
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
@@ -23,6 +22,7 @@ from kuiper.models import pretrained
 from kuiper.models.pretrained.checkpoint import Checkpoint
 from kuiper.models.pretrained.export import load_export
 from kuiper.models.pretrained.model import PRETRAINED
+from kuiper.models.state_file import load_state, restore
 
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
@@ -74,7 +74,7 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
                 stacklevel=2,
             )
     try:
-        module.load_state_dict(load_file(folder / WEIGHTS))
+        restore(module, load_state(folder / WEIGHTS))
     except Exception as error:  # safetensors' own is nothing more special
         raise damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
     built: torch.nn.Module = module.eval()

@@ -21,6 +21,7 @@ from kuiper.learner.poisoned import Poisoned
 from kuiper.learner.training import Columns, LocalTraining
 from kuiper.memory.buffers import empty
 from kuiper.memory.pieces import Sink
+from kuiper.models.state_file import is_dense
 from kuiper.optim import Optimizer
 
 _Values = TypeVar("_Values")
@@ -205,7 +206,7 @@ class Learner:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""
         put(self.model, theta, self.data, self._trusted)
         state = {
-            name: each.detach().cpu().clone(memory_format=torch.contiguous_format)
+            name: each.detach().cpu().clone(memory_format=torch.contiguous_format) if is_dense(each) else each
             for name, each in self.model.module.state_dict().items()
             if wanted is None or wanted(name)
         }

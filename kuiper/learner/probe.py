@@ -145,8 +145,9 @@ class _Observer(TorchFunctionMode):
         called = getattr(function, "__name__", "")
         in_place = called.endswith("_") and not called.endswith("__") and called != "requires_grad_"
         sets_data = called == "__set__" and getattr(function.__self__, "__name__", "") == "data"
-        if (in_place or sets_data or called in _WRITES) and args:
-            for written in args[0] if isinstance(args[0], list | tuple) else args[:1]:
+        target = args[0] if (in_place or sets_data or called in _WRITES) and args else (kwargs or {}).get("out")
+        if target is not None:
+            for written in target if isinstance(target, list | tuple) else [target]:
                 if isinstance(written, Tensor) and (name := self._names.get(_storage(written))):
                     self.written.add(name)
                     self._saved.setdefault(name, self._tensors[name].detach().clone())

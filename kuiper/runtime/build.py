@@ -281,7 +281,8 @@ class Builder(DataBuilder):
             return []
         if not issubclass(method, FederatedMethod):
             raise SpecError("algorithm: only federated algorithms can have private tensors", "derive it from FedAvg")
-        names = list(method.private_tensors(model.module, algorithm.keywords | {"_calls_": model.calls}))
+        options = algorithm.keywords | {"_calls_": model.calls, "_running_": list(model.statistics)}
+        names = list(method.private_tensors(model.module, options))
         return list(model.slices) if ALL in names else names
 
     def nodes(self, adversary: Adversary) -> Nodes:
