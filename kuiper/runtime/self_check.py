@@ -33,7 +33,7 @@ from kuiper.learner import Batches, Learner
 from kuiper.learner.poisoned import PoisonedBatches
 from kuiper.learner.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
-from kuiper.models.weights import load_weights
+from kuiper.models.state_file import load_state, restore
 from kuiper.optim import Optimizer
 from kuiper.runtime._plain_loop import STEPS, plain_loop, restoring
 from kuiper.runtime.build import Builder
@@ -263,7 +263,7 @@ class _Trial:
             try:
                 state = partial(self._learner.state, self._theta)
                 ModelWriter(Path(folder), "last").offer(0, True, {}, "", state)
-                load_weights(model.module, Path(folder, WEIGHTS))
+                restore(model.module, load_state(Path(folder, WEIGHTS)))
             except Exception as error:
                 reason = error.message if isinstance(error, KuiperError) else f"{type(error).__name__}: {error}"
                 raise SpecError(
