@@ -76,6 +76,7 @@ nav:
   - Models and data:
       - extending.md
       - pytorch.md
+      - Your own training step: training-step.md
       - models.md
       - pretrained.md
       - data.md

@@ -6,6 +6,7 @@ import inspect
 import logging
 import random as python_random
 import sys
+import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -58,7 +59,8 @@ def recording_calls(module: nn.Module, order: list[str]) -> Iterator[None]:
         if layer in names:
             order.append(names[layer])
 
-    with nn.modules.module.register_module_forward_pre_hook(record):
+    with nn.modules.module.register_module_forward_pre_hook(record), warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".*torch.compile.* global hooks")
         yield
 
 

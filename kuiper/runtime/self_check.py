@@ -11,11 +11,13 @@ import gc
 import json
 import logging
 import tempfile
+import weakref
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import torch
@@ -144,7 +146,13 @@ def _fresh(builder: Builder) -> Iterator[Builder]:
     if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.conf.get("local_update")):  # It is kuiper's.
         sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
         fresh.conf = builder.conf | {"optimizer": sgd}
-    level = package.level
+    modules = weakref.WeakSet[torch.nn.Module]()
+
+    def module(*arguments: Any) -> torch.nn.Module:
+        modules.add(made := builder.module(*arguments))
+        return made
+
+    vars(fresh)["module"], level = module, package.level
     package.setLevel(logging.ERROR)
     try:
         yield fresh
@@ -152,7 +160,9 @@ def _fresh(builder: Builder) -> Iterator[Builder]:
         package.setLevel(level)
         vars(fresh).clear()
         _accepts.cache_clear()  # It refers to the model.
-        gc.collect()
+        for generation in (1, 2):  # A full collection takes a third of a second.
+            if modules:
+                gc.collect(generation)
 
 
 @dataclass(frozen=True)

@@ -31,6 +31,7 @@ from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import FlatModel, Learner
+from kuiper.learner.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
@@ -163,7 +164,7 @@ class _Trial:
 
     def sizes(self, learner: Learner, data: Dataset) -> dict[str, int]:
         """Return the fields of `kuiper.config.memory.sizes.Sizes` that were measured."""
-        frozen = sum(each.nbytes for each in learner.model.frozen.values())
+        frozen = sum(_stored_values(each).nbytes for each in learner.model.frozen.values())
         found = {"parameters": learner.size, "frozen": frozen, **self.meter.peaks}
         found["data"] = data.train_x.nbytes + data.test_x.nbytes if data.in_memory else 0
         if resident := self.meter.resident():
