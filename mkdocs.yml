@@ -76,7 +76,7 @@ nav:
   - Models and data:
       - extending.md
       - pytorch.md
-      - Your own training step: training-step.md
+      - training-step.md
       - models.md
       - pretrained.md
       - data.md
