@@ -3,7 +3,7 @@
     mkdir RELEASE && git archive COMMIT | tar -x -C RELEASE
     python -m tests.compat.make_runs RELEASE VERSION
 
-0.1.0 is commit 8274e95 and 0.2.0 is commit 391aecc. The latter needs tokenizers 1.0.0: install it with
+0.1.0 is commit 8274e95, 0.2.0 is 391aecc and 0.3.0 is 25b73ab2. 0.2.0 needs tokenizers 1.0.0: install it with
 `pip install --target FOLDER`, and give FOLDER as a third argument.
 
 Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
@@ -30,7 +30,7 @@ from typing import Any
 
 import yaml
 
-from tests.compat.stored import HOME, PYTHON, QUERIES, RELEASES, key_paths
+from tests.compat.stored import HOME, PYTHON, QUERIES, RELEASES, VERSIONS, key_paths
 
 WORDS = ["the", "cat", "sat", "on", "a", "mat", "and", "dog", "ran", "home"]
 FILES = {
@@ -51,6 +51,15 @@ def pausing(step, steps):
     }),
     **{f"texts/{part}/{user}.txt": " ".join(WORDS[n * n * user % 10] + "s" * (n % 7 == 0) for n in range(80))
        for part, user in [("train", 1), ("train", 3), ("test", 7)]},
+    **{f"tables/{part}.csv": "age,income,owns\n" + "".join(
+        f"{20 + n * 7 % 50},{n * n % 31 / 4},{'yes' if n * 7 % 50 + n * n % 31 > 36 else 'no'}\n" for n in rows)
+       for part, rows in [("train", range(80)), ("test", range(80, 110))]},
+    "specs/plain.py": '''"""A model in plain PyTorch."""
+from torch import nn
+
+def network(width):
+    return nn.Sequential(nn.Linear(4, width), nn.BatchNorm1d(width), nn.ReLU(), nn.Linear(width, 3))
+''',
 }
 BASE = {
     "algorithm": "parameter_server", "num_workers": 4, "model": "softmax", "eval_interval": 2, "batch_size": 8,
@@ -69,7 +78,16 @@ JOBS: dict[str, dict[str, Any]] = {
     "gossip": {**STOPPED, "steps": 8, "algorithm": "elastic_gossip"},
     "tokenizer": {**STOPPED, "steps": 8, "num_workers": 2, "model": "bigram", "dataset": {"user_texts": {
         "root": "~/texts", "tokenizer": "~/texts/tokenizer.json", "predict": "next", "length": 4}}},
+    "table": {**STOPPED, "steps": 8, "dataset": {"table": {
+        "root": "~/tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
+    "personalised": {**STOPPED, "rounds": 8, "algorithm": {"fedper": {"clients_per_round": 2, "local_steps": 2}},
+                     "model": {"mlp": {"hidden": [8]}}, "client_holdout": 0.25},
+    "pytorch": {**STOPPED, "steps": 8, "model": {"_target_": "plain.network", "width": 8},
+                "loss": {"_target_": "torch.nn.CrossEntropyLoss", "label_smoothing": 0.1},
+                "optimizer": {"_target_": "torch.optim.RAdam", "lr": 0.05}},
 }
+SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0"}
+"""The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
 
@@ -86,12 +104,14 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         assert done.returncode == 0 or "nothing" in command, (command, done.stdout, done.stderr)
         return json.JSONDecoder().raw_decode(done.stdout)[0]
 
-    jobs = {name: conf for name, conf in JOBS.items() if (name, version) != ("tokenizer", "0.1.0")}
+    jobs = {name: conf for name, conf in JOBS.items() if SINCE.get(name, version) in VERSIONS[: VERSIONS.index(version) + 1]}
     stopped = [name for name, conf in jobs.items() if "schedule" in conf]
     answers = {}
     for name, conf in jobs.items():
         spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
                 **(PROCESSES if name == "gossip" else {"mode": "simulate"}), "job_conf": conf}
+        if name == "pytorch":
+            spec["allow"] += ["plain", "torch.nn", "torch.optim"]
         if name == "tokenizer":
             spec["setup_commands"] = ['export PYTHONPATH="$PYTHONPATH${LIBRARIES:+:$LIBRARIES}"']
         (home / "specs" / f"{name}.yml").write_text(yaml.safe_dump(spec, sort_keys=False))
@@ -102,7 +122,7 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
                 assert time.monotonic() < deadline, kuiper(f"status {name}")
                 time.sleep(0.2)
         kuiper(f"{'stop' if name in stopped else 'wait'} {name}")
-    pack(home, ["specs", "logs", "checkout" if version == "0.1.0" else "texts"], RELEASES / version / "home.tar.xz")
+    pack(home, ["specs", "logs", *(["checkout"] if version == "0.1.0" else ["texts", "tables"])], RELEASES / version / "home.tar.xz")
     answers |= {command: kuiper(command) for command in QUERIES[version]}
     for name in stopped:
         answers["resume"] = kuiper(f"resume {name}")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.1.0", "0.2.0"]
+VERSIONS = ["0.1.0", "0.2.0", "0.3.0"]
 HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
 DATE_OF_RUN = re.compile(rb"\d{8}(?=-\d{6}-[0-9a-f]{4})")
 QUERIES = {
@@ -25,6 +25,7 @@ QUERIES = {
     ],
 }
 """Commands whose `--json` answers are pinned."""
+QUERIES["0.3.0"] = [*QUERIES["0.2.0"], "check specs/personalised.yml --build", "status personalised", "show table"]
 
 
 def unpack(version: str, home: Path) -> None:

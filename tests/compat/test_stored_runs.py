@@ -15,6 +15,7 @@ from kuiper.data.synthetic import synthetic
 from kuiper.record import load_perf
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
+from tests.compat.make_runs import SINCE
 from tests.compat.stored import QUERIES, VERSIONS, expected, key_paths
 
 each_release = pytest.mark.parametrize("version", VERSIONS)
@@ -53,14 +54,15 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
 
 
 @pytest.mark.parametrize(("version", "asks_hosts"), [
-    ("0.1.0", False), ("0.2.0", False), pytest.param("0.2.0", True, marks=pytest.mark.cluster)])
+    ("0.1.0", False), ("0.2.0", False), ("0.3.0", False),
+    *(pytest.param(version, True, marks=pytest.mark.cluster) for version in VERSIONS[1:])])
 def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any) -> None:
     lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]
     lost = {line: lost_keys(version, line, command(line, fails="nothing" in line)) for line in lines}
     assert {line: keys for line, keys in lost.items() if keys} == {}
 
 
-@pytest.mark.parametrize("version", ["0.2.0"])
+@pytest.mark.parametrize("version", VERSIONS[1:])
 def test_a_saved_model_has_the_loss_that_its_run_recorded(version: str, home: Path) -> None:
     data = synthetic(1, samples=200, test_samples=50, features=4, classes=3)
     loss = torch.nn.functional.cross_entropy(kuiper.load("finished").model()(data.test_x), data.test_y)
@@ -70,7 +72,7 @@ def test_a_saved_model_has_the_loss_that_its_run_recorded(version: str, home: Pa
 @each_release
 def test_the_current_code_continues_a_released_checkpoint(version: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
-    for name in SIMULATED + (["tokenizer"] if version != "0.1.0" else []):
+    for name in SIMULATED + [name for name in SINCE if name in expected(version)["evaluations"]]:
         [run_dir] = (home / "logs" / name).iterdir()
         config = upgraded_config(read_config(run_dir)) if version == "0.1.0" else read_config(run_dir)
         process = Process(config, run_dir, 0, resume=True)
@@ -83,18 +85,19 @@ def test_the_current_code_continues_a_released_checkpoint(version: str, home: Pa
 def ran_code_of(run_dir: Path) -> str:
     """Tell the release of the code that a run names, by files that only that release has."""
     package = Path(read_config(run_dir)["job"]["spec_folder"]).parent / "kuiper"
-    return "today" if (package / "compat").exists() else "0.2.0" if (package / "warm.py").exists() else "0.1.0"
+    marks = {"compat/keys.py": "today", "compat": "0.3.0", "warm.py": "0.2.0"}
+    return next((release for name, release in marks.items() if (package / name).exists()), "0.1.0")
 
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(("version", "code", "name"), [
     ("0.1.0", "0.1.0", "gossip"), ("0.1.0", "today", "gossip"), ("0.2.0", "0.2.0", "gossip"),
-    ("0.2.0", "0.2.0", "tokenizer"),
+    ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code == "today":
         (home / "checkout" / "kuiper" / "run.py").write_text("# upgraded in place")
-    assert not lost_keys("0.2.0", "resume", command(f"resume {name}"))
+    assert not lost_keys("0.2.0" if version == "0.1.0" else version, "resume", command(f"resume {name}"))
     command(f"wait {name}")
     [run_dir] = (home / "logs" / name).iterdir()
     assert '"event": "resumed"' in (run_dir / "ps" / "metrics.jsonl").read_text()
@@ -103,7 +106,8 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize(("version", "code"), [("0.1.0", "0.1.0"), ("0.1.0", "today"), ("0.2.0", "0.2.0")])
+@pytest.mark.parametrize(("version", "code"), [
+    ("0.1.0", "0.1.0"), ("0.1.0", "today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code == "today":
         shutil.rmtree(home / "checkout")
@@ -118,7 +122,7 @@ def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, h
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("version", ["0.2.0"])
+@pytest.mark.parametrize("version", VERSIONS[1:])
 def test_a_released_spec_gives_the_released_result(version: str, command: Any) -> None:
     for verb, argument in (("submit", "specs/finished.yml"), ("retry", "finished")):
         assert not lost_keys(version, verb, command(f"{verb} {argument}"))

@@ -26,7 +26,7 @@ SUPERSEDED = {
     "kuiper.link:Link", "kuiper.link:Channel.__init__", "kuiper.link:Gathered.__init__", "kuiper.link:Request.__init__",
     *(f"kuiper.link:Link.{name}" for name in ("expect", "gather", "neighbours", "publish", "requests", "send")),
 }
-"""What 0.2.0 defines differently from 0.1.0; there 0.2.0 holds. Nothing of 0.2.0 is exempt."""
+"""What 0.2.0 defines differently from 0.1.0; there 0.2.0 holds. Nothing of a later release is exempt."""
 
 
 def released(version: str, *kinds: str) -> dict[str, Any]:

@@ -1,0 +1,57 @@
+"""Keys that were added after release 0.3.0. They leave users' folders, groups and stored runs their meaning."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from kuiper import registry
+
+RESERVED_SECTIONS = frozenset({
+    "allow", "auth", "exp_path", "job_conf", "job_name", "launcher", "limits", "log_path", "mode", "on_failure",
+    "ps_ip", "secrets", "setup_commands", "study", "worker_ips",
+})  # fmt: skip
+"""The top-level keys that give a folder of their name a meaning. Do not add names here."""
+RESERVED_KEYS = frozenset({
+    "aggregator", "algorithm", "allow_different_data", "attack", "availability", "batch_size", "buffers", "byzantine",
+    "byzantine_data", "byzantine_servers", "byzantine_timing", "central_dp", "checkpoint_interval", "client_holdout",
+    "client_state_memory", "clip_grad_norm", "clock", "compressor", "dataset", "deadline", "device", "devices",
+    "engine", "epochs", "eval_at_bytes", "eval_at_time", "eval_batch_size", "eval_interval", "f", "f_servers",
+    "fine_tune_lr", "fine_tune_steps", "grad_accumulation", "init_from", "join_timeout", "loader_workers", "local_dp",
+    "loss", "model", "num_byzantine", "num_byzantine_servers", "num_servers", "num_workers", "on_divergence", "on_nan",
+    "optimizer", "partition", "partition_among", "pool", "ports", "pre_aggregator", "precision", "quorum", "rounds",
+    "row_dtype", "running_buffers", "save_model", "schedule", "scored_clients", "scores", "security", "seed",
+    "selector", "server_attack", "server_optimizer", "silence", "steps", "task", "threads", "topology", "tracker",
+    "transport", "unused_parameters", "validation", "worker_momentum",
+})  # fmt: skip
+"""The keys of job_conf in 0.3.0. Any other name may be a user's folder or group already. Do not add names here."""
+
+
+def added_values() -> dict[str, Any]:
+    """Return the default of each value of job_conf that 0.3.0 did not have."""
+    return {key: default for key, default in registry.values().items() if key not in RESERVED_KEYS}
+
+
+def without_own_groups(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `conf` as kuiper's own code must see it: a newer key that names a user's group is at its default."""
+    own = {key: default for key, default in added_values().items() if _is_group_file(conf.get(key))}
+    return {**conf, **own}
+
+
+def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a resolved `conf` in a form that is equal for equal settings, whichever release composed it."""
+    missing = {key: default for key, default in added_values().items() if key not in conf}
+    return {key: _comparable_choice(key, value) for key, value in conf.items()} | missing
+
+
+def _is_group_file(value: Any) -> bool:
+    return isinstance(value, Mapping) and "_name_" in value and not value.get("_inline_")
+
+
+def _comparable_choice(group: str, value: Any) -> Any:
+    """Give a built-in choice the defaults of its newer parameters, and drop its metadata."""
+    built_in = registry.table(group).get(value["_name_"]) if _is_group_file(value) else None
+    if built_in is None or "_target_" not in value or built_in.get("_target_") != value["_target_"]:
+        return value
+    merged = {**value, **{key: default for key, default in built_in.items() if key not in value}}
+    return {key: each for key, each in merged.items() if key in ("_name_", "_target_") or not key.startswith("_")}
