@@ -12,7 +12,9 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
 from hydra.errors import HydraException
 
+from kuiper.compat.keys import RESERVED_SECTIONS
 from kuiper.spec import schema
+from kuiper.spec.inheritance import folder_keys
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import ANY, Edit
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -30,8 +32,7 @@ def parse(
         location = f"{ARGUMENT}{text if text.isprintable() else repr(text)}`"
         try:
             override = parser.parse_override(text)
-            key = override.key_or_group
-            is_folder = key not in (*schema.SECTIONS, *schema.VALUES, *names) and os.path.isdir(folder / key)
+            is_folder = _selects_file(override, folder, names)
             if override.is_sweep_override():
                 _check_sweep(override, location, multirun, is_folder)
             if is_folder:
@@ -45,6 +46,16 @@ def parse(
             remedy = "quote the value, as in \"key='a value'\", or give it as YAML with -o key=value"
             document.problems.append(Problem(location, "", f"is not in Hydra's override syntax: {reason}", remedy))
     return edits, selections
+
+
+def _selects_file(override: Override, folder: Path, names: Names) -> bool:
+    """Return True if an argument selects a file from a folder beside the spec, and False if it sets a key."""
+    key = override.key_or_group
+    if key in (*RESERVED_SECTIONS, *folder_keys(folder, names)) or not os.path.isdir(folder / key):
+        return False
+    if key in (*schema.VALUES, *names):  # a newer key; the folder may be a Python package of the same name
+        return not isinstance(override.value(), dict) and any((folder / key).rglob("*.y*ml"))
+    return True
 
 
 def _check_sweep(override: Override, location: str, multirun: bool, is_folder: bool) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 from hydra.core.override_parser.types import Override
 
+from kuiper.compat.keys import RESERVED_KEYS, RESERVED_SECTIONS
 from kuiper.spec import repository, schema, source
 from kuiper.spec.merge import Names, Node, merge
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -41,11 +42,18 @@ def inherit(document: Document, folder: Path, names: Names, selections: Sequence
     document.text = "# Merged with the files of its defaults list.\n" + source.dump(document.data)
 
 
+def folder_keys(folder: Path, names: Names) -> set[str]:
+    """Return the keys of job_conf whose value a folder of that name holds: those of 0.3.0, and the user's groups."""
+    return {*RESERVED_KEYS, *(name for name in names if os.path.isdir(folder / "groups" / name))}
+
+
 class _Files:
     """The files that Hydra asks for, by config path."""
 
     def __init__(self, spec: Document, folder: Path, names: Names) -> None:
         self.spec, self.folder, self.names = spec, folder, names
+        self.keys = folder_keys(folder, names)
+        self.groups = self.keys & names.keys()
         self.documents = {PRIMARY: spec}
         self.absent = ""
         """The latest config path that was not found."""
@@ -58,7 +66,7 @@ class _Files:
                 raise InvalidSpec([Problem(document.location("defaults"), "defaults", message, REMEDY)])
             for index, entry in enumerate(defaults):
                 for group, option in entry.items() if isinstance(entry, dict) else ():
-                    if isinstance(option, list) and group.rpartition(" ")[2].lstrip("/") in self.names:
+                    if isinstance(option, list) and group.rpartition(" ")[2].lstrip("/") in self.groups:
                         message, remedy = f"has several choices of {group}", "write lists in job_conf or study.grid"
                         raise InvalidSpec([Problem(document.location("defaults", index), "defaults", message, remedy)])
             return {"defaults": defaults}, document.text
@@ -84,8 +92,8 @@ class _Files:
 
     def content(self, name: str, package: str, parent: str | None) -> Node:
         """Return the settings of a config, placed at its package. Folders that name no key only organize files."""
-        inner = (*self.names, *schema.VALUES)
-        path = list(itertools.dropwhile(lambda key: key not in (*schema.SECTIONS, *inner), package.split(".")))
+        inner = self.keys if name in self.documents else {*self.keys, *self.names}
+        path = list(itertools.dropwhile(lambda key: key not in (*RESERVED_SECTIONS, *inner), package.split(".")))
         if name in self.documents:
             node = Node.of(self.documents[name])
             node.children.pop("defaults", None)

@@ -168,8 +168,6 @@ SPEC: dict[str, Key] = {
     "study": Key("mapping", "parameter sweep: one job per combination of values", default={}),
     "job_conf": Key("mapping", "the experiment: groups and values", required=True),
 }
-SECTIONS = tuple(key for key in SPEC if key not in ("environment", "requirements", "data"))
-"""Keys that a folder of inherited files may be named after. A folder with any other name only organizes files."""
 ENVIRONMENT: dict[str, Key] = {
     "torch": Key(
         "text",
