@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.keys import RESERVED_KEYS
 from kuiper.config import inline
 from kuiper.config.metadata import MISSING
 from kuiper.config.reserved import is_reserved
@@ -124,7 +125,7 @@ def _read(path: Path, found: Catalogue) -> None:
 def _add_groups(found: Catalogue, used: Any) -> None:
     """Take in the groups that an algorithm beside the spec uses and that have a folder there."""
     for name in used if isinstance(used, list) else ():
-        new = isinstance(name, str) and name.isidentifier() and name not in (*found.files, *schema.VALUES)
+        new = isinstance(name, str) and name.isidentifier() and name not in (*found.files, *RESERVED_KEYS)
         if new and (found.folder / name).is_dir():
             found.files[name] = {}
             found.groups += (name,)

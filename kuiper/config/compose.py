@@ -13,6 +13,7 @@ import yaml
 
 from kuiper import registry
 from kuiper.compat import formats
+from kuiper.compat.keys import added_values, without_own_groups
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
@@ -170,7 +171,7 @@ class _Composer:
         conf = self.compose(known, values)
         if conf is None:
             return {}
-        cross_check(conf, self.good, self.spec, self.simulate, self.report)
+        cross_check(without_own_groups(conf), self.good, self.spec, self.simulate, self.report)
         return conf if self.problems else self.settled(conf)
 
     def read(self, known: Catalogue) -> dict[str, Any]:
@@ -181,7 +182,7 @@ class _Composer:
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
-            elif key in VALUES and not named_inline:
+            elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
                 if value is None and key not in EVERY_JOB:
@@ -293,7 +294,7 @@ class _Composer:
         used = set(known.groups)
         if "algorithm" in keys:
             used = self.used(known, conf["algorithm"], values)
-            for group in keys.keys() - used - {*EVERY_JOB, *VALUES}:
+            for group in (keys.keys() & known.groups) - used - {*EVERY_JOB}:
                 del keys[group]
                 self.good.discard(group)
         bad = {}
@@ -322,6 +323,7 @@ class _Composer:
                 self.good.discard("server_attack")
         if "topology" in self.good and not read_edges(conf["topology"], self.spec.path.parent, self.report):
             self.good.discard("topology")
+        conf |= {key: default for key, default in added_values().items() if key in set(known.groups) - used}
         return {key: conf.get(key) for key in (*VALUES, *known.groups) if key in (*VALUES, *EVERY_JOB, *used)}
 
     def settings(

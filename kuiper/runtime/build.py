@@ -353,8 +353,9 @@ class Builder(DataBuilder):
     @cached_property
     def parts(self) -> dict[str, Any]:
         """Objects of the groups that the algorithm uses, by group; its roles in a process share them."""
+        chosen, allow = self.config["conf"], self.config["job"]["allow"]  # `self.conf` hides some of the user's groups
         parts: dict[str, Any] = {
-            group: self.topology() if group == "topology" else self.make(group)
+            group: self.topology() if group == "topology" else factory(chosen[group], allow)()
             for group in registry.groups_passed(self.conf["algorithm"])
         }
         attack = self.conf["attack"]

@@ -13,6 +13,7 @@ import torch
 
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
+from kuiper.compat.keys import without_own_groups
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
 from kuiper.data.client_holdout import split_shards
@@ -44,7 +45,7 @@ class DataBuilder:
         self.config = config
         if config["job"]["allow"] and config["job"]["spec_folder"] not in sys.path:
             sys.path.append(config["job"]["spec_folder"])  # modules of the user's own, beside the spec
-        self.conf = config["conf"]
+        self.conf = without_own_groups(config["conf"])
         self.seed: int = self.conf["seed"]
         self.n: int = self.conf["num_workers"]
         declared = self.conf["f"]
