@@ -15,6 +15,7 @@ from scipy.special import stdtrit
 
 from kuiper.analysis.labels import labels
 from kuiper.analysis.runs import Run, X, load_runs
+from kuiper.compat.keys import comparable
 from kuiper.compat.names import keeps_old_names
 from kuiper.errors import UsageError
 from kuiper.score import Score
@@ -176,7 +177,7 @@ def _by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
 def _seedless(config: dict[str, Any]) -> dict[str, Any]:
     """Return the configuration without seed and names: equal for runs that differ only in their seed."""
     job = {key: value for key, value in config["job"].items() if key not in ("job_name", "run_id", "series", "cell")}
-    conf = {key: value for key, value in config["conf"].items() if key != "seed"}
+    conf = {key: value for key, value in comparable(config["conf"]).items() if key != "seed"}
     return {**config, "job": job, "conf": conf}
 
 

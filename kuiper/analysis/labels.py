@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from kuiper.compat.keys import comparable
+
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
@@ -68,7 +70,7 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
     if "task" not in config["conf"]:  # of runs that older versions made
         word = config["job"].get("task")
         choices["task"] = _Setting(OLDER_TASKS.get(word, show(word)), True)
-    for key, value in config["conf"].items():
+    for key, value in comparable(config["conf"]).items():
         if not isinstance(value, dict):
             values[key] = _Setting(show(value), False)
             continue

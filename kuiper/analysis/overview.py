@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.compat import formats
+from kuiper.compat.keys import comparable
 from kuiper.identity.code_digest import changes
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.score import Score
@@ -80,7 +81,7 @@ def _differing(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str,
 def settings(config: Mapping[str, Any]) -> dict[str, Any]:
     """A resolved configuration with dotted keys; a group's choice under the group's name, no metadata."""
     conf = {}
-    for key, value in config["conf"].items():
+    for key, value in comparable(config["conf"]).items():
         if isinstance(value, Mapping):
             conf[key] = value.get("_name_")
             conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}

@@ -6,7 +6,9 @@ earlier one used are still the same, whatever their names are and however they w
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
@@ -22,6 +24,8 @@ from kuiper.cluster.runs.states import State
 from kuiper.cluster.staging.own_modules import GROUPS
 from kuiper.cluster.staging.prepared_hosts import snapshot_of
 from kuiper.cluster.staging.snapshot import SPEC
+from kuiper.compat.keys import comparable
+from kuiper.errors import KuiperError
 from kuiper.identity.code_digest import changes
 from kuiper.identity.environment import drift, environment
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -91,9 +95,11 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
     seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     running = {job.spec_hash: job for job, status in seen if not status.state.final}
+    names = {one.job_name for one, _ in jobs}
+    today = _hashes_today([job for job in succeeded if accept_code or job.job_name in names], jobs)
     by_hash: dict[str, list[Job]] = {}
     for job in succeeded:
-        by_hash.setdefault(job.spec_hash, []).append(job)
+        by_hash.setdefault(today.get(job.run_id, job.spec_hash), []).append(job)
     by_name = {job.job_name: job for job in succeeded}  # the newest
     now, here = snapshot_of(jobs[0][0]).record, environment()
     newest = {job.job_name: job for job in everything}
@@ -121,6 +127,20 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
             found.append(Finding(one, Need.AGAIN, last, keys=differing(config_of(last), config)))
         else:
             found.append(Finding(one, Need.NEW))
+    return found
+
+
+def _hashes_today(runs: Sequence[Job], jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> dict[str, str]:
+    """Match runs of earlier releases, whose hashes lack newer keys, with jobs; return the job's hash by run id."""
+    hashes = {spec_hash(one, config) for one, config in jobs}
+    wanted = {json.dumps(comparable(config["conf"]), sort_keys=True): (one, config) for one, config in jobs}
+    found = {}
+    for run in (run for run in runs if run.spec_hash not in hashes):
+        with suppress(KuiperError, KeyError, TypeError):  # it has other settings, or its config.yaml is damaged
+            conf = config_of(run)["conf"]
+            one, config = wanted[json.dumps(comparable(conf), sort_keys=True)]
+            if spec_hash(one, {**config, "conf": conf}) == run.spec_hash:
+                found[run.run_id] = spec_hash(one, config)
     return found
 
 
@@ -160,7 +180,7 @@ def _counts(name: str, imported: Sequence[str] | None) -> bool:
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     """Return the keys of job_conf that differ between two resolved configurations; "hosts" where only these do."""
-    before, after = old.get("conf", {}), new["conf"]
+    before, after = comparable(old.get("conf", {})), comparable(new["conf"])
     keys = []
     for key in dict.fromkeys([*before, *after]):
         one, other = before.get(key), after.get(key)
