@@ -157,13 +157,27 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     return Submitted(whole.job_name, ledger.find(whole.job_name))
 
 
-def simulate(spec: Spec) -> Runs:
+def simulate(spec: Spec, in_process: bool = False) -> Runs:
     """Run the jobs of a spec as simulations on this machine, each in a process of its own, and show their progress.
 
     An interrupt stops them.
 
+    Args:
+        in_process: run a single job in the calling thread, on your original files, so that debuggers and profilers
+            work. An exception in the job is recorded and then raised here.
+
     Raises:
         InvalidSpec: the spec is wrong; nothing was started.
+        UsageError: `in_process` is set, and the spec has a study or a list of seeds.
         JobFailed: none of them has succeeded.
     """
-    return submit(spec, simulate=True)._follow()
+    if not in_process:
+        return submit(spec, simulate=True)._follow()
+    from kuiper.config.load import load as read
+    from kuiper.display.output import note
+    from kuiper.in_process import run, stage
+
+    whole = read(spec, simulate=True)
+    job = stage(whole, lambda line, host="": note(line) if line.startswith("warning") else None)
+    run(job, whole.path.parent)
+    return Submitted(whole.job_name, [job])._results()

@@ -36,6 +36,7 @@ from kuiper.cli import (
     wait,
 )
 from kuiper.cli import list as list_verb
+from kuiper.cli import run as run_verb
 from kuiper.cli import status as status_verb
 from kuiper.cli import stop as stop_verb
 from kuiper.cli.exits import run_and_exit
@@ -185,7 +186,7 @@ SECTIONS: dict[str, dict[str, Callable[..., None]]] = {
         "plan": plan.plan,
     },
     "Prepare hosts": {"trust": trust.trust, "setup": setup.setup, "doctor": doctor.doctor},
-    "Run": {"submit": submit.submit, "stop": stop, "resume": resume.resume, "retry": retry.retry},
+    "Run": {"submit": submit.submit, "run": run_verb.run, "stop": stop, "resume": resume.resume, "retry": retry.retry},
     "Monitor": {"list": list_jobs, "status": status, "logs": logs.logs, "wait": wait.wait},
     "Results": {"collect": collect.collect, "show": show.show, "plot": plot.plot, "report": report.report},
     "Tools": {

@@ -58,6 +58,8 @@ REMOVE = 'rm -rf -- "$1"; rmdir -- "${1%/*}" 2> /dev/null'
 
 Argv = Callable[[PlacedProcess, Path], list[str]]
 """(process, run directory) -> the command that its agent starts."""
+Start = Callable[[Sequence[Job], Mapping[str, Mapping[str, Any]], Progress], None]
+"""Starts staged jobs; see `start_all`."""
 
 
 def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
@@ -66,7 +68,11 @@ def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
 
 
 def submit(
-    spec: Spec, simulate: bool = False, progress: Progress = silent, reused: Mapping[str, str] = MappingProxyType({})
+    spec: Spec,
+    simulate: bool = False,
+    progress: Progress = silent,
+    reused: Mapping[str, str] = MappingProxyType({}),
+    start: Start = start_all,
 ) -> list[Job]:
     """Compose the spec's configuration and launch its jobs; returns when every process runs or is queued.
 
@@ -92,7 +98,7 @@ def submit(
         check({name: Capacity.of(spec, each.address, each.facts) for name, each in hosts.items() if name not in known})
 
     check(known := known_capacities(spec, list(configs.values())))
-    return launch(spec, configure, progress, reused=reused, check=check_surveyed)
+    return launch(spec, configure, progress, reused=reused, check=check_surveyed, start=start)
 
 
 def launch(
@@ -102,6 +108,7 @@ def launch(
     argv: Argv = process_argv,
     reused: Mapping[str, str] = MappingProxyType({}),
     check: Callable[[Mapping[str, PreparedHost]], None] = lambda hosts: None,
+    start: Start = start_all,
 ) -> list[Job]:
     """Launch the jobs of a spec with a given configuration and command.
 
@@ -134,7 +141,7 @@ def launch(
             own = [file for one in each for file in staged_files(*one, prepared_hosts, snapshot, values, argv)]
             return [*own, *order_files(jobs, prepared_hosts)]
 
-        start_jobs(jobs, configs, files, progress, of_spec(spec, reused))
+        start_jobs(jobs, configs, files, progress, of_spec(spec, reused), start)
     return jobs
 
 
@@ -144,6 +151,7 @@ def start_jobs(
     files: Callable[[], list[File]],
     progress: Progress,
     study: StudyRecord | None = None,
+    start: Start = start_all,
 ) -> None:
     """Make the run directories of jobs, write their files and start them; leaves nothing if that fails.
 
@@ -169,7 +177,7 @@ def start_jobs(
                 record_study(study, log_path, progress)
         write_files(files(), progress)
     with rollback_on_failure(list(jobs), progress):
-        start_all(jobs, {job.run_id: config for config, job in zip(configs, jobs, strict=True)}, progress)
+        start(jobs, {job.run_id: config for config, job in zip(configs, jobs, strict=True)}, progress)
 
 
 def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent) -> None:

@@ -67,8 +67,10 @@ LAYERS: dict[str, str] = {
     "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
     "analysis.saved_model": "errors models.pretrained learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
-    "api": "errors config cluster analysis display",
-    "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
+    # both planes in one process; it imports torch only when a job runs
+    "in_process": "errors spec cluster display run record.log runtime.process runtime.interpreter runtime.post_mortem",
+    "api": "errors config cluster analysis display in_process",
+    "cli": "errors files score registry spec config cluster analysis display in_process runtime.post_mortem record.perf selection topology data.download",
 }
 EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.keys", "compat.tokenizers_shim")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}

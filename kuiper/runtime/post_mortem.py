@@ -1,0 +1,51 @@
+"""Find the user's code behind an exception, and open pdb there."""
+
+from __future__ import annotations
+
+import os
+import traceback
+from pathlib import Path
+from types import FrameType, TracebackType
+
+from kuiper.errors import KuiperError
+
+_NOT_USERS = Path(__file__).parents[1], Path(os.__file__).parent
+
+
+def is_users_file(name: str) -> bool:
+    """Return True for a file outside kuiper, the standard library and installed packages."""
+    path = Path(name)
+    installed = {"site-packages", "dist-packages"} & set(path.parts)
+    return path.is_absolute() and not installed and not any(map(path.is_relative_to, _NOT_USERS))
+
+
+def causes(error: BaseException) -> list[BaseException]:
+    """List an exception and those that it wraps, from the outside in."""
+    found = [error]
+    for each in found:
+        inner = each.exceptions if isinstance(each, BaseExceptionGroup) else [each.__cause__ or each.__context__]
+        found += [one for one in inner if one is not None and one not in found]
+    return found
+
+
+def users_error(error: BaseException) -> BaseException | None:
+    """Return the outermost exception that passed through the user's code, preferably not one of kuiper's own."""
+    for each in sorted(causes(error), key=lambda each: isinstance(each, KuiperError)):
+        if any(is_users_file(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(each.__traceback__)):
+            return each
+    return None
+
+
+def debug(error: BaseException) -> None:
+    """Open pdb in the innermost frame of the user's code, or else where the exception was raised."""
+    import pdb
+
+    class Debugger(pdb.Pdb):
+        def get_stack(self, f: FrameType | None, t: TracebackType | None) -> tuple[list[tuple[FrameType, int]], int]:
+            stack, last = super().get_stack(f, t)
+            own = [index for index, (frame, _) in enumerate(stack) if is_users_file(frame.f_code.co_filename)]
+            return stack, max(own, default=last)
+
+    debugger = Debugger()
+    debugger.reset()
+    debugger.interaction(None, error.__traceback__)
