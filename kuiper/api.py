@@ -175,7 +175,7 @@ def simulate(spec: Spec, in_process: bool = False) -> Runs:
         return submit(spec, simulate=True)._follow()
     from kuiper.config.load import load as read
     from kuiper.display.output import note
-    from kuiper.in_process import run, stage
+    from kuiper.in_process.job import run, stage
 
     whole = read(spec, simulate=True)
     job = stage(whole, lambda line, host="": note(line) if line.startswith("warning") else None)

@@ -40,13 +40,18 @@ def failed_call(error: BaseException) -> str:
     return next((note.removeprefix(_CALLED) for note in notes if note.startswith(_CALLED)), "")
 
 
+def is_own(path: Path) -> bool:
+    """Return True for a file or folder that exists outside kuiper and installed libraries."""
+    installed = {"site-packages", "dist-packages"} & set(path.parts) or any(map(path.is_relative_to, _LIBRARIES))
+    return not installed and path.exists()
+
+
 def own_frames(error: BaseException) -> list[traceback.FrameSummary]:
     """Return the frames outside kuiper and installed libraries, innermost first, with paths from their top package."""
     frames = []
     for frame, line in traceback.walk_tb(error.__traceback__):
         path = Path(frame.f_code.co_filename)
-        installed = {"site-packages", "dist-packages"} & set(path.parts) or any(map(path.is_relative_to, _LIBRARIES))
-        if not installed and path.is_file():
+        if is_own(path):
             package = frame.f_globals.get("__package__")
             name = "/".join(path.parts[-2 - package.count(".") :]) if package else path.name
             source = traceback.FrameSummary(str(path), line, "").line

@@ -27,14 +27,14 @@ def run(
     The job imports your original files, so breakpoint(), IDE breakpoints and profilers work. It is recorded like any
     other run. Ctrl-C or quitting the debugger stops it.
     """
-    from kuiper import in_process
     from kuiper.cluster.watch import observe
     from kuiper.config.load import load
     from kuiper.display.output import exit_code_of, job_json, note, print_json
     from kuiper.display.progress import progress
     from kuiper.display.summary import job_summary
     from kuiper.errors import KuiperError
-    from kuiper.runtime.post_mortem import debug, users_error
+    from kuiper.in_process import job as in_process
+    from kuiper.in_process.post_mortem import debug, users_error
 
     spec = load(path, override, simulate=True, arguments=arguments or ())
     for line in () if quiet else spec.notes:

@@ -69,9 +69,9 @@ LAYERS: dict[str, str] = {
     "analysis.saved_model": "errors models.pretrained learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
     # both planes in one process; it imports torch only when a job runs
-    "in_process": "errors spec cluster display run record.log runtime.process runtime.interpreter runtime.post_mortem",
+    "in_process": "errors spec cluster display run record.log runtime.process",
     "api": "errors config cluster analysis display in_process",
-    "cli": "errors files score registry spec config cluster analysis display in_process runtime.post_mortem record.perf selection topology data.download",
+    "cli": "errors files score registry spec config cluster analysis display in_process record.perf selection topology data.download",
 }
 EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.keys", "compat.tokenizers_shim", "user_code")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}

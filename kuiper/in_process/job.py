@@ -5,6 +5,7 @@ The run is staged as `submit` stages it. This process then takes the place of bo
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import signal
@@ -27,12 +28,13 @@ from kuiper.cluster.staging.snapshot import SPEC
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError
+from kuiper.in_process import interpreter
+from kuiper.in_process.post_mortem import causes
 from kuiper.record.log import bunyan_handler
 from kuiper.run import read_config, report_error
-from kuiper.runtime import interpreter
-from kuiper.runtime.post_mortem import causes
 
 if TYPE_CHECKING:
+    from kuiper.runtime.process import Process
     from kuiper.spec.job import Spec
 
 AT_IMPORT = ("ATEN_CPU_CAPABILITY", "GOMP_SPINCOUNT", "OMP_WAIT_POLICY")
@@ -123,12 +125,26 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
         for handler in handlers:
             logging.getLogger("kuiper").addHandler(handler)
             stack.callback(logging.getLogger("kuiper").removeHandler, handler)
-        from kuiper.runtime.process import Process  # imports torch
-
-        process = Process(config, job.run_dir, 0)
+        process = _process(config, job.run_dir)
         process.recorder.log.handlers = handlers
         with process.recorder:
             process.run()
+
+
+def _process(config: Mapping[str, Any], run_dir: Path) -> Process:
+    from kuiper.runtime.process import Process  # imports torch
+
+    class Interruptible(Process):
+        async def simulate(self, *parts: Any, **named: Any) -> None:
+            try:
+                await super().simulate(*parts, **named)
+            except (KeyboardInterrupt, SystemExit):
+                # The exception of a role has already left the loop. A second one would break the loop's shutdown.
+                if (task := asyncio.current_task()) and task.cancelling():
+                    raise asyncio.CancelledError from None
+                raise
+
+    return Interruptible(config, run_dir, 0)
 
 
 def _module_names(job: Job) -> set[str]:

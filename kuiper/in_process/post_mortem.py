@@ -2,21 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import traceback
 from pathlib import Path
 from types import FrameType, TracebackType
 
 from kuiper.errors import KuiperError
-
-_NOT_USERS = Path(__file__).parents[1], Path(os.__file__).parent
-
-
-def is_users_file(name: str) -> bool:
-    """Return True for a file outside kuiper, the standard library and installed packages."""
-    path = Path(name)
-    installed = {"site-packages", "dist-packages"} & set(path.parts)
-    return path.is_absolute() and not installed and not any(map(path.is_relative_to, _NOT_USERS))
+from kuiper.user_code import is_own, own_frames
 
 
 def causes(error: BaseException) -> list[BaseException]:
@@ -30,10 +20,7 @@ def causes(error: BaseException) -> list[BaseException]:
 
 def users_error(error: BaseException) -> BaseException | None:
     """Return the outermost exception that passed through the user's code, preferably not one of kuiper's own."""
-    for each in sorted(causes(error), key=lambda each: isinstance(each, KuiperError)):
-        if any(is_users_file(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(each.__traceback__)):
-            return each
-    return None
+    return min(filter(own_frames, causes(error)), key=lambda each: isinstance(each, KuiperError), default=None)
 
 
 def debug(error: BaseException) -> None:
@@ -43,7 +30,7 @@ def debug(error: BaseException) -> None:
     class Debugger(pdb.Pdb):
         def get_stack(self, f: FrameType | None, t: TracebackType | None) -> tuple[list[tuple[FrameType, int]], int]:
             stack, last = super().get_stack(f, t)
-            own = [index for index, (frame, _) in enumerate(stack) if is_users_file(frame.f_code.co_filename)]
+            own = [index for index, (frame, _) in enumerate(stack) if is_own(Path(frame.f_code.co_filename))]
             return stack, max(own, default=last)
 
     debugger = Debugger()

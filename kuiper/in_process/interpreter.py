@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from kuiper.runtime.post_mortem import is_users_file
+from kuiper.user_code import is_own
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def fresh_modules(folder: Path, names: Collection[str]) -> Iterator[None]:
     """
 
     def take_out() -> dict[str, ModuleType]:
-        own = {name for name in names if name != "__main__" and is_users_file(_location(name))}
+        own = {name for name in names if _is_users_module(name)}
         return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in own}
 
     path, earlier = list(sys.path), take_out()
@@ -73,7 +73,7 @@ def fresh_modules(folder: Path, names: Collection[str]) -> Iterator[None]:
         sys.path[:] = path
 
 
-def _location(name: str) -> str:
-    """Return the file of an imported module, or the folder of a namespace package; '' if there is neither."""
+def _is_users_module(name: str) -> bool:
     module = sys.modules.get(name)
-    return getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), "")
+    location = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), None)
+    return name != "__main__" and location is not None and is_own(Path(location))

@@ -1,0 +1,1 @@
+"""One simulation in the calling process: `kuiper run` and `simulate(in_process=True)`."""
