@@ -69,10 +69,12 @@ LAYERS: dict[str, str] = {
     "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
     "analysis.saved_model": "errors models.pretrained models.state_file learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
-    "api": "errors config cluster analysis display",
-    "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
+    # both planes in one process; it imports torch only when a job runs
+    "in_process": "errors spec cluster display run record.log runtime.process",
+    "api": "errors config cluster analysis display in_process",
+    "cli": "errors files score registry spec config cluster analysis display in_process record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.keys", "compat.tokenizers_shim", "user_code")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
