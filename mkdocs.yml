@@ -76,6 +76,7 @@ nav:
   - Models and data:
       - extending.md
       - pytorch.md
+      - metrics.md
       - models.md
       - pretrained.md
       - data.md

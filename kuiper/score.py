@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 
@@ -23,19 +23,25 @@ class Score:
     label: str
     unit: str = ""
     lower_is_better: bool = False
+    _directions: Mapping[str, bool] = field(default_factory=dict, compare=False, repr=False)
+    """`lower_is_better` of the user's metrics, by name, where the job knows it. Only a primary metric has them."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Score:
         """Return the leading score that a record names under `score`; accuracy where it names none, as older ones."""
         said = record.get("score")
+        if not isinstance(said, Mapping):
+            return ACCURACY
         try:
-            return cls(**said) if isinstance(said, Mapping) else ACCURACY
+            return cls(**{"_directions" if key == "directions" else key: value for key, value in said.items()})
         except TypeError:  # fields of a later version
             return ACCURACY
 
     def as_dict(self) -> dict[str, Any]:
         """Return the score as a record names it."""
-        return asdict(self)
+        fields = asdict(self)
+        directions = fields.pop("_directions")
+        return fields | {"directions": directions} if directions else fields
 
     def reaches(self, value: float, target: float) -> bool:
         """Return True if a value is as good as a target, or better; never for one that is not a number."""
@@ -71,7 +77,7 @@ class Score:
 
     def of_clients(self) -> Score:
         """Return the score that is the mean of this one over clients, each on its own held-out samples."""
-        return Score("nodes_mean", f"client {self.label}", self.unit, self.lower_is_better)
+        return replace(self, name="nodes_mean", label=f"client {self.label}")
 
     def text(self, value: float) -> str:
         """Return a value with its unit: 91.25%, or 12.31."""

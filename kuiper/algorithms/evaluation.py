@@ -67,7 +67,7 @@ class Evaluator:
             values = [score[leading.name] for score in each]
             of_nodes = self._scores_of_peers(models, peers.get("nodes") if peers else owners)
             of_nodes = of_nodes or self.scores_of_nodes(models[0], values)
-        scores: dict[str, Any] = {key: np.mean([score[key] for score in each], axis=0).tolist() for key in each[0]}
+        scores = {key: np.mean([score.get(key, np.nan) for score in each], axis=0).tolist() for key in each[0]}
         servers: dict[str, Any] = (
             {}
             if nodes is None

@@ -10,6 +10,7 @@ from itertools import accumulate
 from typing import Any
 
 from kuiper.errors import UsageError
+from kuiper.metric_names import is_minimized, label_of, name_fault
 from kuiper.score import ATTACK_SUCCESS, Score
 
 TRAINING = "training_"
@@ -24,22 +25,6 @@ PERCENT = {
     "average_model": "score of the mean model",
     ATTACK_SUCCESS.name: ATTACK_SUCCESS.label,
 }
-LOWER_IS_BETTER = (
-    "loss",
-    "rmse",
-    "perplexity",
-    "distance",
-    "deviation",
-    "wait",
-    "std",
-    "error",
-    "late",
-    "stragglers",
-    "dropped",
-    "offline",
-    "epsilon",
-    ATTACK_SUCCESS.name,
-)
 STEP_LABELS = {
     "deviation": "deviation from the honest mean",
     "honest_norm": "norm of the honest mean",
@@ -103,6 +88,8 @@ def series(
     if name.startswith(NODES) and any(each.get("nodes_set") == "train" for each in evaluations):
         label += " (training samples)"
     entries = [(each["round"], each[name]) for each in evaluations if _is_number(each.get(name))]
+    if entries and not name_fault(name) and not label.startswith("test "):
+        label = f"test {label}"
     if not entries:
         key = "loss" if name == TRAINING_LOSS else name
         entries = [(each["step"], each[key]) for each in events if each.get("event") == "step" and key in each]
@@ -128,12 +115,10 @@ def describe(name: str, leading: Score, central_dp: bool = False) -> tuple[Score
     of_nodes = name == "worst" or (name.startswith(NODES) and name != f"{NODES}scored")
     same = plain == leading.name or name == "average_model" or of_nodes
     unit = leading.unit if same else "%" if plain in PERCENT else "s" if name in SECONDS else ""
-    lower = any(word in plain for word in LOWER_IS_BETTER)
+    lower = leading._directions.get(plain, is_minimized(plain))
     if same:
         lower = leading.lower_is_better or name == f"{NODES}std"
-    word = (
-        leading.label if plain == leading.name else PERCENT.get(plain, STEP_LABELS.get(plain, plain.replace("_", " ")))
-    )
+    word = leading.label if plain == leading.name else PERCENT.get(plain, STEP_LABELS.get(plain, label_of(plain)))
     if of_nodes:
         word = f"{leading.label}, {name.removeprefix(NODES).replace('_', ' ')} of the nodes"
     before = next((prefix.replace("_", " ") for prefix in (VALIDATION, TRAINING) if name.startswith(prefix)), "")

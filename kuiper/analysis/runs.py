@@ -61,7 +61,7 @@ class Run:
         measured: its name on an axis, such as `test accuracy`.
         values: of that score on the test set, of the server's model or the mean over honest peers.
         worst: of the worst honest peer; empty where there is a server.
-        loss: mean test loss.
+        loss: mean test loss; nan where the user's `evaluate` gives none.
         bytes: moved by the algorithm so far: to and from the server, and between peers.
         virtual: whether the clock is virtual.
         unit: step or round.
@@ -224,7 +224,7 @@ def _run(
         measured=found.label,
         values=found.values,
         worst=_worst(evaluations, score.name) if found.score == score else (),
-        loss=tuple(each["loss"] for each in evaluations),
+        loss=tuple(each.get("loss", math.nan) for each in evaluations),
         bytes=int(max(moved.values(), default=0)),
         virtual=virtual,
         unit=registry.unit(conf),
@@ -262,7 +262,7 @@ def _diverged(events: Sequence[Mapping[str, Any]], evaluations: Sequence[Mapping
     """The first step that any line of the record calls diverged, or whose test loss is not finite."""
     steps = [event["step"] for event in events if event.get("event") == "diverged" and "step" in event]
     steps += [event["diverged"] for event in events if isinstance(event.get("diverged"), int)]
-    steps += [each["round"] for each in evaluations if not math.isfinite(each["loss"])]
+    steps += [each["round"] for each in evaluations if not math.isfinite(each.get("loss", 0.0))]
     return min(steps, default=None)
 
 
@@ -290,9 +290,10 @@ def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:
     content = load_perf(path)
     score, perf = Score.of(content), scores_by_name(content)
     range_ = (0.0, 100.0) if score.unit == "%" else NUMBERS
+    optional = {"worst"} if score.name == "loss" or "format" not in content else {"worst", "loss"}
     for key_of_perf, each in perf.items():
         for key, (low, high) in (RANGES | {score.name: range_, "worst": range_}).items():
-            value: Any = each.get(key, 0 if key == "worst" else None) if isinstance(each, dict) else None
+            value: Any = each.get(key, 0 if key in optional else None) if isinstance(each, dict) else None
             is_nan = value != value and key not in ("round", "clock")  # of a run that diverged
             if type(value) not in (int, float) or not (low <= value <= high or is_nan):
                 raise RecordError(

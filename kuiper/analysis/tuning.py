@@ -10,6 +10,7 @@ from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.study import Cell, Runs, compared, load
+from kuiper.metric_names import named_metric
 from kuiper.score import Score
 
 
@@ -65,7 +66,9 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     over, worst_over = tune["over"], tune.get("worst_over")
     for axis in filter(None, (over, worst_over)):
         runs.check_axis(axis)
-    by = score_named(tune.get("by", f"validation_{runs.score.name}"), runs.score)
+    name, lower = named_metric(tune.get("by")) or (f"validation_{runs.score.name}", None)
+    by = score_named(name, runs.score)
+    by = by if lower is None else replace(by, lower_is_better=lower)
     others = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
 
     def method(cell: Cell) -> tuple[str, ...]:

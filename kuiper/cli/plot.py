@@ -99,7 +99,7 @@ def plot(
         note(f"{folder}: {error.message}: left out")
     curves = numbers[0]
     score = shared_score(curves)
-    output = output or Path(f"{score.label.lower().replace(' ', '_')}.png")
+    output = output or Path(f"{score.label.lower().replace(' ', '_').replace('/', '_')}.png")
     check_clocks(curves, axis)
     rows = compare(curves, None if target is None else parse_target(target, score))
     if len(numbers) == 1:

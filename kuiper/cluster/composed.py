@@ -15,6 +15,7 @@ from kuiper.cluster.checks.trial_build import weights_fit
 from kuiper.cluster.launchers.choice import use
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.provision.data import follow_copies
+from kuiper.metric_names import named_metric
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
@@ -76,12 +77,20 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
 
 
 def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
-    """Raise InvalidSpec if a value is chosen on a validation set that there is none of."""
-    by = str(spec.study.tune["by"]) if spec.study and spec.study.tune else ""
+    """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
+    from kuiper.config.bounds.metrics import unknown_metric
+
+    if not (named := spec.study and spec.study.tune and named_metric(spec.study.tune["by"])):
+        return
+    by, location = named[0], spec.location("study", "tune", "by")
+    for config in configs:
+        if remedy := unknown_metric(config["conf"], by.removeprefix("validation_")):
+            message = f"is {by!r}, which neither the task nor `metrics` produces"
+            raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
     if by.startswith("validation_") and not all(config["conf"]["validation"] for config in configs):
         message = f"is {by!r}, and no training samples are held out for validation"
         remedy = f"write `validation: 0.1` in job_conf; `by: {by.removeprefix('validation_')}` would be the test set"
-        raise InvalidSpec([Problem(spec.location("study", "tune", "by"), "study.tune.by", message, remedy)])
+        raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
 
 
 def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -> Problem:

@@ -24,3 +24,17 @@ def kind_of(targets: Any) -> str:
     if targets.is_floating_point():
         return "numbers"
     return "classes" if targets.ndim == 1 else "tokens"
+
+
+def are_soft_labels(targets: Any) -> bool:
+    """Return True if targets (N, classes) are probabilities of classes, as MixUp and label smoothing make them."""
+    if kind_of(targets) != "numbers" or targets.ndim != 2 or targets.shape[1] < 2:
+        return False
+    return bool((targets >= 0).all() and ((targets.sum(1) - 1).abs() < 1e-2).all())
+
+
+def class_of(targets: Tensor) -> Tensor:
+    """Return the most likely class (N,) of class numbers, soft labels (N, classes), or binary floats (N,) or (N, 1)."""
+    if not targets.is_floating_point():
+        return targets.reshape(-1)
+    return (targets.reshape(-1) > 0.5).long() if targets.numel() == len(targets) else targets.argmax(1)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kuiper.display.called import all_as_called, as_called
+from kuiper.metric_names import label_of, name_fault
 from kuiper.score import ATTACK_SUCCESS, Score
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 COLOURS = {"SUCCEEDED": "green", "RUNNING": "cyan", "FAILED": "red", "LOST": "red", "STOPPED": "yellow"}
 LINE_INTERVAL = 30.0
 """Minimum seconds between two progress lines in a file or pipe."""
+_NOT_LISTED = ("loss", "top_1", "top_5", "r2")
+_MOST_LISTED = 4  # metrics beside the primary one, in a line about an evaluation
 
 
 def print_json(value: Any, indent: int | None = 2) -> None:
@@ -149,12 +152,15 @@ def _attack_text(evaluation: Mapping[str, Any]) -> str:
 
 
 def evaluation_text(evaluation: Mapping[str, Any], unit: str = "step") -> str:
-    """One line about an evaluation: its leading score and its loss, marked where the model has diverged."""
+    """One line about an evaluation: its primary metric, the user's metrics and its loss, and any divergence."""
     score = Score.of(evaluation)
     names = {score.name: score.label, "worst": "worst node", "average_model": "average model"}
     parts = [
         f"{label} {score.text(evaluation[key])}" for key, label in names.items() if evaluation.get(key) is not None
     ]
+    others = [key for key, value in evaluation.items() if isinstance(value, float) and not name_fault(key)]
+    others = [key for key in others if key not in (score.name, *_NOT_LISTED)]
+    parts += [f"{label_of(key)} {evaluation[key]:.4g}" for key in others[:_MOST_LISTED]]
     parts.append(_attack_text(evaluation))
     if evaluation.get("consensus_distance") is not None:
         parts.append(f"RMS distance to consensus {evaluation['consensus_distance'] ** 0.5:.3g}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -15,10 +16,12 @@ from kuiper.attacks.poisoning import Poisoning
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
+from kuiper.data.seeding import seeded
 from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
-from kuiper.data.targets import kind_of
+from kuiper.data.targets import class_of, kind_of
 from kuiper.errors import SpecError
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.score import ATTACK_SUCCESS
 from kuiper.tasks.calling import predictions, select
 
@@ -27,6 +30,7 @@ _CHUNK_VALUES = 1 << 22  # input values of a forward pass, for data that is read
 _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estimated
 _BATCH = 250  # of them a forward pass
 _EVALUATION_KEY = int(random.keys(0, "evaluation"))
+_NO_METRICS = UserMetrics(None, {})
 
 
 def trusted_batches(labels: torch.Tensor, seed: int) -> list[torch.Tensor]:
@@ -54,7 +58,7 @@ def evaluate(
     by_class: Collection[str] = (),
     poisoning: Poisoning | None = None,
 ) -> dict[str, Any]:
-    """Return the task's scores of theta (d,) on the test set by name; `validation_...` of the validation set.
+    """Return the task's and the user's scores of theta (d,) on the test set; `validation_...` of the validation set.
 
     It computes in float32, so that runs of any precision compare.
 
@@ -67,14 +71,12 @@ def evaluate(
     """
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
-    scores = _scores(model, _batches(model, data, data.test), counts) | _attack_scores(
-        model, data, data.test, poisoning
-    )
+    scores = _scores(model, data, data.test, counts) | _attack_scores(model, data, data.test, poisoning)
     if counts is not None:
         found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
         scores |= {name: found[name] for name in by_class}
     if data.validation is not None:
-        held_out = _scores(model, _batches(model, data, data.validation))
+        held_out = _scores(model, data, data.validation)
         held_out |= _attack_scores(model, data, data.validation, poisoning)
         scores |= {f"validation_{name}": value for name, value in held_out.items()}
     return scores
@@ -116,13 +118,16 @@ def evaluate_nodes(
     """
     put(model, theta, data, trusted)
     source = data.test if part == "test" else data.train
+    name = model.task.leading.name
     if not source.independent:  # padding and random transforms: each node has batches of its own
-        scores = (_scores(model, _batches(model, data, source.subset(shard))) for shard in shards)
-        return [each[model.task.leading.name] for each in scores]
+        return [_scores(model, data, source.subset(shard), only=name)[name] for shard in shards]
     source = source.subset(np.concatenate(shards))
     if data.masked and part != "test":  # in the test set they are hidden already
         source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
     owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
+    if hasattr(model.task, "_user_metrics") or getattr(model.task, "_per_batch", False):
+        places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
+        return [_scores(model, data, source.subset(each), only=name)[name] for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
     for inputs, held in _batches(model, data, source):
         outputs, count = model.task.forward(model.module, inputs), len(tensors_in(held)[0])
@@ -131,25 +136,64 @@ def evaluate_nodes(
         for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True):
             own = select((outputs, held), slice(end - size, end), count)
             totals[node] = _added(totals[node], model.task.sums(*own))
-    return [model.task.scores(total)[model.task.leading.name] for total in totals]
+    return [model.task.scores(total)[name] for total in totals]
 
 
-def _scores(model: FlatModel, batches: Iterator[Batch], confusion: torch.Tensor | None = None) -> dict[str, Any]:
-    """Score the model with its present parameters, in evaluation mode; count samples in `confusion` (C, C)."""
+def _scores(
+    model: FlatModel, data: Dataset, source: Source, confusion: torch.Tensor | None = None, only: str | None = None
+) -> dict[str, Any]:
+    """Score the model with its present parameters, in evaluation mode.
+
+    Args:
+        confusion: (C, C), in which samples are counted.
+        only: skips those of the user's metrics that cannot produce this name.
+
+    Raises:
+        SpecError: the primary metric is not among the scores.
+    """
+    task, batches = model.task, partial(_batches, model, data, source)
+    own: UserMetrics = getattr(task, "_user_metrics", _NO_METRICS)
+    own = own if only is None else own.only(only)
+    task_scores = not getattr(task, "_scores_nothing", False)
     total: dict[str, Any] = {}
-    for inputs, held in batches:
-        outputs = model.task.forward(model.module, inputs)
-        total = _added(total, model.task.sums(outputs, held))
+    own.reset()
+    for inputs, held in batches() if task_scores or own.metrics or confusion is not None else ():
+        outputs = task.forward(model.module, inputs)
+        if task_scores:
+            total = _added(total, task.sums(outputs, held))
+        if own.metrics:
+            own.update(predictions(outputs), held)
         if confusion is not None:
-            logits = predictions(outputs)
-            if logits.shape[1] != len(confusion):
-                raise SpecError(
-                    f"scores: the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
-                    "give the model one output per class, or leave out per_class and confusion",
-                )
-            pairs = held * len(confusion) + logits.argmax(1)
-            confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
-    return model.task.scores(total)
+            _count(confusion, _by_class(model, outputs), class_of(held))
+    scores = task.scores(total) if task_scores else {}
+    if own.evaluate or own.metrics:
+        with seeded(_EVALUATION_KEY):
+            evaluated = own.evaluated(model.module, EvaluationBatches(batches, source, _batch_size(model, data)))
+            scores = scores | evaluated | own.compute()
+    if task.leading.name not in scores:
+        raise SpecError(
+            f"primary_metric: is {task.leading.name}, and the evaluation gives only {', '.join(scores)}",
+            "name one of these: `primary_metric: NAME`, or `primary_metric: {NAME: min}` if lower is better",
+        )
+    return scores
+
+
+def _by_class(model: FlatModel, outputs: Any) -> torch.Tensor:
+    """Return values (B, C) whose largest is the predicted class, also for the single logit of a binary task."""
+    values = predictions(outputs)
+    if (probabilities := getattr(model.task, "_probabilities", None)) is not None:
+        values = probabilities(values)
+    return torch.stack([1 - values, values], 1) if values.dim() == 1 else values
+
+
+def _count(confusion: torch.Tensor, logits: torch.Tensor, labels: torch.Tensor) -> None:
+    if logits.shape[1] != len(confusion):
+        raise SpecError(
+            f"scores: the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
+            "give the model one output per class, or leave out per_class and confusion",
+        )
+    pairs = labels * len(confusion) + logits.argmax(1)
+    confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
 
 
 def _attack_scores(model: FlatModel, data: Dataset, source: Source, poisoning: Poisoning | None) -> dict[str, float]:
@@ -158,8 +202,8 @@ def _attack_scores(model: FlatModel, data: Dataset, source: Source, poisoning: P
         return {}
     hits = others = 0
     for inputs, labels in _batches(model, data, source):
-        largest = predictions(model.task.forward(model.module, poisoning.trigger(inputs, len(labels)))).max(1)
-        other = labels != poisoning.target
+        largest = _by_class(model, model.task.forward(model.module, poisoning.trigger(inputs, len(labels)))).max(1)
+        other = class_of(labels) != poisoning.target
         hits += int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum())
         others += int(other.sum())
     return {ATTACK_SUCCESS.name: 100.0 * hits / others if others else math.nan}
@@ -167,18 +211,23 @@ def _attack_scores(model: FlatModel, data: Dataset, source: Source, poisoning: P
 
 def _batches(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batch]:
     """Iterate over a set in order, on the model's device. Random transforms draw the same at every evaluation."""
-    targets = data.targets
-    size = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
-    if not data.in_memory:
-        size = min(size, max(1, _CHUNK_VALUES // data.sample_values))
-    for batch in source.batches(model.eval_batch_size or size):
+    for batch in source.batches(_batch_size(model, data)):
         if model.behaviour.writes_inputs:
             batch = tree_map_only(torch.Tensor, torch.Tensor.clone, batch)
         yield to_device(batch, model.theta.device)
 
 
+def _batch_size(model: FlatModel, data: Dataset) -> int:
+    targets = data.targets
+    size = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
+    if not data.in_memory:
+        size = min(size, max(1, _CHUNK_VALUES // data.sample_values))
+    return model.eval_batch_size or size
+
+
 def _added(total: Mapping[str, Any], sums: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: total.get(name, 0.0) + value for name, value in sums.items()}
+    """Add numbers and tensors, and concatenate lists."""
+    return {name: total.get(name, [] if isinstance(value, list) else 0.0) + value for name, value in sums.items()}
 
 
 def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Tensor]) -> None:

@@ -58,19 +58,19 @@ class TrainingPerf:
     def __post_init__(self) -> None:
         self.perf: dict[int, dict[str, Any]] = {}
 
-    def add(self, round: int, clock: float, loss: float, **more: Any) -> None:
+    def add(self, round: int, clock: float, loss: float | None = None, **more: Any) -> None:
         """Record one evaluation; a second one of the same round replaces the first.
 
         Args:
             round: the round or step just ended; 0 is the initial model.
             clock: seconds since the start, virtual or wall.
-            loss: mean test loss.
+            loss: mean test loss; None leaves the key out.
             more: further scores and values, plain builtins or arrays.
         """
         self.perf[int(round)] = {
             "round": int(round),
             "clock": float(clock),
-            "loss": float(loss),
+            **({} if loss is None else {"loss": float(loss)}),
             **{KEYS.get(name, name): value for name, value in plain(more).items()},
         }
 

@@ -193,20 +193,20 @@ class Recorder:
         """Return the key that every line has from the first diverged step on."""
         return {} if self._divergence.step is None else {"diverged": self._divergence.step}
 
-    def evaluation(self, step: int, clock: float, loss: float, digest: str = "", **more: Any) -> None:
+    def evaluation(self, step: int, clock: float, loss: float | None = None, digest: str = "", **more: Any) -> None:
         """Record the scores of the model after `step` on the test set; rank 0 adds them to `training_perf`.
 
         Args:
             step: 0 is the initial model.
             clock: seconds, of the step that the evaluation follows.
-            loss: mean test loss; the mean over honest nodes for peers.
+            loss: mean test loss; the mean over honest nodes for peers. None if the user's `evaluate` gives none.
             digest: of the bits of the model or models; equal digests, equal runs.
             more: the other scores of the task; worst and average_model for peers, validation_loss and its like.
 
         Raises:
             JobFailed: the run has diverged, and is to stop then; the evaluation is written before that.
         """
-        scores: dict[str, Any] = {"clock": clock, "loss": loss, **more}
+        scores: dict[str, Any] = {"clock": clock, **({} if loss is None else {"loss": loss}), **more}
         diverges = self._diverges(step, loss, "test loss")
         self.metrics.event("evaluation", step=step, **scores, **self._mark(), digest=digest, score=self._score)
         short = {name: value for name, value in scores.items() if name not in LONG}

@@ -209,11 +209,11 @@ STUDY: dict[str, Key] = {
 TUNE: dict[str, Key] = {
     "over": Key("text", "study key to tune", required=True),
     "by": Key(
-        "text",
-        "metric of the last evaluation that decides the best value",
+        "choice",
+        "metric of the last evaluation that decides, such as validation_f1, f1 for the test set, or "
+        "{validation_fid: min}; with a primary_metric, the default is that metric on the validation set",
         default="validation_top_1",
-        pattern="(validation_)?(top_1|top_5|loss|perplexity|rmse|r2|mean_iou)",
-        shape="validation_top_1, or top_1 for the test set; likewise top_5, loss, perplexity, rmse, r2 or mean_iou",
+        shape="a metric's name, or {NAME: min}",
     ),
     "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
 }
@@ -424,7 +424,12 @@ VALUES: dict[str, Key] = {
     "self_check": Key("bool", "compare a job that uses your own objects with a plain PyTorch loop before it starts"),
     "evaluate": Key("mapping", "your own evaluation (model, batches) as {_target_: ...}", null=True),
     "metrics": Key("mapping", "your own metrics by name, each as {_target_: ...}", null=True),
-    "primary_metric": Key("any", "metric that plots, status and targets use; empty: the task's", null=True),
+    "primary_metric": Key(
+        "choice",
+        "metric that plots, status and targets use; empty: the task's",
+        null=True,
+        shape="a metric's name, or {NAME: min}",
+    ),
     "buffers": Key(
         "text",
         "running statistics such as BatchNorm's: re-estimate at evaluation, aggregate with updates, or keep local",

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
+from kuiper.metric_names import named_metric
 from kuiper.spec import schema
 from kuiper.spec.schema import STUDY, TUNE, Key
 from kuiper.spec.source import OVERRIDES, Document, KeyPath
@@ -58,7 +59,15 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
             f"cut its {len(longest)} values, or make several studies",
         )
         return None
-    return _narrowed(reader, study, known, fixed)
+    return _narrowed(reader, study, _with_default_metric(known, job_conf), fixed)
+
+
+def _with_default_metric(known: Mapping[str, Any], job_conf: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Let `tune.by` default to the job's primary metric on the validation set."""
+    primary = named_metric(job_conf.get("primary_metric"))
+    return (
+        {**known, "tune": {"by": f"validation_{primary[0]}", **known["tune"]}} if primary and known["tune"] else known
+    )
 
 
 def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Mapping[str, Any]) -> Study | None:
@@ -85,6 +94,9 @@ def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Map
         else:
             exclude.append(rule)
     tune = reader.table((BLOCK, "tune"), TUNE, known["tune"]) if known["tune"] else None
+    if tune and named_metric(tune["by"]) is None:
+        message = f"is {schema.shown(tune['by'])}, and must name one metric"
+        reader.problem((BLOCK, "tune", "by"), message, "write validation_f1, or {validation_fid: min}")
     if tune and tune["worst_over"] in fixed:
         tune["worst_over"] = None
     if tune and tune["over"] in fixed:

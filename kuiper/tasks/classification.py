@@ -12,6 +12,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
+from kuiper.data.targets import are_soft_labels, class_of
 from kuiper.errors import SpecError
 from kuiper.score import ACCURACY
 from kuiper.tasks.chain import Chain
@@ -22,6 +23,8 @@ TOP = 5
 
 class Classification(PredictionTask):
     """Classify samples: outputs (B, classes) are logits, targets (B,) int64 class numbers.
+
+    Targets may also be soft labels (B, classes). Accuracy then counts their most likely class as the true one.
 
     Scores: top_1 and top_5, the percentage of samples whose class is the most likely, or among the five most likely
     ones; and the mean loss.
@@ -36,7 +39,8 @@ class Classification(PredictionTask):
         self._functions = LOSSES[loss]
 
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
-        require_targets("classification", targets, "classes")
+        if not are_soft_labels(targets):
+            require_targets("classification", targets, "classes")
         return (classes,)
 
     def losses(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
@@ -49,7 +53,7 @@ class Classification(PredictionTask):
         return self._functions.vmapped(outputs, targets)
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
-        ranked = outputs.topk(min(TOP, outputs.shape[1]), dim=1).indices == targets[:, None]
+        ranked = outputs.topk(min(TOP, outputs.shape[1]), dim=1).indices == class_of(targets)[:, None]
         return {
             "samples": len(targets),
             "top_1": ranked[:, 0].sum().item(),
@@ -76,7 +80,7 @@ def cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
 
 def gathered_cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
     """The same in operations that vmap knows; torch's own imports a decomposition first, for 2.5 s."""
-    return -functional.log_softmax(logits, 1).gather(1, labels[:, None]).mean()
+    return -_at(functional.log_softmax(logits, 1), labels).mean()
 
 
 def nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
@@ -93,7 +97,7 @@ def nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
             "loss: nll takes log-probabilities, and those of this model do not sum to 1",
             "kuiper's own models output logits: use loss: cross_entropy, which is the same",
         )
-    return -log_probabilities.gather(1, labels[:, None]).mean()
+    return -_at(log_probabilities, labels).mean()
 
 
 def mse(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
@@ -111,13 +115,20 @@ def _binary(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
 
 
 def _one_hot(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    """Labels (B,) as ones and zeros like logits (B, classes)."""
+    """Labels (B,) as ones and zeros like logits (B, classes). Soft labels stay as they are."""
+    if labels.is_floating_point():
+        return labels
     classes = torch.arange(logits.shape[1], device=logits.device)
     return (labels[:, None] == classes).to(logits.dtype)
 
 
 def _picked(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    return -log_probabilities.gather(1, labels[:, None])[:, 0]
+    return -_at(log_probabilities, labels)[:, 0]
+
+
+def _at(values: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    """Return the value (B, 1) at each sample's class, or the expected value under its soft label."""
+    return (values * labels).sum(1, keepdim=True) if labels.is_floating_point() else values.gather(1, labels[:, None])
 
 
 class Loss(NamedTuple):

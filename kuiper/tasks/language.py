@@ -5,14 +5,16 @@ Letters: B texts of a batch, L positions, V tokens of the vocabulary.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import torch
 from torch.nn import functional
+from torch.utils._pytree import tree_map
 
 from kuiper.data import IGNORED
 from kuiper.score import PERPLEXITY, perplexity
+from kuiper.tasks.calling import predictions
 from kuiper.tasks.task import PredictionTask, require_targets
 
 
@@ -54,6 +56,21 @@ class Language(PredictionTask):
         total = max(sums["positions"], 1)
         loss = sums["loss"] / total
         return {"perplexity": perplexity(loss), "top_1": 100.0 * sums["top_1"] / total, "loss": loss}
+
+
+def counted_targets(loss: Callable[[Any, Any], torch.Tensor], outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+    """Return targets (B, L) with `IGNORED` at the positions that a user's loss ignores.
+
+    These are the positions whose logits get no gradient, whether by `ignore_index`, a class weight of 0 or a mask.
+    The logits are made up, because the gradient of a confident prediction can round to zero.
+    """
+    logits = predictions(outputs)
+    probe = torch.linspace(0.1, 0.9, logits.shape[2], device=logits.device).to(logits.dtype).expand_as(logits)
+    with torch.enable_grad():
+        probe.requires_grad_()
+        value = loss(tree_map(lambda each: probe if each is logits else each, outputs), targets)
+        [gradient] = torch.autograd.grad(value, probe, allow_unused=True) if value.requires_grad else [None]
+    return targets if gradient is None else targets.masked_fill(~gradient.any(2), IGNORED)
 
 
 def _by_position(outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:

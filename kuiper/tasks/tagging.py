@@ -21,7 +21,8 @@ class Tagging(PredictionTask):
     """Tag samples: outputs (B, tags) are logits, targets (B, tags) float32 ones and zeros.
 
     The loss is the mean binary cross entropy over all tags. Scores: top_1 and top_5, the percentage of samples that
-    have the most likely tag, or one of the five most likely ones, of those that have any; and the loss.
+    have the most likely tag, or one of the five most likely ones, of those that have any; and the loss. With a single
+    tag, both are the accuracy at a probability of 0.5.
     """
 
     leading = ACCURACY
@@ -41,9 +42,12 @@ class Tagging(PredictionTask):
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
         ranked = targets.gather(1, outputs.topk(min(TOP, outputs.shape[1]), dim=1).indices) > 0
+        tagged = targets.any(1)
+        if outputs.shape[1] == 1:  # the only tag is always the most likely one
+            ranked, tagged = (outputs > 0) == (targets > 0), torch.ones_like(tagged)
         return {
             "samples": len(targets),
-            "tagged": targets.any(1).sum().item(),
+            "tagged": tagged.sum().item(),
             "top_1": ranked[:, 0].sum().item(),
             "top_5": ranked.any(1).sum().item(),
             "loss": self.losses(outputs, targets).sum(dtype=torch.float64).item(),
@@ -56,3 +60,6 @@ class Tagging(PredictionTask):
             "top_5": 100.0 * sums["top_5"] / tagged,
             "loss": sums["loss"] / sums["samples"],
         }
+
+    def _probabilities(self, outputs: torch.Tensor) -> torch.Tensor:
+        return outputs.double().sigmoid()

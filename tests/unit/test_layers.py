@@ -26,6 +26,7 @@ LAYERS: dict[str, str] = {
     "roles": "",
     "memory": "",
     "score": "",
+    "metric_names": "",
     "identity": "",
     "files": "errors",
     "registry": "errors files.yaml_text",
@@ -70,7 +71,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
+EVERYWHERE = ("metric_names", "compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 

@@ -1,0 +1,109 @@
+"""Checks of `metrics` and `primary_metric`, and of the loss of the binary task."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kuiper.config import inline, targets
+from kuiper.metric_names import BUILT_IN, is_from, name_fault, named_metric
+from kuiper.spec.schema import nearest, shown
+
+if TYPE_CHECKING:
+    from kuiper.config.sizes import Report
+    from kuiper.spec.job import Spec
+
+_BINARY = "kuiper.tasks.binary.Binary"
+_OF_LOGITS = ("BCEWithLogitsLoss", "binary_cross_entropy_with_logits")
+_OF_PROBABILITIES = ("BCELoss", "binary_cross_entropy")
+_OF_CLASSES = ("CrossEntropyLoss", "cross_entropy", "NLLLoss", "nll_loss")
+
+
+def with_dotted_keys(job_conf: Mapping[str, Any]) -> Any:
+    """Return the value of `metrics` with keys such as `metrics.f1.average` applied. A null entry is removed."""
+    metrics = deepcopy(job_conf.get("metrics") or {})
+    if not isinstance(metrics, dict):
+        return metrics
+    for key, value in job_conf.items():
+        if key.startswith("metrics."):
+            *parents, last = key.split(".")[1:]
+            place = metrics
+            for parent in parents:
+                if not isinstance(place.get(parent), dict):
+                    place[parent] = {}
+                place = place[parent]
+            place[last] = deepcopy(value)
+    return {name: entry for name, entry in metrics.items() if entry is not None} or None
+
+
+def default_task(job_conf: Mapping[str, Any], otherwise: str) -> str:
+    """Return the task of a job that names none: binary for torch's binary cross entropy."""
+    return "binary" if _torch_loss(job_conf.get("loss")) in (*_OF_LOGITS, *_OF_PROBABILITIES) else otherwise
+
+
+def unknown_metric(conf: Mapping[str, Any], name: str) -> str:
+    """Return a remedy if a job certainly records no such metric, otherwise an empty string."""
+    entries = conf.get("metrics") or {}
+    is_open = conf.get("evaluate") or conf.get("train_step") or not conf["task"]["_target_"].startswith("kuiper.")
+    if is_open or name in BUILT_IN or any(is_from(name, entry) for entry in entries):
+        return ""
+    return "write top_1" if name in ("accuracy", "acc") else nearest(name, [*entries, *BUILT_IN])
+
+
+def entries(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check the name, the targets and the arguments of each metric."""
+    for name, entry in (conf["metrics"] or {}).items():
+        if fault := name_fault(name):
+            report("metrics", f"has the name {shown(name)}, and {fault}", "choose another name")
+        elif not inline.is_inline(entry):
+            remedy = f"write `{name}: {{_target_: torchmetrics.F1Score, task: binary}}`, or name a function of yours"
+            report(f"metrics.{name}", f"is {shown(entry)}, which names no _target_", remedy)
+        else:
+            call = replace(inline.call_of("metrics", entry), only_keywords=True)
+            for target in targets.mentioned(entry):
+                own = call if target == entry["_target_"] else None
+                message, remedy = targets.refusal(target, spec.allow, spec.path.parent, own, here=False)
+                if message:
+                    report(f"metrics.{name}._target_", message, remedy)
+
+
+def primary(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check the form of the primary metric, and that the job can produce it."""
+    value = conf["primary_metric"]
+    if value is None:
+        return
+    said, named = f"is {shown(value)}", named_metric(value)
+    if named is None:
+        report("primary_metric", f"{said}, and must name one metric", "write `f1`, `{fid: min}` or `{f1: max}`")
+    elif fault := name_fault(named[0]):
+        report("primary_metric", f"{said}, and {fault}", "name a score of the task, of `metrics` or of `evaluate`")
+    elif remedy := unknown_metric(conf, named[0]):
+        report("primary_metric", f"{said}, which neither the task nor `metrics` produces", remedy)
+
+
+def binary_loss(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check that the binary task and its loss agree on what the model returns."""
+    task, loss = conf["task"], _torch_loss(conf["loss"])
+    if task["_target_"] != _BINARY:
+        return
+    if loss in _OF_CLASSES:
+        message = f"is {loss}, and task binary passes one logit per sample"
+        report("loss", message, "name torch.nn.BCEWithLogitsLoss; its pos_weight weights the classes")
+    elif loss in (_OF_LOGITS if task["probabilities"] else _OF_PROBABILITIES):
+        wanted = not task["probabilities"]
+        message = f"is {loss}, which takes {'probabilities' if wanted else 'logits'}, unlike the task"
+        report("loss", message, f"write `task: {{binary: {{probabilities: {str(wanted).lower()}}}}}`")
+
+
+def _torch_loss(loss: Any) -> str:
+    target = str(loss["_target_"]) if inline.is_inline(loss) else ""
+    return target.rpartition(".")[2] if target.startswith("torch.") else ""
+
+
+CHECKS = (
+    ({"metrics"}, entries),
+    ({"primary_metric", "metrics", "evaluate", "task"}, primary),
+    ({"task", "loss"}, binary_loss),
+)

@@ -1,0 +1,164 @@
+"""The user's own `evaluate` function and `metrics`, applied to one set of samples."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sized
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map, tree_map_only
+
+from kuiper.data.source import Batch, tensors_in, to_device
+from kuiper.data.whole_batch import whole_batch
+from kuiper.errors import KuiperError, SpecError
+from kuiper.metric_names import is_from, name_fault
+
+
+class EvaluationBatches:
+    """The batches that `evaluate` gets. Like a DataLoader, it can be iterated again and has a `dataset` with a length.
+
+    Args:
+        read: starts a pass over the samples, in batches of `batch_size`.
+    """
+
+    def __init__(self, read: Callable[[], Iterator[Batch]], dataset: Sized, batch_size: int) -> None:
+        self._read, self.dataset, self.batch_size = read, dataset, batch_size
+
+    def __iter__(self) -> Iterator[Any]:
+        return (whole_batch(*_copy(batch)) for batch in self._read())
+
+    def __len__(self) -> int:
+        return -(-len(self.dataset) // self.batch_size)
+
+
+class FunctionMetric:
+    """A function `(predictions, targets)` behind the interface of torchmetrics. It is called once, on CPU tensors."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._batches: list[Batch] = []
+        # scikit-learn's functions take the targets first.
+        self._swapped = next(iter(inspect.signature(function).parameters), "") == "y_true"
+
+    def reset(self) -> None:
+        self._batches = []
+
+    def update(self, predictions: Tensor, targets: Any) -> None:
+        self._batches.append(to_device((predictions, targets), "cpu"))
+
+    def compute(self) -> Any:
+        predictions, targets = (_concatenated(each) for each in zip(*self._batches, strict=True))
+        return self._function(targets, predictions) if self._swapped else self._function(predictions, targets)
+
+
+@dataclass(frozen=True)
+class UserMetrics:
+    """The user's ways to score a model.
+
+    Attributes:
+        evaluate: a function `(model, batches)` that returns a dict of numbers.
+        metrics: objects with `reset`, `update` and `compute`, by name.
+        probabilities: turns the task's logits into probabilities. Binary and multi-label torchmetrics need them: they
+            take logits for probabilities in any batch where these all lie between 0 and 1.
+    """
+
+    evaluate: Callable[..., Any] | None
+    metrics: Mapping[str, Any]
+    probabilities: Callable[[Tensor], Tensor] | None = None
+
+    def only(self, name: str) -> UserMetrics:
+        """Return those that may produce one metric."""
+        metrics = {entry: metric for entry, metric in self.metrics.items() if is_from(name, entry)}
+        return replace(self, evaluate=None if name in metrics else self.evaluate, metrics=metrics)
+
+    def reset(self) -> None:
+        for metric in self.metrics.values():
+            metric.reset()
+
+    def update(self, predictions: Tensor, targets: Any) -> None:
+        """Give every metric one batch."""
+        if isinstance(targets, Tensor) and predictions.numel() == targets.numel():
+            predictions = predictions.reshape_as(targets)  # (B,) and (B, 1) would broadcast to (B, B)
+        for name, metric in self.metrics.items():
+            given = predictions, targets
+            if isinstance(metric, nn.Module):
+                if self.probabilities is not None:
+                    probabilities = self.probabilities(predictions)
+                    given = probabilities, (targets > 0.5).long().reshape_as(probabilities)
+                metric.to(predictions.device)
+            with _blamed(name, given):
+                metric.update(*_copy(given))
+
+    def compute(self) -> dict[str, float]:
+        """Return the metrics of all batches since `reset`."""
+        scores: dict[str, float] = {}
+        for name, metric in self.metrics.items():
+            with _blamed(name, ()):
+                result = metric.compute()
+            named = {f"{name}_{key}": each for key, each in result.items()} if isinstance(result, Mapping) else None
+            scores |= _numbers(f"metrics.{name}", named or {name: result})
+            metric.reset()
+        return scores
+
+    def evaluated(self, module: nn.Module, batches: EvaluationBatches) -> dict[str, float]:
+        """Call `evaluate`. The module is in eval mode again afterwards, and has its earlier `.grad`."""
+        if self.evaluate is None:
+            return {}
+        gradients = [(each, each.grad) for each in module.parameters()]
+        module.zero_grad()
+        result = self.evaluate(module, batches)
+        module.eval()
+        for parameter, gradient in gradients:
+            parameter.grad = gradient
+        if not isinstance(result, Mapping) or not result:
+            raise SpecError(f"evaluate: returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}")
+        return _numbers("evaluate", result)
+
+
+def _numbers(key: str, result: Mapping[Any, Any]) -> dict[str, float]:
+    numbers = {}
+    for name, value in result.items():
+        if fault := name_fault(name):
+            raise SpecError(f"{key}: returns the name {name!r}, and {fault}", "choose another name")
+        try:
+            numbers[name] = float(value.item() if hasattr(value, "item") else value)
+        except (TypeError, ValueError, RuntimeError) as error:
+            found = f"shape {list(value.shape)}" if hasattr(value, "shape") else f"{value!r:.80}"
+            raise SpecError(
+                f"{key}: returns {found} as {name}, which is not one number",
+                "return one number per name; for a score per class, take an average such as `average: macro`",
+            ) from error
+    return numbers
+
+
+@contextmanager
+def _blamed(name: str, arguments: Any) -> Iterator[None]:
+    try:
+        yield
+    except KuiperError:
+        raise
+    except Exception as error:
+        shapes = " and ".join(f"{each.dtype} {list(each.shape)}" for each in tensors_in(arguments))
+        raise SpecError(
+            f"metrics.{name}: raised {type(error).__name__}{shapes and f' for {shapes}'}: {error}",
+            "a metric gets the model's outputs, such as logits, and the targets; for other inputs write `evaluate`",
+        ) from error
+
+
+def _concatenated(batches: tuple[Any, ...]) -> Any:
+    """Join batches of one structure. Tensors that differ in more than their length stay a list, one per batch."""
+
+    def joined(*parts: Any) -> Any:
+        alike = all(isinstance(part, Tensor) and part.dim() and part.shape[1:] == parts[0].shape[1:] for part in parts)
+        return torch.cat(parts) if alike else list(parts)
+
+    return tree_map(joined, *batches)
+
+
+def _copy(batch: Any) -> Any:
+    """Copy tensors that the user's code may change in place: they can be views of the test set."""
+    return tree_map_only(Tensor, Tensor.clone, batch)

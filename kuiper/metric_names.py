@@ -1,0 +1,63 @@
+"""Names that a user's metric can have, and the direction that a name or a spec gives it. Imports no torch."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Mapping
+from typing import Any
+
+BUILT_IN = ("top_1", "top_5", "loss", "perplexity", "rmse", "r2", "mean_iou", "f1", "auc")
+"""Scores of the built-in tasks."""
+_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_@/.-]*")
+_PREFIXES = ("validation_", "training_", "nodes_", "best_")
+_RECORD_KEYS = (
+    "attack_success_rate average_model best bytes bytes_in bytes_out clock confusion consensus_distance cpu curve "
+    "delta digest diverged epoch epsilon evaluations event format hostname job_name label left_out level message "
+    "asctime noise_multiplier non_finite peers per_class phases pid reached reason round rounds run_dir run_dirs "
+    "run_id score seconds seeds self servers state states step steps target time time_to_target unit v virtual wall "
+    "worst"
+)
+_RESERVED = {*_RECORD_KEYS.split(), *vars(logging.makeLogRecord({}))}
+_MINIMIZED = (
+    "loss rmse mse mae mape nll fid wer cer ece perplexity distance deviation wait std error late stragglers dropped "
+    "offline epsilon attack_success_rate"
+)
+
+
+def name_fault(name: Any) -> str:
+    """Return the reason why a metric cannot have this name, or an empty string."""
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        return "a metric's name begins with a letter, followed by letters, digits or _ @ / . -"
+    if name in _RESERVED:
+        return f"kuiper's records use the key {name} themselves"
+    prefix = next((each for each in _PREFIXES if name.startswith(each)), "")
+    return prefix and f"kuiper's records use the prefix {prefix} themselves"
+
+
+def is_minimized(name: str) -> bool:
+    """Return True if a word of a name says that lower values are better, as in `val_loss`."""
+    words = f"_{re.sub('[^a-z0-9]', '_', name.lower())}_"
+    return any(f"_{word}_" in words for word in _MINIMIZED.split())
+
+
+def named_metric(value: Any) -> tuple[str, bool | None] | None:
+    """Read `f1` or `{fid: min}`.
+
+    Returns:
+        The name and whether lower is better, which is None for a bare name. None if the value has neither form.
+    """
+    if isinstance(value, Mapping) and len(value) == 1:
+        [(name, direction)] = value.items()
+        return (name, direction == "min") if isinstance(name, str) and direction in ("min", "max") else None
+    return (value, None) if isinstance(value, str) else None
+
+
+def is_from(name: str, entry: str) -> bool:
+    """Return True if an entry of `metrics` may produce this name. An entry that returns a dict gives `entry_key`."""
+    return name == entry or name.startswith(f"{entry}_")
+
+
+def label_of(name: str) -> str:
+    """Return a metric's name as it is shown on an axis: `macro F1` for `macro_f1`."""
+    return " ".join(word.upper() if word in ("f1", "auc", "fid") else word for word in name.split("_"))
