@@ -14,6 +14,7 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
+from kuiper.config.bounds import metrics
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -181,6 +182,8 @@ class _Composer:
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
+            elif group == "metrics":
+                values[group] = metrics.with_dotted_keys(self.spec.job_conf)
             elif key in VALUES and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
@@ -199,7 +202,7 @@ class _Composer:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
-                    default = known.tasks.get(dataset.name, default)
+                    default = known.tasks.get(dataset.name) or metrics.default_task(self.spec.job_conf, default)
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
                 self.unset.add(group)
             names, choice = known.files[group], self.chosen.get(group)

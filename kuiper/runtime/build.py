@@ -41,6 +41,7 @@ from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
 from kuiper.runtime import torch_objects
 from kuiper.runtime.build_data import DataBuilder
+from kuiper.runtime.build_metrics import with_metrics
 from kuiper.score import Score
 from kuiper.selection.forced import Forced
 from kuiper.tasks import Classification, Task
@@ -113,7 +114,10 @@ class Builder(DataBuilder):
 
     @cached_property
     def task(self) -> Task:
-        """The task of the job."""
+        """The task of the job, with the user's metrics."""
+        return with_metrics(self._task(), self.conf, self.config["job"]["allow"])
+
+    def _task(self) -> Task:
         if "task" not in self.conf:  # of runs that older versions made
             return Classification(self.conf["loss"])
         loss, built_in = self.conf["loss"], self.conf["task"]["_losses_"]

@@ -15,6 +15,7 @@ from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
+from kuiper.data.class_labels import LEARNS_CLASSES, has_soft_labels, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -78,6 +79,12 @@ class DataBuilder:
                 f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
                 "choose an attack on gradients, such as sign_flip",
             )
+        learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
+        if adversary.acts_on in ("labels", "samples") and learns_classes and has_soft_labels(data):
+            raise SpecError(
+                f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
+                "return class numbers and mix them in a `train_step`, or choose an attack on gradients",
+            )
         if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes numbers, and the samples are tokens",
@@ -140,6 +147,8 @@ class DataBuilder:
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
         data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
+        if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
+            data = with_class_labels(data, binary=task.endswith("Binary"))
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data

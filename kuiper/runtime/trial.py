@@ -44,7 +44,7 @@ MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together
 BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
-_KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
+_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
@@ -124,7 +124,7 @@ class _Trial:
         if self.problems:
             return
         self.attempt("model", lambda: self.learn(learner))
-        self.attempt("loss", lambda: self.score(learner, data))
+        self.attempt("evaluate" if conf.get("evaluate") else "loss", lambda: self.score(learner, data))
         self.built["sizes"] = self.sizes(learner, data)
         self.attempt("algorithm", lambda: self.rule(learner, adversary))
         if adversary.acts_on in ("gather", "rows", "batches"):

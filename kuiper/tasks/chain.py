@@ -114,6 +114,11 @@ class Chain:
                 out = torch.addmm(bias, given, weight.t())
             passes.append(_Pass(given, factors, out.relu_() if relu else out))
         logs = functional.log_softmax(out, 1)
+        if labels.is_floating_point():  # soft labels
+            losses = -(logs * labels).sum(1)
+            if each is not None:
+                each.append(losses)
+            return passes, losses.mean(), logs.exp_().mul_(labels.sum(1, keepdim=True)).sub_(labels).div_(len(labels))
         loss = functional.nll_loss(logs, labels)
         if each is not None:
             each.append(functional.nll_loss(logs, labels, reduction="none"))

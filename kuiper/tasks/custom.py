@@ -12,6 +12,7 @@ from torch.utils._pytree import tree_leaves
 from kuiper.errors import SpecError
 from kuiper.score import Score
 from kuiper.tasks.calling import call_module, predictions, select
+from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.task import Task
 
 LossFunction = Callable[[Any, Any], Tensor]
@@ -74,6 +75,8 @@ class Custom(Task):
         count = len(_first_tensor(targets))
         reduction = getattr(self._loss, "keywords", {}).get("reduction", getattr(self._loss, "reduction", "mean"))
         total = self.loss(outputs, targets).item() * (1 if reduction == "sum" else count)
+        if isinstance(self._task, Language):
+            targets = counted_targets(self.loss, outputs, targets)
         others = {} if self._task is None else self._task.sums(predictions(outputs), targets)
         return others | {"custom loss": total, "custom samples": count}
 

@@ -11,6 +11,7 @@ from kuiper.config.bounds import (
     compressor,
     fragments,
     memory,
+    metrics,
     personal,
     poisoning,
     privacy,
@@ -77,6 +78,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *sizes.CHECKS,
         *memory.CHECKS,
         *personal.CHECKS,
+        *metrics.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
