@@ -14,6 +14,7 @@ from kuiper.score import Score
 from kuiper.tasks.calling import call_module, predictions, select
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.task import Task
+from kuiper.user_code import call_user
 
 LossFunction = Callable[[Any, Any], Tensor]
 
@@ -65,7 +66,7 @@ class Custom(Task):
             outputs = predictions(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        return self._loss(outputs, targets)
+        return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         count = len(_first_tensor(targets))

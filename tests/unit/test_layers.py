@@ -27,6 +27,7 @@ LAYERS: dict[str, str] = {
     "memory": "",
     "score": "",
     "metric_names": "",
+    "user_code": "",
     "identity": "",
     "files": "errors",
     "registry": "errors files.yaml_text",
@@ -71,7 +72,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
-EVERYWHERE = ("metric_names", "compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code", "metric_names")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
@@ -131,7 +132,7 @@ def test_the_packages_of_the_cluster_do_not_import_its_commands(package: str, be
 
 
 def test_few_modules_are_outside_packages() -> None:
-    assert len(list(ROOT.glob("*.py"))) <= 10
+    assert len(list(ROOT.glob("*.py"))) <= 11
 
 
 def test_no_files_import_one_another_in_a_circle() -> None:
