@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kuiper.analysis.labels import differing_keys, show
+from kuiper.analysis.labels import differing_keys, settings_of, show
 
 SEED = "seed"
 
@@ -27,7 +27,7 @@ def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
     below = dict.fromkeys(
         f"{group}.{name}"
         for config in configs
-        for group, value in config["conf"].items()
+        for group, value in settings_of(config).items()
         if isinstance(value, Mapping)
         for name in value
     )
@@ -36,7 +36,7 @@ def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
 
 def _get(config: Mapping[str, Any], key: str) -> Any:
     group, _, parameter = key.partition(".")
-    value = config["conf"].get(group, config["job"].get(group))
+    value = settings_of(config).get(group, config["job"].get(group))
     return value.get(parameter) if parameter and isinstance(value, Mapping) else value
 
 

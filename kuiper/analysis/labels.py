@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
@@ -61,6 +61,20 @@ def show(value: Any) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
+def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on."""
+    conf = dict(config["conf"])
+    if metrics := conf.get("metrics"):
+        conf["metrics"] = {"_name_": "+".join(metrics)} | {
+            name if key == "_target_" else f"{name}.{key}": value
+            for name, entry in metrics.items()
+            for key, value in entry.items()
+        }
+    if isinstance(primary := conf.get("primary_metric"), Mapping):
+        conf["primary_metric"] = " ".join(*primary.items())
+    return conf
+
+
 def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
     """Groups first (`aggregator`), then the mode, then values (`seed`) and parameters (`aggregator.m`)."""
     choices: dict[str, _Setting] = {}
@@ -68,7 +82,7 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
     if "task" not in config["conf"]:  # of runs that older versions made
         word = config["job"].get("task")
         choices["task"] = _Setting(OLDER_TASKS.get(word, show(word)), True)
-    for key, value in config["conf"].items():
+    for key, value in settings_of(config).items():
         if not isinstance(value, dict):
             values[key] = _Setting(show(value), False)
             continue

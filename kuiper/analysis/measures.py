@@ -10,8 +10,8 @@ from itertools import accumulate
 from typing import Any
 
 from kuiper.errors import UsageError
-from kuiper.metric_names import is_minimized, label_of, name_fault
 from kuiper.score import ATTACK_SUCCESS, Score
+from kuiper.score.names import is_minimized, label_of, name_fault
 
 TRAINING = "training_"
 VALIDATION = "validation_"

@@ -10,8 +10,8 @@ from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.study import Cell, Runs, compared, load
-from kuiper.metric_names import named_metric
 from kuiper.score import Score
+from kuiper.score.names import named_metric
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from kuiper.cluster.checks.trial_build import weights_fit
 from kuiper.cluster.launchers.choice import use
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.provision.data import follow_copies
-from kuiper.metric_names import named_metric
+from kuiper.score.names import named_metric
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:

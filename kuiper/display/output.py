@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kuiper.display.called import all_as_called, as_called
-from kuiper.metric_names import label_of, name_fault
 from kuiper.score import ATTACK_SUCCESS, Score
+from kuiper.score.names import label_of, name_fault
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -15,7 +15,7 @@ from torch.utils._pytree import tree_map, tree_map_only
 from kuiper.data.source import Batch, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
-from kuiper.metric_names import is_from, name_fault
+from kuiper.score.names import is_from, name_fault
 
 
 class EvaluationBatches:

@@ -12,9 +12,10 @@ from torch import nn
 
 from kuiper.config.instantiate import factory, offer
 from kuiper.learner.user_metrics import FunctionMetric, UserMetrics
-from kuiper.metric_names import is_minimized, label_of, named_metric
 from kuiper.score import ACCURACY, Score
+from kuiper.score.names import is_minimized, label_of, named_metric
 from kuiper.tasks import Task
+from kuiper.user_code import call_user
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
@@ -40,7 +41,7 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str]) -> T
 
 def _before_own_arguments(function: partial[Any]) -> Callable[..., Any]:
     """Pass the model and the batches before the `_args_` of the spec."""
-    return lambda *arguments: function.func(*arguments, *function.args, **function.keywords)
+    return lambda *arguments: call_user("evaluate", function.func, *arguments, *function.args, **function.keywords)
 
 
 def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:

@@ -123,7 +123,7 @@ class _Trial:
         if self.problems:
             return
         self.attempt("model", lambda: self.learn(learner))
-        self.attempt("evaluate" if conf.get("evaluate") else "loss", lambda: self.score(learner, data))
+        self.attempt("loss", lambda: self.score(learner, data))
         self.built["sizes"] = self.sizes(learner, data)
         self.attempt("algorithm", lambda: self.rule(learner, adversary))
         if adversary.acts_on in ("gather", "rows", "batches"):

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
-from kuiper.metric_names import named_metric
+from kuiper.score.names import named_metric
 from kuiper.spec import schema
 from kuiper.spec.schema import STUDY, TUNE, Key
 from kuiper.spec.source import OVERRIDES, Document, KeyPath

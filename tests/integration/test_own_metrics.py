@@ -12,10 +12,14 @@ from safetensors.torch import load_file
 from sklearn import metrics as sk
 from torch.nn import functional as F
 
+from kuiper.analysis.cells import cells
+from kuiper.analysis.labels import labels
+from kuiper.analysis.report.content import compose as compose_report
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs
 from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.analysis.tuning import choose
+from kuiper.cluster.composed import _refuse_blind_choice
 from kuiper.config.compose import compose, dump, problems
 from kuiper.config.load import load
 from kuiper.display.output import evaluation_text
@@ -59,12 +63,14 @@ def configure(folder, options=(), **conf):
     return compose(spec(folder, options, **conf), True, "run")
 
 
-def run(folder, options=(), **conf):
+def run(folder, options=(), task_scores=True, **conf):
     """Run a job in this process and return its evaluations."""
     config = configure(folder, options, **conf)
     (folder / "ps").mkdir()
     (folder / "config.yaml").write_text(dump(config))
     process = Process(config, folder, 0)
+    if not task_scores:
+        process.builder.task._scores_nothing = True
     with process.recorder:
         process.run()
     return events(folder, "evaluation")
@@ -124,6 +130,24 @@ def test_a_study_is_tuned_by_any_metric(tmp_path):
     assert chosen == ["0.5", "0.5", "0.001"]
     study = {"grid": {"optimizer.lr": [0.1, 0.2]}, "tune": {"over": "optimizer.lr"}}
     assert spec(tmp_path, study=study, primary_metric="h", **conf).study.tune["by"] == "validation_h"
+    study["tune"]["by"] = "accuracy"
+    with pytest.raises(SpecError, match="neither the task nor"):
+        _refuse_blind_choice(spec(tmp_path, study=study), [configure(tmp_path)])
+
+
+def test_runs_are_labelled_by_the_argument_in_which_a_metric_differs(tmp_path):
+    configs = [configure(tmp_path, metrics={"f1": F1 | {"average": each}}) for each in ("macro", "micro")]
+    assert labels(configs) == ["average=macro", "average=micro"]
+    assert cells(configs) == [{"metrics.f1.average": "macro"}, {"metrics.f1.average": "micro"}]
+
+
+@pytest.mark.parametrize("conf", [{}, {"algorithm": "d_psgd", "num_workers": 4, "topology": "ring"}])
+def test_records_without_a_test_loss_can_be_read(tmp_path, conf):
+    last = run(tmp_path, task_scores=False, evaluate=own("mistakes"), primary_metric={"mistakes": "min"}, **conf)[-1]
+    assert not last.keys() & {"loss", "top_1"} and "loss" not in evaluation_text(last)
+    [found] = load_runs([tmp_path])
+    assert found.diverged is None and found.values[-1] == last["mistakes"]
+    assert found.score.text(last["mistakes"]) in str(compose_report(Runs([found], [{}]), "own").sections[0])
 
 
 @pytest.mark.parametrize("conf", [
@@ -230,13 +254,13 @@ def test_label_flip_inverts_binary_float_targets(tmp_path):
     assert torch.equal(honest, truth[0]) and torch.equal(flipped, 1 - truth[1])
 
 
-@pytest.mark.parametrize("conf, labels", [
+@pytest.mark.parametrize("conf, classes", [
     ({"dataset": own("small_digits"), "loss": BCE}, (TRAIN_Y < 3).long()),
     ({"dataset": own("mixed_digits")}, TRAIN_Y),
 ])
-def test_partitions_see_the_classes_of_float_targets(tmp_path, conf, labels):
+def test_partitions_see_the_classes_of_float_targets(tmp_path, conf, classes):
     builder = Builder(configure(tmp_path, num_workers=2, partition={"shards": {"shards_per_node": 1}}, **conf))
-    low, high = sorted((labels[shard] for shard in builder.shards(builder.dataset())), key=torch.sum)
+    low, high = sorted((classes[shard] for shard in builder.shards(builder.dataset())), key=torch.sum)
     assert low.max() <= high.min()
 
 

@@ -26,7 +26,6 @@ LAYERS: dict[str, str] = {
     "roles": "",
     "memory": "",
     "score": "",
-    "metric_names": "",
     "user_code": "",
     "identity": "",
     "files": "errors",
@@ -72,7 +71,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code", "metric_names")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code", "score.names")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from kuiper.config import inline, targets
-from kuiper.metric_names import BUILT_IN, is_from, name_fault, named_metric
+from kuiper.score.names import BUILT_IN, is_from, name_fault, named_metric
 from kuiper.spec.schema import nearest, shown
 
 if TYPE_CHECKING:
