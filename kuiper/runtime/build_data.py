@@ -15,7 +15,7 @@ from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
-from kuiper.data.class_labels import LEARNS_CLASSES, has_soft_labels, with_class_labels
+from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -23,7 +23,7 @@ from kuiper.data.from_torch import as_dataset
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import SMALL_BYTES, tensors_in
-from kuiper.data.targets import kind_of
+from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
@@ -80,7 +80,7 @@ class DataBuilder:
                 "choose an attack on gradients, such as sign_flip",
             )
         learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
-        if adversary.acts_on in ("labels", "samples") and learns_classes and has_soft_labels(data):
+        if adversary.acts_on in ("labels", "samples") and learns_classes and are_soft_labels(data.example[1]):
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
                 "return class numbers and mix them in a `train_step`, or choose an attack on gradients",

@@ -22,6 +22,8 @@ from kuiper.analysis.tuning import choose
 from kuiper.cluster.composed import _refuse_blind_choice
 from kuiper.config.compose import compose, dump, problems
 from kuiper.config.load import load
+from kuiper.data import Dataset
+from kuiper.data.class_labels import with_class_labels
 from kuiper.display.output import evaluation_text
 from kuiper.errors import SpecError
 from kuiper.record.perf import load_perf
@@ -262,6 +264,20 @@ def test_partitions_see_the_classes_of_float_targets(tmp_path, conf, classes):
     builder = Builder(configure(tmp_path, num_workers=2, partition={"shards": {"shards_per_node": 1}}, **conf))
     low, high = sorted((classes[shard] for shard in builder.shards(builder.dataset())), key=torch.sum)
     assert low.max() <= high.min()
+
+
+def test_binary_floats_in_memory_get_classes_and_keep_their_targets():
+    x, y = TRAIN_X, (TRAIN_Y < 3).float()[:, None]
+    data = with_class_labels(Dataset(x, y, x, y, classes=1), binary=True)
+    assert data.classes == 2 and torch.equal(data.labels, y[:, 0].long())
+    assert torch.equal(data.train.take(np.arange(400))[1], y)
+
+
+def test_a_backdoor_in_a_binary_model_is_measured(tmp_path):
+    conf = {"dataset": own("small_images"), "model": own("flat_linear"), "loss": BCE, "num_workers": 2}
+    attack = {"backdoor": {"target": 1, "patches": [[0, 0, 8, 1]]}}
+    attacked = run(tmp_path, num_byzantine=1, attack=attack, steps=40, **conf)[-1]
+    assert attacked["attack_success_rate"] > 90 and attacked["top_1"] > 70
 
 
 def test_one_tag_is_scored_by_accuracy(tmp_path):

@@ -24,6 +24,14 @@ def small_digits(dtype="float32", column=False):
     return [TensorDataset(x, (y < 3).to(getattr(torch, dtype)).view((-1, 1) if column else -1)) for x, y in parts()]
 
 
+def small_images():
+    return [TensorDataset(x.view(-1, 1, 8, 8), (y < 3).float()[:, None]) for x, y in parts()]
+
+
+def flat_linear():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 1))
+
+
 def mixup(samples):
     x, y = default_collate(samples)
     y, share = F.one_hot(y, 10).float(), torch.rand(())

@@ -38,6 +38,8 @@ def task_of(name: str) -> tuple[Task, Dataset]:
     conf = registry.table("task")[name]
     if name == "custom":
         return factory(conf)(nn.MSELoss()), DATA["numbers"]
+    if name == "binary":
+        return factory(conf)(), synthetic(1, samples=60, test_samples=40, features=6, classes=2)
     if name == "segmentation":
         return factory(conf)(), DATA["tokens"]
     return offer(factory(conf), loss=conf["_losses_"][0]), DATA[conf["_targets_"]]
@@ -54,7 +56,7 @@ def model(data: Dataset, task: str = "") -> nn.Module:
         return ClassesFirst(data.vocabulary, data.classes)
     if data.vocabulary:
         return bigram(data.shape, data.classes, data.vocabulary)
-    return softmax(data.shape, data.classes)
+    return softmax(data.shape, 1 if task == "binary" else data.classes)
 
 
 @pytest.mark.parametrize("name", registry.table("task"))
