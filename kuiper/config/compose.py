@@ -15,7 +15,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import added_values, without_own_groups
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
-from kuiper.config.bounds import own_step
+from kuiper.config.bounds import metrics, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -183,6 +183,8 @@ class _Composer:
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
+            elif group == "metrics" and group not in known.groups:
+                values[group] = metrics.with_dotted_keys(self.spec.job_conf)
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
@@ -204,7 +206,7 @@ class _Composer:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
-                    default = known.tasks.get(dataset.name, default)
+                    default = known.tasks.get(dataset.name) or metrics.default_task(self.spec.job_conf, default)
                 if group == "task" and own_step.has_no_task(self.spec.job_conf):
                     default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))

@@ -16,6 +16,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import without_own_groups
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
+from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -23,7 +24,7 @@ from kuiper.data.from_torch import as_dataset
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import SMALL_BYTES, tensors_in
-from kuiper.data.targets import kind_of
+from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
@@ -78,6 +79,12 @@ class DataBuilder:
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
                 "choose an attack on gradients, such as sign_flip",
+            )
+        learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
+        if adversary.acts_on in ("labels", "samples") and learns_classes and are_soft_labels(data.example[1]):
+            raise SpecError(
+                f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
+                "return class numbers and mix them in a `train_step`, or choose an attack on gradients",
             )
         if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
@@ -143,6 +150,8 @@ class DataBuilder:
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
         data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
+        if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
+            data = with_class_labels(data, binary=task.endswith("Binary"))
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data

@@ -45,7 +45,7 @@ MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together
 BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
-_KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
+_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
