@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kuiper.analysis.labels import differing_keys, settings_of, show
-from kuiper.compat.keys import comparable
+from kuiper.identity.configuration import effective
 
 SEED = "seed"
 
@@ -16,7 +16,7 @@ def cells(configs: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
 
     A choice of a group names its parameters only where the same choice was made with others: `ipm eps=10`.
     """
-    configs = [{**config, "conf": comparable(config["conf"])} for config in configs]
+    configs = [{**config, "conf": effective(config["conf"])} for config in configs]
     different = differing_keys(configs)
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
     columns = {key: _values([_get(config, key) for config in configs]) for key in keys}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -13,9 +12,10 @@ from typing import Any
 import numpy as np
 from scipy.special import stdtrit
 
+from kuiper.analysis.cells import cells
+from kuiper.analysis.groups import by_configuration, distinctions
 from kuiper.analysis.labels import labels
 from kuiper.analysis.runs import Run, X, load_runs
-from kuiper.compat.keys import comparable
 from kuiper.compat.names import keeps_old_names
 from kuiper.errors import UsageError
 from kuiper.score import Score
@@ -119,12 +119,19 @@ def load_curves(
 
 def average(loaded: Sequence[Run]) -> list[Curve]:
     """Group runs whose resolved configurations differ in the seed only, and average each group."""
-    curves = [_curve(runs) for runs in _by_configuration(loaded)]
-    if any(len(curve.runs) > 1 for curve in curves):
+    groups = by_configuration(loaded)
+    curves = [mean_curve(group) for group in groups]
+    if any(len(group) > 1 for group in groups):
         for curve in curves:
             curve.config["conf"].pop("seed", None)
     names = labels([curve.config for curve in curves])
-    return [replace(curve, label=name) for curve, name in zip(curves, names, strict=True)]
+    settings = [tuple(cell.items()) for cell in cells([curve.config for curve in curves])]
+    more = distinctions(groups, settings)
+    shown = [axis for axis in ("hosts", "code", "variant") if axis != "variant" or len(set(names)) < len(names)]
+    return [
+        replace(curve, label=", ".join([name, *(f"{axis}={axes[axis]}" for axis in shown if axis in axes)]))
+        for curve, name, axes in zip(curves, names, more, strict=True)
+    ]
 
 
 def shared_score(curves: Sequence[Curve]) -> Score:
@@ -161,39 +168,20 @@ def seed_of(run: Run) -> int | None:
     return run.config["conf"].get("seed")
 
 
-def _by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
-    groups: list[tuple[str, list[Run]]] = []
-    for run in runs:
-        key = json.dumps(_seedless(run.config), sort_keys=True, default=str)
-        for other, group in groups:
-            if other == key and seed_of(run) not in map(seed_of, group):
-                group.append(run)
-                break
-        else:
-            groups.append((key, [run]))
-    return [group for _, group in groups]
-
-
-def _seedless(config: dict[str, Any]) -> dict[str, Any]:
-    """Return the configuration without seed and names: equal for runs that differ only in their seed."""
-    job = {key: value for key, value in config["job"].items() if key not in ("job_name", "run_id", "series", "cell")}
-    conf = {key: value for key, value in comparable(config["conf"]).items() if key != "seed"}
-    return {**config, "job": job, "conf": conf}
-
-
-def _curve(group: Sequence[Run]) -> Curve:
+def mean_curve(group: Sequence[Run], left_out: Sequence[Run] = ()) -> Curve:
+    """Average the runs of one configuration that have come farthest. The others are added to `left_out`."""
     last = max(run.rounds[-1] for run in group)
     runs = tuple(run for run in group if run.rounds[-1] == last)
     rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
     values = np.array([_at(rounds, run, run.values) for run in runs])
     config = copy.deepcopy(runs[0].config)
-    if len(group) > 1:
+    if len(group) + len(left_out) > 1:
         job = config["job"]
         job["job_name"] = str(job["job_name"]).partition("/")[0]  # of a cell, its study
     return Curve(
         label="",
         runs=runs,
-        left_out=tuple(run for run in group if run.rounds[-1] != last),
+        left_out=(*left_out, *(run for run in group if run.rounds[-1] != last)),
         config=config,
         rounds=rounds,
         clock=_mean([_at(rounds, run, run.clock) for run in runs]),

@@ -126,6 +126,11 @@ def _outcomes(runs: Runs, score: Score) -> Iterable[tuple[Cell, Any, float | str
         yield runs.cell(run), seed_of(run), _outcome(run, row.get(score.name))
 
 
+def is_counted(run: Run) -> bool:
+    """Return True if the last score of a run enters the means of tables."""
+    return bool(run.values) and not isinstance(_outcome(run, run.values[-1]), str)
+
+
 def _outcome(run: Run, value: Any) -> float | str:
     if run.state in _GOING_ON:
         return MISSING

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kuiper.analysis.curves import Curve
+from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import differing_keys, is_other_data, show
 from kuiper.analysis.panels import marks_note, start_note
 
@@ -76,7 +77,7 @@ def cautions(curves: Sequence[Curve]) -> list[str]:
         said.append(f"{' and '.join(f'{unit}s' for unit in units)} share an axis: a round has many local steps")
     if len({curve.virtual for curve in curves}) > 1:
         said.append("some clocks are virtual and others wall clocks: their times do not compare")
-    return said
+    return said + code_notes(run for curve in curves for run in curve.runs)
 
 
 def _differing_data(different: set[str]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kuiper.compat.keys import comparable
+from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
@@ -65,7 +65,7 @@ def show(value: Any) -> str:
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on."""
-    conf = comparable(config["conf"])
+    conf = effective(config["conf"])
     if (metrics := conf["metrics"]) and "_name_" not in metrics:  # else it is a group of the user's
         conf["metrics"] = {"_name_": "+".join(metrics)} | {
             name if key == "_target_" else f"{name}.{key}": value

@@ -7,8 +7,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
 
-from kuiper.analysis.cells import cells
+from kuiper.analysis.cells import SEED, cells
 from kuiper.analysis.environments import environment_notes
+from kuiper.analysis.groups import by_configuration, code_notes, distinctions
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json
 from kuiper.errors import RecordError, UsageError
@@ -214,13 +215,27 @@ def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({}
     """
     notes = environment_notes([read_json(run.folder / "environment.json") for run in runs])
     notes += privacy_notes([(run.config["conf"], run.evaluations) for run in runs])
+    notes += code_notes(runs)
     recorded = _recorded(runs, study)
-    if not recorded:
-        return Runs(runs, cells([run.config for run in runs]), notes=notes)
+    if not (recorded and study):  # else the submit has checked that each run is what its cell says
+        if not recorded or _told_apart(runs, recorded) != recorded:
+            recorded = _told_apart(runs, cells([run.config for run in runs]))
+        return Runs(runs, recorded, notes=notes)
     there = {tuple(cell.values()) for cell in recorded}
     named = [_parsed(name, study) for name in study.get("cells", ())]
     gaps = [cell for cell in named if cell and tuple(cell.values()) not in there]
     return Runs(runs, recorded, study.get("tune"), gaps, notes, study.get("axes"))
+
+
+def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
+    """Add axes until the runs that are equal on all axes but the seed are different seeds of one configuration."""
+    alike: dict[tuple[str, ...], list[Run]] = {}
+    for run, cell in zip(runs, given, strict=True):
+        alike.setdefault(tuple(value for axis, value in cell.items() if axis != SEED), []).append(run)
+    named = [(name, group) for name, some in alike.items() for group in by_configuration(some)]
+    found = distinctions([group for _, group in named], [name for name, _ in named])
+    more = {run.folder: axes for (_, group), axes in zip(named, found, strict=True) for run in group}
+    return [{**cell, **more[run.folder]} for run, cell in zip(runs, given, strict=True)]
 
 
 def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:

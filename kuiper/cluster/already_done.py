@@ -6,7 +6,6 @@ earlier one used are still the same, whatever their names are and however they w
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -21,21 +20,15 @@ from kuiper.cluster.resume import config_of
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.staging.own_modules import GROUPS
 from kuiper.cluster.staging.prepared_hosts import snapshot_of
-from kuiper.cluster.staging.snapshot import SPEC
-from kuiper.compat.keys import comparable
+from kuiper.cluster.used_code import used_by
 from kuiper.errors import KuiperError
 from kuiper.identity.code_digest import changes
+from kuiper.identity.configuration import configuration_key, effective
 from kuiper.identity.environment import drift, environment
-from kuiper.spec.weights import FOLDER as WEIGHTS
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
-
-
-NO_CODE = (*(f"kuiper/{room}/" for room in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
-"""Folders of code that decides nothing about what a run computes, and weights, which its configuration names."""
 
 
 SHOWN = 3
@@ -131,15 +124,15 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
 
 
 def _hashes_today(runs: Sequence[Job], jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> dict[str, str]:
-    """Match runs of earlier releases, whose hashes lack newer keys, with jobs; return the job's hash by run id."""
+    """Match runs that have a job's configuration and seed under another hash; return the job's hash by run id."""
     hashes = {spec_hash(one, config) for one, config in jobs}
-    wanted = {json.dumps(comparable(config["conf"]), sort_keys=True): (one, config) for one, config in jobs}
+    wanted = {(configuration_key(config), config["conf"]["seed"]): (one, config) for one, config in jobs}
     found = {}
     for run in (run for run in runs if run.spec_hash not in hashes):
         with suppress(KuiperError, KeyError, TypeError):  # it has other settings, or its config.yaml is damaged
-            conf = config_of(run)["conf"]
-            one, config = wanted[json.dumps(comparable(conf), sort_keys=True)]
-            if spec_hash(one, {**config, "conf": conf}) == run.spec_hash:
+            stored = config_of(run)
+            one, config = wanted[configuration_key(stored), stored["conf"]["seed"]]
+            if spec_hash(one, {**config, "conf": stored["conf"]}) == run.spec_hash:  # the same setup and requirements
                 found[run.run_id] = spec_hash(one, config)
     return found
 
@@ -165,22 +158,13 @@ def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:
     old = read_json(job.paths.code)
     if not old:
         return {}
-    used = (read_json(job.paths.process(job.processes[0].name).used) or {}).get("files")
-    return {name: how for name, how in changes(old, now).items() if _counts(name, used)}
-
-
-def _counts(name: str, imported: Sequence[str] | None) -> bool:
-    """Tell if a run may have used a file: a module that it imported, or another file that the user's modules read."""
-    if not imported:
-        return not name.startswith(NO_CODE)
-    if name.endswith(".py") or name.startswith(("kuiper/", f"{WEIGHTS}/", f"{SPEC}/{GROUPS}/")):
-        return name in imported
-    return not all(module.startswith("kuiper/") for module in imported)
+    used = used_by(job.run_dir)
+    return {name: how for name, how in changes(old, now).items() if used(name)}
 
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     """Return the keys of job_conf that differ between two resolved configurations; "hosts" where only these do."""
-    before, after = comparable(old.get("conf", {})), comparable(new["conf"])
+    before, after = effective(old.get("conf", {})), effective(new["conf"])
     keys = []
     for key in dict.fromkeys([*before, *after]):
         one, other = before.get(key), after.get(key)

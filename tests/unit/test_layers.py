@@ -66,7 +66,7 @@ LAYERS: dict[str, str] = {
     # the control plane
     "cluster.remote": "",  # it runs on hosts that have no kuiper
     "cluster": "errors files roles identity registry spec config",
-    "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
+    "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.used_code cluster.watch",  # names of jobs lead to their runs
     "analysis.saved_model": "errors models.pretrained models.state_file learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
     # both planes in one process; it imports torch only when a job runs

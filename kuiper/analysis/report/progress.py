@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from kuiper.analysis.curves import Curve, average
+from kuiper.analysis.curves import Curve, average, mean_curve
+from kuiper.analysis.entries import is_counted
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.report.document import Grid, Picture
@@ -108,14 +109,21 @@ def _draw(panels: Sequence[Panel], names: Sequence[str], width: Width) -> Figure
 
 def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
     """Return the curves of each column, in the order of the rows."""
-    order = {name: index for index, name in enumerate(layout.row_values(runs))}
     facets = []
     for column in runs.axes[layout.columns] if layout.columns else [""]:
-        some = [run for run in runs if not column or runs.axis(run, layout.columns) == column]
-        curves = {layout.row_of(runs, curve.runs[0]): _thinned(curve) for curve in average(some)} if some else {}
-        if curves:
-            facets.append(_Facet(column, dict(sorted(curves.items(), key=lambda item: order[item[0]]))))
+        rows: dict[str, list[Run]] = {name: [] for name in layout.row_values(runs)}
+        for run in runs:
+            if not column or runs.axis(run, layout.columns) == column:
+                rows[layout.row_of(runs, run)].append(run)
+        if curves := {name: _thinned(curve) for name, group in rows.items() if (curve := _line(group))}:
+            facets.append(_Facet(column, curves))
     return facets
+
+
+def _line(group: Sequence[Run]) -> Curve | None:
+    """Return the curve of the runs that one entry of a table counts. Without any, failed runs are drawn and marked."""
+    drawn = [run for run in group if is_counted(run)] or list(group)
+    return mean_curve(drawn, [run for run in group if run not in drawn]) if drawn else None
 
 
 def _thinned(curve: Curve) -> Curve:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import show
 from kuiper.analysis.overview import settings
 from kuiper.analysis.report.document import Grid, Listing
@@ -69,15 +70,7 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
 
 def _used_other_code(runs: Runs) -> bool:
     """Return True if a file of code that several runs used was not the same for all, or where that is not known."""
-    contents: dict[str, str] = {}
-    for run in runs:
-        files = read_json(run.folder / "code.json").get("files")
-        if files is None:
-            return True
-        used = [name for path in run.folder.glob("*/code.json") for name in read_json(path).get("files", ())]
-        if any(contents.setdefault(name, files.get(name)) != files.get(name) for name in used or files):
-            return True  # a run that has not ended may use every file
-    return False
+    return bool(code_notes(runs)) or not all("files" in read_json(run.folder / "code.json") for run in runs)
 
 
 def _described(read: Mapping[str, Any], job: Mapping[str, Any]) -> tuple[str, ...]:

@@ -1,0 +1,92 @@
+"""Groups of runs that are seeds of one configuration, and names for groups whose settings look alike."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from itertools import combinations
+
+from kuiper.analysis.runs import Run, read_json
+from kuiper.cluster.used_code import used_by
+from kuiper.identity.configuration import configuration_key, placement
+
+MOST_FILES = 3  # that a note names
+
+
+class _Identity:
+    """Everything that decides which runs are averaged with one run."""
+
+    def __init__(self, run: Run) -> None:
+        job = read_json(run.folder / "job.json")
+        self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
+        self.code, self.study = _used_code(run), job.get("series")
+        cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
+        self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
+
+    def is_other_seed(self, other: _Identity) -> bool:
+        """Return True if both runs belong in one mean."""
+        if self.seed == other.seed:
+            return False
+        if self.submitted_as and self.submitted_as == other.submitted_as:  # settings may refer to ${seed}
+            return True
+        of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
+        return self.key == other.key and bool(of_one_study or not _changed([self.code, other.code]))
+
+
+def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
+    """Group the runs that have the same configuration and used the same code. A repeated seed begins another group."""
+    known = [_Identity(run) for run in runs]
+    groups: list[list[int]] = []
+    for index in range(len(runs)):
+        own = known[index]
+        fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
+        if fitting:
+            min(fitting, key=lambda group: len(_changed([own.code, known[group[0]].code]))).append(index)
+        else:
+            groups.append([index])
+    return [[runs[index] for index in sorted(group)] for group in sorted(groups, key=min)]
+
+
+def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> list[dict[str, str]]:
+    """Return more axes that tell groups with equal names apart: `hosts`, `code`, and last a number, `variant`."""
+    found: list[dict[str, str]] = [{} for _ in groups]
+
+    def alike() -> Iterable[tuple[Sequence[Run], Sequence[Run]]]:
+        pairs = combinations(range(len(groups)), 2)
+        return ((groups[a], groups[b]) for a, b in pairs if names[a] == names[b] and found[a] == found[b])
+
+    if any(_hosts(one[0]) != _hosts(other[0]) for one, other in alike()):
+        found = [{**axes, "hosts": _hosts(group[0])} for axes, group in zip(found, groups, strict=True)]
+    if any(_changed(map(_used_code, [*one, *other])) for one, other in alike()):
+        digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
+        found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]
+    if any(alike()):
+        seen: Counter[Hashable] = Counter()
+        for name, axes in zip(names, found, strict=True):
+            seen[key := (name, *axes.values())] += 1
+            axes["variant"] = str(seen[key])
+    return found
+
+
+def code_notes(runs: Iterable[Run]) -> list[str]:
+    """Return a sentence that names the files that several runs used with different contents, if there are any."""
+    files = sorted(_changed(map(_used_code, runs)), key=lambda name: (name.startswith("kuiper/"), name))
+    more = f" and {len(files) - MOST_FILES} more" if len(files) > MOST_FILES else ""
+    return [f"The runs used different code: {', '.join(files[:MOST_FILES])}{more}."] if files else []
+
+
+def _used_code(run: Run) -> dict[str, str]:
+    """Return the digest of each file that a run used; {} without a record of its code."""
+    used = used_by(run.folder)
+    return {name: digest for name, digest in read_json(run.folder / "code.json").get("files", {}).items() if used(name)}
+
+
+def _changed(codes: Iterable[Mapping[str, str]]) -> set[str]:
+    first: dict[str, str] = {}
+    return {name for code in codes for name, digest in code.items() if first.setdefault(name, digest) != digest}
+
+
+def _hosts(run: Run) -> str:
+    """Return the hosts of real processes with their number on each, such as `a+2×b`."""
+    counts = Counter(process["host"] for process in placement(run.config))
+    return "+".join(host if count == 1 else f"{count}×{host}" for host, count in counts.items()) or "any"
