@@ -31,8 +31,8 @@ class Curve:
     Attributes:
         label: what tells this configuration from the others that it was loaded with.
         runs: that the means are over, each with a seed of its own.
-        left_out: runs of the same configuration that have not come as far, so that a mean over them
-            would be over other seeds from one evaluation to the next.
+        left_out: runs of the same configuration that are degraded, or have not come as far, so that a mean over
+            them would be over other seeds from one evaluation to the next.
         config: what the runs share; without a seed where there are several.
         rounds: steps or rounds at which all of `runs` have a value.
         clock: seconds since the start, the mean over the runs at that step.
@@ -89,8 +89,12 @@ class Curve:
         if broken:
             some = f"{len(broken)} of {count} diverged, the first" if count > 1 else "diverged"
             said.append(f"{some} at {self.unit} {min(broken)}")
+        if degraded := sum(bool(run.degraded) for run in self.runs):
+            said.append("degraded" if count == 1 else f"{degraded} of {count} degraded")
         if self.left_out:
-            said.append(f"{count} of {count + len(self.left_out)} seeds")
+            excluded = sum(run._excluded for run in self.left_out)
+            without = f", without {excluded} degraded" if excluded else ""
+            said.append(f"{count} of {count + len(self.left_out)} seeds{without}")
         return tuple(said)
 
     @property
@@ -100,7 +104,10 @@ class Curve:
 
 
 def load_curves(
-    folders: Sequence[Path], states: Mapping[Path, str] | None = None, measure: str | None = None
+    folders: Sequence[Path],
+    states: Mapping[Path, str] | None = None,
+    measure: str | None = None,
+    include_degraded: bool = False,
 ) -> list[Curve]:
     """Load run directories, group those whose resolved configurations differ in the seed only, and average.
 
@@ -108,19 +115,22 @@ def load_curves(
 
     Args:
         states: as `load_runs` takes them.
-        measure: as `load_runs` takes it.
+        measure, include_degraded: as `load_runs` takes them.
 
     Raises:
         RecordError: there is no directory, one is no run, or one has no evaluation yet.
         UsageError: a run has no such number.
     """
-    return average(load_runs(folders, states, measure))
+    return average(load_runs(folders, states, measure, include_degraded=include_degraded))
 
 
 def average(loaded: Sequence[Run]) -> list[Curve]:
-    """Group runs whose resolved configurations differ in the seed only, and average each group."""
+    """Group runs whose resolved configurations differ in the seed only, and average each group.
+
+    Degraded runs are left out, unless they were loaded with `include_degraded` or a group has no others.
+    """
     groups = by_configuration(loaded)
-    curves = [mean_curve(group) for group in groups]
+    curves = [mean_curve(group, [run for run in group if not run._excluded] or group) for group in groups]
     if any(len(group) > 1 for group in groups):
         for curve in curves:
             curve.config["conf"].pop("seed", None)
@@ -168,20 +178,20 @@ def seed_of(run: Run) -> int | None:
     return run.config["conf"].get("seed")
 
 
-def mean_curve(group: Sequence[Run], left_out: Sequence[Run] = ()) -> Curve:
-    """Average the runs of one configuration that have come farthest. The others are added to `left_out`."""
-    last = max(run.rounds[-1] for run in group)
-    runs = tuple(run for run in group if run.rounds[-1] == last)
+def mean_curve(group: Sequence[Run], eligible: Sequence[Run]) -> Curve:
+    """Average those eligible runs of one configuration that have come farthest; all its others are left out."""
+    last = max(run.rounds[-1] for run in eligible)
+    runs = tuple(run for run in eligible if run.rounds[-1] == last)
     rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
     values = np.array([_at(rounds, run, run.values) for run in runs])
     config = copy.deepcopy(runs[0].config)
-    if len(group) + len(left_out) > 1:
+    if len(group) > 1:
         job = config["job"]
         job["job_name"] = str(job["job_name"]).partition("/")[0]  # of a cell, its study
     return Curve(
         label="",
         runs=runs,
-        left_out=(*left_out, *(run for run in group if run.rounds[-1] != last)),
+        left_out=tuple(run for run in group if run not in runs),
         config=config,
         rounds=rounds,
         clock=_mean([_at(rounds, run, run.clock) for run in runs]),

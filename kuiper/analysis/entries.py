@@ -20,8 +20,9 @@ from kuiper.errors import UsageError
 from kuiper.score import Score
 
 Key = TypeVar("Key", bound=Hashable)
-DIVERGED, FAILED, MISSING, UNMEASURED = REASONS = "diverged", "failed", "missing", "not evaluated"
+REASONS = "diverged", "failed", "degraded", "missing", "not evaluated"
 """Reasons why a run has no score; the first counts where a seed has several."""
+DIVERGED, FAILED, DEGRADED, MISSING, UNMEASURED = REASONS
 UNITS = {"clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
 _GOING_ON = ("PLANNED", "STAGED", "QUEUED", "STARTING", "RUNNING", "STOPPING")
@@ -41,6 +42,8 @@ class Entry:
         diverged: seeds whose run diverged.
         worst_of: values of the axis along which the worst was taken; empty without one.
         unmeasured: seeds whose run has no evaluation near the budget of the table.
+        degraded: seeds that are left out because their run lost nodes.
+        degraded_included: seeds of `values` whose run lost nodes.
     """
 
     mean: float | None
@@ -52,6 +55,8 @@ class Entry:
     diverged: int = 0
     worst_of: tuple[str, ...] = ()
     unmeasured: int = 0
+    degraded: int = 0
+    degraded_included: int = 0
 
     @property
     def count(self) -> int:
@@ -60,17 +65,20 @@ class Entry:
 
     @property
     def may_win(self) -> bool:
-        """True if there is a score, and no run failed or diverged."""
-        return bool(self.values) and not self.failed and not self.diverged
+        """True if there is a score that is not only of degraded runs, and no run failed or diverged."""
+        return self.count > self.degraded_included and not self.failed and not self.diverged
 
     @property
     def remark(self) -> str:
-        """Seeds without a score: `diverged`, `1 of 3 failed`; "" where all have one."""
-        counts = {DIVERGED: self.diverged, FAILED: self.failed, MISSING: self.missing, UNMEASURED: self.unmeasured}
-        total = self.count + sum(counts.values())
-        return ", ".join(
+        """Seeds without a score, or with a degraded one: `diverged`, `1 of 3 failed`; "" where all are complete."""
+        numbers = self.diverged, self.failed, self.degraded, self.missing, self.unmeasured
+        counts, total = dict(zip(REASONS, numbers, strict=True)), self.count + sum(numbers)
+        said = [
             reason if count == total else f"{count} of {total} {reason}" for reason, count in counts.items() if count
-        )
+        ]
+        if self.degraded_included:
+            said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
+        return ", ".join(said)
 
     def mean_text(self, score: Score) -> str:
         """Return the mean as text, with the seeds that it leaves out."""
@@ -115,7 +123,10 @@ def entries(runs: Runs, key_of: Callable[[Cell], Key], score: Score, worst_over:
                 f"add {different[0]} to its rows or columns, take the worst over it, or choose one of its values",
             )
         found.setdefault(key, {}).setdefault(seed, {})[along] = outcome
-    return {key: _entry(seeds, score) for key, seeds in found.items()}
+    made = {key: _entry(seeds, score) for key, seeds in found.items()}
+    for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in runs if run.degraded}:
+        made[key].degraded_included += seed in made[key].values
+    return made
 
 
 def _outcomes(runs: Runs, score: Score) -> Iterable[tuple[Cell, Any, float | str]]:
@@ -138,6 +149,8 @@ def _outcome(run: Run, value: Any) -> float | str:
         return DIVERGED
     if run.state not in ("SUCCEEDED", ""):
         return FAILED
+    if run._excluded:
+        return DEGRADED
     if not isinstance(value, int | float):
         return UNMEASURED if value == UNMEASURED else MISSING
     return float(value) if np.isfinite(value) else DIVERGED
@@ -159,8 +172,9 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, float | str]], score: Score) 
     half = float(half_width(np.array(list(values.values()))[:, None])[0]) if len(values) > 1 else None
     worst_of = tuple(along for along in every if along is not None)
     return Entry(
-        mean, half, values, False, reasons[MISSING], reasons[FAILED], reasons[DIVERGED], worst_of, reasons[UNMEASURED]
-    )
+        mean, half, values, False, reasons[MISSING], reasons[FAILED], reasons[DIVERGED], worst_of, reasons[UNMEASURED],
+        reasons[DEGRADED],
+    )  # fmt: skip
 
 
 def mark_best(column: Sequence[Entry], score: Score) -> None:

@@ -37,7 +37,7 @@ def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
     """Group the runs that have the same configuration and used the same code. A repeated seed begins another group."""
     known = [_Identity(run) for run in runs]
     groups: list[list[int]] = []
-    for index in range(len(runs)):
+    for index in sorted(range(len(runs)), key=lambda index: bool(runs[index].degraded)):  # a repetition takes its place
         own = known[index]
         fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
         if fitting:

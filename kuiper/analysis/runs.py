@@ -22,6 +22,7 @@ from kuiper.analysis.privacy import privacy_by_round
 from kuiper.compat import formats
 from kuiper.compat.names import keeps_old_names
 from kuiper.errors import RecordError, UsageError
+from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.yaml_text import parse
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
@@ -74,6 +75,7 @@ class Run:
         evaluations: all that training_perf has of each evaluation, scores under their names.
         next_clock, next_moved: `clock` and `moved` one step later; nan where that step is not on record.
         epsilons: privacy spent so far; empty where none is on record.
+        degraded: absences of nodes that the spec did not ask for; empty for a complete run.
     """
 
     label: str
@@ -98,6 +100,13 @@ class Run:
     next_clock: tuple[float, ...] = field(default=(), compare=False)
     next_moved: tuple[float, ...] = field(default=(), compare=False)
     epsilons: tuple[float, ...] = ()
+    degraded: tuple[Absence, ...] = ()
+    _included: bool = field(default=False, repr=False)
+
+    @property
+    def _excluded(self) -> bool:
+        """True if the run is left out of means because it is degraded."""
+        return bool(self.degraded) and not self._included
 
     def along(self, x: X) -> tuple[float, ...]:
         """Return the positions on a horizontal axis; empty where they are not on record."""
@@ -129,6 +138,7 @@ def load_runs(
     measure: str | None = None,
     without_evaluation: bool = False,
     lacking: dict[Path, UsageError] | None = None,
+    include_degraded: bool = False,
 ) -> list[Run]:
     """Load run directories, or files like training_perf alone, and label them by what differs.
 
@@ -137,6 +147,7 @@ def load_runs(
         without_evaluation: load runs that have no evaluation too; their sequences are empty.
         states: of runs, by their directory, as they were observed; of others, what their directory says.
         lacking: where to note runs that have no such number, which are left out then.
+        include_degraded: let degraded runs count in means.
 
     Raises:
         RecordError: there is no directory, one is no run, or one has no evaluation yet.
@@ -155,7 +166,7 @@ def load_runs(
     if not runs and lacking:
         raise next(iter(lacking.values()))
     names = labels([run.config for run in runs])
-    return [replace(run, label=name) for run, name in zip(runs, names, strict=True)]
+    return [replace(run, label=name, _included=include_degraded) for run, name in zip(runs, names, strict=True)]
 
 
 def _load(folder: Path, state: str | None, measure: str | None, without_evaluation: bool) -> Run:
@@ -171,7 +182,8 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
         conf.get("clock", "auto") == "auto" and config["job"].get("mode") == "simulate"
     )
     state = _state(folder) if state is None else state
-    return _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
+    run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
+    return replace(run, degraded=tuple(absences_in(folder)))
 
 
 def _load_file(path: Path, measure: str | None) -> Run:
@@ -186,7 +198,9 @@ def _load_file(path: Path, measure: str | None) -> Run:
     job = {"job_name": perf.get("job_name") or str(path), "run_id": perf.get("run_id", ""), "task": perf.get("task")}
     diverged = perf.get("diverged") if isinstance(perf.get("diverged"), int) else _diverged((), evaluations)
     config = {"job": job, "conf": conf}
-    return _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
+    run = _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
+    beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key
+    return replace(run, degraded=tuple(beside or perf.get("degraded", ())))
 
 
 def _run(

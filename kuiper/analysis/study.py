@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
@@ -78,7 +80,8 @@ class Runs(Sequence[Run]):
 
     def __repr__(self) -> str:
         axes = ", ".join(f"{name}: {' '.join(values)}" for name, values in self.axes.items())
-        return f"<{len(self)} run{'' if len(self) == 1 else 's'}{'; ' if axes else ''}{axes}>"
+        degraded = f", {count} degraded" if (count := sum(bool(run.degraded) for run in self)) else ""
+        return f"<{len(self)} run{'' if len(self) == 1 else 's'}{degraded}{'; ' if axes else ''}{axes}>"
 
     @property
     def score(self) -> Score:
@@ -153,7 +156,7 @@ class Runs(Sequence[Run]):
         """Return a row for each run.
 
         Columns: one for each axis, job_name, run_id, run_dir, state, diverged (the step, None where it did not),
-        steps; of the last evaluation every score by its name (top_1, loss, validation_top_1, ...), clock, wall
+        degraded (True or False), steps; of the last evaluation every score by its name (top_1, loss, validation_top_1, ...), clock, wall
         (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of another column, such
         as `loss`, is called `job_conf.loss`.
         """
@@ -174,12 +177,13 @@ class Runs(Sequence[Run]):
         return {f"job_conf.{name}" if name in row else name: self.cell(run).get(name) for name in self.axes} | row
 
 
-def load(*names_or_paths: str | Path) -> Runs:
+def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
     """Load the newest runs of jobs and studies, or what paths lead to.
 
     Args:
         names_or_paths: names of jobs or studies, run ids, run directories, or files like training_perf, also of Oort
             and FedScale.
+        include_degraded: let runs that lost nodes count in the means of tables. They are loaded and marked either way.
 
     Returns:
         Runs; those without an evaluation too, such as ones that failed.
@@ -203,7 +207,8 @@ def load(*names_or_paths: str | Path) -> Runs:
         found |= {job.run_dir: state for job, state in zip(jobs, states, strict=True)}
         if len(names_or_paths) == 1:
             study = _study(str(key), jobs)
-    runs = load_runs(list(found), {path: state for path, state in found.items() if state}, without_evaluation=True)
+    known = {path: state for path, state in found.items() if state}
+    runs = load_runs(list(found), known, without_evaluation=True, include_degraded=include_degraded)
     return compared(runs, study)
 
 
@@ -220,18 +225,31 @@ def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({}
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
         if not recorded or _told_apart(runs, recorded) != recorded:
             recorded = _told_apart(runs, cells([run.config for run in runs]))
-        return Runs(runs, recorded, notes=notes)
+        return Runs(_including_single(runs, recorded), recorded, notes=notes)
     there = {tuple(cell.values()) for cell in recorded}
     named = [_parsed(name, study) for name in study.get("cells", ())]
     gaps = [cell for cell in named if cell and tuple(cell.values()) not in there]
-    return Runs(runs, recorded, study.get("tune"), gaps, notes, study.get("axes"))
+    return Runs(
+        _including_single(runs, [*recorded, *gaps]), recorded, study.get("tune"), gaps, notes, study.get("axes")
+    )
+
+
+def _seedless(cell: Cell) -> tuple[str, ...]:
+    return tuple(value for axis, value in cell.items() if axis != SEED)
+
+
+def _including_single(runs: Sequence[Run], every: Sequence[Cell]) -> list[Run]:
+    """Show the score of a degraded run that is the only one of its configuration. `every` begins with their cells."""
+    seeds = Counter(map(_seedless, every))
+    single = [seeds[_seedless(cell)] == 1 for cell in every]
+    return [replace(run, _included=True) if run.degraded and single[at] else run for at, run in enumerate(runs)]
 
 
 def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
     """Add axes until the runs that are equal on all axes but the seed are different seeds of one configuration."""
     alike: dict[tuple[str, ...], list[Run]] = {}
     for run, cell in zip(runs, given, strict=True):
-        alike.setdefault(tuple(value for axis, value in cell.items() if axis != SEED), []).append(run)
+        alike.setdefault(_seedless(cell), []).append(run)
     named = [(name, group) for name, some in alike.items() for group in by_configuration(some)]
     found = distinctions([group for _, group in named], [name for name, _ in named])
     more = {run.folder: axes for (_, group), axes in zip(named, found, strict=True) for run in group}
@@ -302,7 +320,8 @@ def _summary(run: Run) -> dict[str, Any]:
     job, last = run.config["job"], run.evaluations[-1] if run.evaluations else {}
     return {
         "job_name": job["job_name"], "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
-        "diverged": run.diverged, "steps": last.get("round"), **_scores(last),
+        "diverged": run.diverged, "degraded": bool(run.degraded),
+        "steps": last.get("round"), **_scores(last),
         f"best_{run.score.name}": run.score.best(run.values[index] for index in run.before_divergence),
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
     }  # fmt: skip

@@ -28,9 +28,10 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
         the leading score under its name, such as top_1 (the last), best_top_1 (of each run), score (name, label,
         unit and direction of it), clock (of the last evaluation,
         seconds), bytes (moved by the algorithm); rounds (the last); target, reached (how many
-        runs did, those left out included), time_to_target (seconds; None unless all did);
+        runs did, those that are behind included), time_to_target (seconds; None unless all did);
         states and diverged (the step or round, None
-        where it did not), of each run; curve, with lists rounds, clock, the score and its `_ci`. `..._ci` is the
+        where it did not), of each run; degraded (absences by run directory);
+        curve, with lists rounds, clock, the score and its `_ci`. `..._ci` is the
         half-width of a mean's 95 % confidence interval, None for a single run. What a run scored once it had
         diverged is never its best, and reaches no target. What is not finite is None.
     """
@@ -53,7 +54,8 @@ def near(score: Score, best: float) -> float:
 def _row(curve: Curve, target: float) -> dict[str, Any]:
     score = curve.score
     best = [score.best(run.values[index] for index in run.before_divergence) for run in curve.runs]
-    times = [time_to_accuracy(run, target) for run in (*curve.runs, *curve.left_out)]
+    behind = [run for run in curve.left_out if not run._excluded]
+    times = [time_to_accuracy(run, target) for run in (*curve.runs, *behind)]
     reached = [time for time in times if time is not None]
     all_there = len(reached) == len(times)
     row = {
@@ -74,6 +76,7 @@ def _row(curve: Curve, target: float) -> dict[str, Any]:
         **_mean("time_to_target", reached if all_there else []),
         "states": [run.state for run in curve.runs],
         "diverged": [run.diverged for run in curve.runs],
+        "degraded": {str(run.folder): list(run.degraded) for run in (*curve.runs, *curve.left_out) if run.degraded},
         "curve": {
             "rounds": list(curve.rounds),
             "clock": list(curve.clock),

@@ -79,6 +79,7 @@ class Table:
                 self.rows: row, **({self.columns: column} if self.columns else {}), "score": self.value,
                 "mean": entry.mean, "half_width": entry.half_width, "seeds": entry.count, "best": entry.best,
                 "missing": entry.missing, "failed": entry.failed, "diverged": entry.diverged,
+                "degraded": entry.degraded, "degraded_included": entry.degraded_included,
             }
             for row in self.row_values for column in self.column_values
             if (entry := self.cells.get((row, column)))
@@ -151,6 +152,8 @@ def table(
     row_values = _ordered(runs, rows, {row for row, _ in found})
     column_values = _ordered(runs, columns, {column for _, column in found})
     notes = list(runs.notes)
+    if any(entry.degraded for entry in found.values()):
+        notes.append("Degraded runs lost nodes and are left out of the means.")
     made = Table(rows, columns, row_values, column_values, score.name, score, found, notes, worst_over)
     for column in made.column_values:
         there = {row: found[row, column] for row in made.row_values if (row, column) in found}

@@ -93,14 +93,15 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     return Runs(left, cells, None, gaps, [*runs.notes, _note(over, by)], runs.axes), list(choices.values())
 
 
-def load_chosen(names: Sequence[str]) -> Runs:
+def load_chosen(names: Sequence[str], include_degraded: bool = False) -> Runs:
     """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods."""
     if len(names) == 1:
-        return load(*names)
-    parts = [choose(load(name))[0] for name in names]
+        return load(*names, include_degraded=include_degraded)
+    parts = [choose(load(name, include_degraded=include_degraded))[0] for name in names]
     runs = list({run.folder: run for part in parts for run in part}.values())
     found = compared([
-        replace(run, label=label) for run, label in zip(runs, labels([run.config for run in runs]), strict=True)
+        replace(run, label=label, _included=include_degraded)
+        for run, label in zip(runs, labels([run.config for run in runs]), strict=True)
     ])  # fmt: skip
     notes = dict.fromkeys(note for part in parts for note in part.notes if note not in found.notes)
     return found.having(found, notes=list(notes))

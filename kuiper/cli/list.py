@@ -13,8 +13,8 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
         COLOURS,
         age,
         console,
-        divergence_text,
         job_json,
+        marks_text,
         mode,
         note,
         print_json,
@@ -47,9 +47,9 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
     for job, status in zip(seen, statuses, strict=True):
         state = Text(status.state.value, COLOURS.get(status.state.value, ""))
         score = score_text(status.evaluation or {})
-        if status.diverged is not None:
+        if marks_text(status):
             from kuiper.cluster.run_config import unit_of
 
-            score = ", ".join(filter(None, [score, divergence_text(status.diverged, unit_of(job))]))
+            score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
         table.add_row(job.job_name, job.run_id, state, age(job.created), mode(job), score)
     console().print(table)

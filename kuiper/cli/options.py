@@ -57,6 +57,9 @@ Workers = Annotated[
 ]
 Simulate = Annotated[bool, typer.Option("--simulate", help="Simulate the job in one process, on a virtual clock.")]
 Follow = Annotated[bool, typer.Option("--follow", "-f", help="Show the progress until the job ends.")]
+IncludeDegraded = Annotated[
+    bool, typer.Option("--include-degraded", help="Let runs that lost nodes count in the means.")
+]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON and nothing else on standard output.")]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result.")]
 QuietRun = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the run id and the result.")]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from kuiper.cli.options import AsJson, JobKeys, Quiet, Verbose
+from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, UsageError
 from kuiper.score import Score
 
@@ -58,14 +58,16 @@ def plot(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    include_degraded: IncludeDegraded = False,
 ) -> None:
     """Plot learning curves and print a table of results.
 
     The plot shows the task's primary metric, such as test accuracy or perplexity. Jobs that differ only in their seed
     share one curve: their mean, with its 95% confidence interval.
 
-    Unfinished, stopped, failed and diverged jobs are marked. A job without an evaluation is omitted, and the exit code
-    is then 104. JOB can also be the path of a training_perf file, including one written by Oort or FedScale.
+    Unfinished, stopped, failed, diverged and degraded jobs are marked, and degraded seeds are left out of means. A job
+    without an evaluation is omitted, and the exit code is then 104. JOB can also be the path of a training_perf file,
+    including one written by Oort or FedScale.
     """
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.grid import Panel
@@ -77,6 +79,7 @@ def plot(
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.watch import observe
     from kuiper.display.output import fail, note, print_json
+    from kuiper.files.degraded import degraded_text
 
     if output is not None:
         check_output(output)
@@ -91,7 +94,10 @@ def plot(
     states = {run_dir: seen[run_dir].state.value for run_dir in run_dirs}
     measures: list[str | None] = [*y] if y else [None]
     lacking: dict[Path, UsageError] = {}
-    loaded = [load_runs([*run_dirs, *files], states, name, lacking=lacking) for name in measures]
+    loaded = [
+        load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded)
+        for name in measures
+    ]
     numbers = [average([run for run in runs if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
         raise next(iter(lacking.values()))
@@ -106,10 +112,16 @@ def plot(
         plot_curves(curves, output, axis, width and Width(width))
     else:
         plot_panels([Panel(each, axis or X.ROUND) for each in numbers], output, width and Width(width))
-    for row in rows:
-        for folder in row["left_out"]:
-            state = seen[Path(folder)].state.value
-            note(f"{folder} ({state}) is behind the other seeds of {row['label']}: left out")
+    for curve in curves:
+        for run in (*curve.runs, *curve.left_out):
+            if run.degraded:
+                left_out = (
+                    "; left out, unless you pass --include-degraded" if run._excluded and run in curve.left_out else ""
+                )
+                note(f"{run.folder} is {degraded_text(run.degraded, run.unit)}{left_out}")
+            if run in curve.left_out and not run._excluded:
+                state = f" ({run.state})" if run.state else ""
+                note(f"{run.folder}{state} is behind the other seeds of {curve.label}: left out")
     warned = cautions(curves)
     for caution in warned:
         note(f"note: {caution}")
@@ -227,11 +239,12 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
         table.add_column(column, overflow="fold")
     for row in rows:
         count, all_seeds = len(row["seeds"]), len(row["seeds"]) + len(row["left_out"])
+        excluded = len(row.get("degraded", {}).keys() & set(row["left_out"]))
         unit = "s simulated" if row["virtual"] else "s"
         cells = [
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             *(_with_interval(row, name, score.form, score.unit) for name in (score.name, f"best_{score.name}")),
-            _with_interval(row, "time_to_target", ".3g", unit) or _reached(row['reached'], all_seeds),
+            _with_interval(row, "time_to_target", ".3g", unit) or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])
     console().print(table)
@@ -251,6 +264,11 @@ def _state(row: Mapping[str, Any]) -> str:
             f"diverged at {row['unit']} {broken[0]}"
             if count == 1
             else f"{len(broken)} of {count} diverged, the first at {row['unit']} {min(broken)}"
+        )
+    if degraded := row.get("degraded"):
+        left_out = len(degraded.keys() & set(row["left_out"]))
+        said.append(
+            f"{left_out} degraded left out" if left_out else "degraded" if count == 1 else f"{len(degraded)} degraded"
         )
     return ", ".join(said)
 

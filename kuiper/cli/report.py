@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from kuiper.cli.options import AsJson, JobKeys, Quiet, Verbose
+from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.errors import UsageError
 
 MOST_NAMES = 3  # of jobs in a title
@@ -49,6 +49,7 @@ def report(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    include_degraded: IncludeDegraded = False,
 ) -> None:
     """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
@@ -69,7 +70,7 @@ def report(
     output = output or Path(f"report{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
-    runs = load_chosen(jobs)
+    runs = load_chosen(jobs, include_degraded)
     if form in ("csv", "parquet"):
         write_data(runs, output, form, rows, columns, value)
         files = [output]
@@ -80,9 +81,9 @@ def report(
         content = compose(runs, _title(jobs), rows, columns, value, goal, commands)
         files = write(content, output, form, figures)
     if as_json:
-        print_json(
-            {"output": str(output.absolute()), "files": [str(file.absolute()) for file in files], "runs": len(runs)}
-        )
+        written = {"output": str(output.absolute()), "files": [str(file.absolute()) for file in files]}
+        degraded = {str(run.folder): list(run.degraded) for run in runs if run.degraded}
+        print_json({**written, "runs": len(runs), **({"degraded": degraded} if degraded else {})})
     elif not quiet:
         print(output)
 

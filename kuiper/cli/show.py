@@ -9,6 +9,7 @@ import typer
 
 from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose, job_names
 from kuiper.display.called import as_called
+from kuiper.files.degraded import degraded_text
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
@@ -87,6 +88,7 @@ def _status(status: JobStatus) -> dict[str, Any]:
         "evaluation": status.evaluation,
         "seconds": seconds,
         "diverged": status.diverged,
+        "degraded": status.degraded,
     }
 
 
@@ -101,6 +103,8 @@ def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
         yield f"\n{part}"
         values = {**(run[part] or {})}
         values |= values.pop("non_finite", {})
+        if part == "result":
+            values["degraded"] = degraded_text(values["degraded"]).removeprefix("degraded: ")
         known = {key: value for key, value in values.items() if value is not None and value != ""}
         width = max(map(len, known), default=0)
         yield from (f"  {key:<{width}}  {_text(value)}" for key, value in known.items())

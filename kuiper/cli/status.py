@@ -94,13 +94,13 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from kuiper.cluster.runs.states import State
     from kuiper.display.called import as_called
     from kuiper.display.fitted_table import FittedTable
-    from kuiper.display.output import COLOURS, age, divergence_text, evaluation_text, mode, number, short
+    from kuiper.display.output import COLOURS, age, evaluation_text, marks_text, mode, number, short
 
     evaluation, queued, unit = seen.evaluation, seen.state is State.QUEUED, unit_of(job)
     first = next(iter(seen.processes), None)
     head = Text.assemble(
         (job.job_name, "bold"), f"  {job.run_id}  ", (seen.state.value, COLOURS.get(seen.state.value, "")),
-        f" {seen.reason}" if queued else "", (f"  {divergence_text(seen.diverged, unit)}".rstrip(), "yellow"),
+        f" {seen.reason}" if queued else "", (f"  {marks_text(seen, unit)}".rstrip(), "yellow"),
         f"  submitted {age(job.created)}, {mode(job)}\n{short(job.run_dir)}",
         f"\n{unit} {evaluation.get('step')}: {evaluation_text(evaluation, unit)}" if evaluation else "",
         f"\n{first.name}: {times_text(first.step_time, unit)}" if first and first.step_time else "",
@@ -116,7 +116,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
             process.non_finite.get("loss") or number(process.loss), number(process.heartbeat_age, "{:.0f}", " s ago"),
         )  # fmt: skip
     reasons = [f"{process.name}: {process.reason}" for process in seen.processes if process.reason]
-    if seen.stalled:
+    if seen.stalled or (first and first.starting and seen.reason):
         reasons = [seen.reason, *(reason for reason in reasons if reason not in seen.reason)]
     elif not any(process.reason and process.reason in seen.reason for process in seen.processes):
         reasons += [seen.reason] if seen.reason else []  # of the job alone: its submit gave up

@@ -111,6 +111,8 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
         diverged = "" if status.diverged is None else f"; it {divergence_text(status.diverged, unit_of(job))}"
         if not quiet or diverged:
             note(f"{job.job_name} has already succeeded as {job.run_id} in {short(job.run_dir)}{diverged}")
+    if degraded := sum(one.degraded for one in found):
+        note(f"degraded runs are not reused: {'one job runs' if degraded == 1 else f'{degraded} jobs run'} again")
     changed = sorted({name for one in found for name in one.files})
     if changed:
         files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"

@@ -55,6 +55,7 @@ class Finding:
         seconds: that the run took.
         inputs: data files that it read and that differ now: name -> how.
         superseded: a newer run has its name, for example one on data that has since been restored.
+        degraded: the run lost nodes or their state, so it is never reused.
     """
 
     spec: Spec
@@ -66,10 +67,13 @@ class Finding:
     seconds: float | None = None
     inputs: dict[str, str] = field(default_factory=dict)
     superseded: bool = False
+    degraded: bool = False
 
     @property
     def because(self) -> str:
         """Keys, files or versions that have changed, the first three of them."""
+        if self.degraded:
+            return "the earlier run is degraded"
         changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | self.files).items())]
         more = [f"{len(changed) - SHOWN} more"] if len(changed) > SHOWN else []
         if self.need is Need.DONE and self.environment:
@@ -87,6 +91,7 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
     everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test]
     seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
+    degraded = {job.run_id for job, status in seen if status.degraded}
     running = {job.spec_hash: job for job, status in seen if not status.state.final}
     names = {one.job_name for one, _ in jobs}
     today = _hashes_today([job for job in succeeded if accept_code or job.job_name in names], jobs)
@@ -99,6 +104,8 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
     current = InputFiles(jobs[0][0], {process["host"] for _, config in jobs for process in config["processes"]})
 
     def compared(one: Spec, config: Mapping[str, Any], job: Job) -> Finding:
+        if job.run_id in degraded:
+            return Finding(one, Need.AGAIN, job, seconds=_seconds(job), degraded=True)
         files = {} if accept_code else changed_files(job, now)
         inputs = {name: how for name, how in current.changes(job, config).items() if how == CHANGED or not accept_code}
         if files or inputs:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from kuiper.cluster.hosts.connect import connect
@@ -15,7 +16,9 @@ from kuiper.cluster.runs.ledger import Job, follow_moves, save
 from kuiper.cluster.runs.locks import records_locked
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, job_status, process_status, stopped_together
 from kuiper.errors import HostError, KuiperError
+from kuiper.files.degraded import Absence, absences_in
 from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
 
 
 def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
@@ -69,17 +72,33 @@ def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) ->
     if any(process.alive and process.reached for process in processes):  # a node was silent, or a scheduler late
         job.final = None
     if job.final is not None:
+        if "degraded" not in job.final and len(job.processes) > 1 and job.paths.process("ps").metrics.exists():
+            job.final = {**job.final, "degraded": absences_in(job.run_dir)}  # of an earlier release
         return JobStatus(
             State(job.final["state"]), job.final["reason"], tuple(processes), job.final.get("evaluation"),
-            job.final.get("diverged"),
+            job.final.get("diverged"), job.final["degraded"] if "degraded" in job.final else _failed_processes(job),
         )  # fmt: skip
     submitting = is_alive(job.submitter)
     status = job_status(processes, submitting, job.failure)
     if status.state.final and status.reached and not status.alive and not submitting:
+        if len(job.processes) > 1 and job.processes[0].host == LOCAL and not status.degraded:
+            status = replace(status, degraded=absences_in(job.run_dir))  # earlier releases wrote no degraded.json
         job.final = {
             "state": status.state.value,
             "reason": status.reason,
             "evaluation": status.evaluation,
             "diverged": status.diverged,
+            "degraded": status.degraded,
         }
     return status
+
+
+def _failed_processes(job: Job) -> list[Absence]:
+    """Return the absences of a successful run of an earlier release whose record is on another host, without steps."""
+    succeeded = job.seen.get(job.processes[0].name) == State.SUCCEEDED
+    return [
+        {"rank": process.rank, "nodes": list(process.nodes), "reason": job.seen[process.name].lower()}
+        | dict.fromkeys(("missing_from", "back_at", "state_reset", "moved"))
+        for process in job.processes
+        if succeeded and job.seen.get(process.name) in (State.FAILED, State.LOST)
+    ]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kuiper.cluster.runs.ledger import Job, study_of
 from kuiper.display.called import as_called
-from kuiper.display.output import COLOURS, LINE_INTERVAL, divergence_text, number, score_text, span
+from kuiper.display.output import COLOURS, LINE_INTERVAL, marks_text, number, score_text, span
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
@@ -33,21 +33,23 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return one line: `robust-mnist: 200 jobs: 12 SUCCEEDED, 4 RUNNING, 184 QUEUED; about 12 min left`."""
     counts = Counter(status.state.value for status in statuses)
     said = ", ".join(f"{counts[state]} {state}" for state in reversed(URGENT) if counts[state])
+    if degraded := sum(bool(status.degraded) for status in statuses):
+        said += f" ({degraded} degraded)"
     left = _seconds_left(statuses)
     return f"{study_of(jobs)}: {len(jobs)} jobs: {said}" + (f"; about {span(left)} left" if left else "")
 
 
 def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
-    """Yield the headline of a study and a line for each job that failed or diverged; of other jobs, one for each."""
+    """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
     from kuiper.cluster.run_config import unit_of
 
     study = is_study(jobs)
     if study:
         yield headline(jobs, statuses)
     for job, status in zip(jobs, statuses, strict=True):
-        if not study or status.state.exit_code == FAILED or status.diverged is not None:
-            diverged = divergence_text(status.diverged, unit_of(job))
-            yield as_called(" ".join(filter(None, [job.job_name, job.run_id, status.state, diverged, status.reason])))
+        if not study or status.state.exit_code == FAILED or marks_text(status):
+            marks = marks_text(status, unit_of(job))
+            yield as_called(" ".join(filter(None, [job.job_name, job.run_id, status.state, marks, status.reason])))
 
 
 def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
@@ -81,12 +83,13 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], rows: int = ROWS) -
     for column in ("job", "run id", "state", unit, "score", ""):
         table.add_column(column, overflow="fold", no_wrap=column != "")
     each = list(zip(jobs, statuses, strict=True))
-    shown = sorted(each, key=lambda pair: URGENT.index(pair[1].state.value))[:rows] if len(each) > rows else each
+    by_urgency = sorted(each, key=lambda pair: (not pair[1].degraded, URGENT.index(pair[1].state.value)))
+    shown = by_urgency[:rows] if len(each) > rows else each
     for job, status in shown:
         step = next((process.step for process in status.processes), None)
         if step is None and status.evaluation:
             step = status.evaluation.get("step")
-        told = "; ".join(filter(None, [divergence_text(status.diverged, unit), as_called(status.reason)]))
+        told = "; ".join(filter(None, [marks_text(status, unit), as_called(status.reason)]))
         table.add_row(
             job.job_name.partition("/")[2] or job.job_name, job.run_id,
             Text(status.state.value, COLOURS.get(status.state.value, "")), number(step, "{}"),

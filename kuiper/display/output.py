@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kuiper.display.called import all_as_called, as_called
+from kuiper.files.degraded import degraded_text
 from kuiper.score import ATTACK_SUCCESS, Score
 from kuiper.score.names import label_of, name_fault
 
@@ -85,6 +86,7 @@ def job_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "exit_code": status.state.exit_code if status.state.final else None,
         "evaluation": status.evaluation,
         "diverged": status.diverged,
+        "degraded": status.degraded,
     }
 
 
@@ -136,6 +138,11 @@ def loss_text(line: Mapping[str, Any], pattern: str, name: str) -> str:
 def divergence_text(step: int | None, unit: str = "step") -> str:
     """Return "diverged at step 40" for a run that diverged, '' for any other."""
     return "" if step is None else f"diverged at {unit} {step}"
+
+
+def marks_text(status: JobStatus, unit: str = "step") -> str:
+    """Return where a run diverged and why it is degraded; '' for a run with a valid result."""
+    return "; ".join(filter(None, [divergence_text(status.diverged, unit), degraded_text(status.degraded, unit)]))
 
 
 def score_text(evaluation: Mapping[str, Any], before: str = "") -> str:

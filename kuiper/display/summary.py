@@ -10,7 +10,7 @@ from kuiper.cluster.runs.ledger import Job, study_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline
-from kuiper.display.output import divergence_text, evaluation_text, score_text, short
+from kuiper.display.output import evaluation_text, marks_text, score_text, short
 from kuiper.score import ATTACK_SUCCESS, Score
 
 REASON_LINES = 4
@@ -23,7 +23,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
     took = ""
     if status.processes and status.processes[0].ended and status.processes[0].started:
         took = f" in {status.processes[0].ended - status.processes[0].started:.1f} s"
-    yield f"{job.job_name}  {job.run_id}  {status.state}{took}  {divergence_text(status.diverged, unit)}".rstrip()
+    yield f"{job.job_name}  {job.run_id}  {status.state}{took}  {marks_text(status, unit)}".rstrip()
     reason = as_called(status.reason).splitlines()
     if len(reason) > REASON_LINES:
         reason = [*reason[: REASON_LINES - 2], "...", reason[-1]]
@@ -47,9 +47,9 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     yield headline(jobs, statuses)
     if len(jobs) > JOBS_LISTED:
         yield from _metric_range(statuses)
-        listed = [(job, status) for job, status in listed if status.state.exit_code or status.diverged is not None]
+        listed = [(job, status) for job, status in listed if status.state.exit_code or marks_text(status)]
     for job, status in listed[:JOBS_LISTED]:
-        result = [score_text(status.evaluation or {}), divergence_text(status.diverged, unit_of(job))]
+        result = [score_text(status.evaluation or {}), marks_text(status, unit_of(job))]
         reason = as_called(status.reason.partition("\n")[0])
         yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
     if len(listed) > JOBS_LISTED:
@@ -66,7 +66,7 @@ def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield one line with the lowest and highest final primary metric and attack success of the jobs that succeeded."""
     values: dict[Score, list[float]] = {}
     for status in statuses:
-        if status.state is State.SUCCEEDED and status.evaluation:
+        if status.state is State.SUCCEEDED and status.evaluation and not status.degraded:
             for score in (Score.of(status.evaluation), ATTACK_SUCCESS):
                 if (value := status.evaluation.get(score.name)) is not None:
                     values.setdefault(score, []).append(value)

@@ -11,6 +11,7 @@ from typing import Any
 
 from kuiper.compat import formats
 from kuiper.errors import RecordError
+from kuiper.files import degraded
 from kuiper.record.atomic import REMEDY
 from kuiper.record.plain import finite, plain
 
@@ -27,6 +28,7 @@ class MetricsLog:
 
     def __init__(self, path: Path) -> None:
         self.path = Path(path)
+        self._attendance_changed = False
         try:
             self._file = open(self.path, "ab+", buffering=0)  # noqa: SIM115 - until `close`
             self._drop_torn_line()
@@ -53,6 +55,8 @@ class MetricsLog:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))  # the error of the next write
         except OSError as error:
             raise RecordError(f"cannot write {self.path}: {error.strerror or error}", REMEDY) from error
+        if event in degraded.EVENTS:
+            self._attendance_changed = True
 
     def cut(self, step: int, keep_evaluation: bool = True) -> None:
         """Drop all that was recorded after `step`; at step 0 everything, for a run that begins again.

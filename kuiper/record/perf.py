@@ -41,6 +41,7 @@ class TrainingPerf:
         config: the resolved job_conf.
         diverged: the first step or round at which the run diverged; None while it has not.
         score: the score that leads, as `kuiper.score.Score.as_dict` has it.
+        degraded: absences of nodes, see `kuiper.files.degraded`; the key is left out without any.
     """
 
     data_set: str
@@ -54,6 +55,7 @@ class TrainingPerf:
     config: dict[str, Any] = field(default_factory=dict)
     diverged: int | None = None
     score: dict[str, Any] = field(default_factory=ACCURACY.as_dict)
+    degraded: list[dict[str, Any]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.perf: dict[int, dict[str, Any]] = {}
@@ -76,7 +78,9 @@ class TrainingPerf:
 
     def as_dict(self) -> dict[str, Any]:
         """The whole file as one dict of builtins."""
-        keys = {each.name: getattr(self, each.name) for each in fields(self)}
+        keys = {
+            each.name: getattr(self, each.name) for each in fields(self) if each.name != "degraded" or self.degraded
+        }
         return plain({**keys, "perf": self.perf, "format": FORMAT})
 
 

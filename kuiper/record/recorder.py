@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any, Self
 
 from kuiper.errors import JobFailed
+from kuiper.files import degraded
 from kuiper.files.phases import PHASES
+from kuiper.record.atomic import write_json
 from kuiper.record.divergence import REMEDY, Divergence
 from kuiper.record.log import bunyan_logger
-from kuiper.record.metrics import MetricsLog
+from kuiper.record.metrics import MetricsLog, read_metrics
 from kuiper.record.perf import TrainingPerf
 from kuiper.record.perf_file import PerfFile
 from kuiper.record.trackers import Trackers
@@ -149,7 +151,8 @@ class Recorder:
         self._charge()
         diverges = self._diverges(step, values.get("loss"))
         before, self._cpu = self._cpu, time.process_time()
-        self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
+        with self._noting_absences():
+            self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
         self._trackers.start()
         for name, seconds in self._seconds.items():
             self._totals["phases"][name] += seconds
@@ -158,6 +161,21 @@ class Recorder:
             self._totals[name] += values.get(name, 0)
         if diverges:
             self._diverged(step, values.get("loss"))
+
+    @contextmanager
+    def _noting_absences(self) -> Iterator[None]:
+        """Update degraded.json and training_perf after a line, if other threads noted a loss or a return before it."""
+        if changed := self.metrics._attendance_changed:
+            self.metrics._attendance_changed = False
+        yield
+        if not changed:
+            return
+        found, path = degraded.absences(read_metrics(self.metrics.path)), self.metrics.path.with_name(degraded.FILE)
+        if found or path.exists():  # a resume may have undone a loss
+            write_json(path, {"absences": found})
+        if self._perf is not None and self._perf.degraded != found:
+            self._perf.degraded = found
+            self._perf_file.write(self._perf)
 
     def watch(self, step: int, loss: float | None = None, fault: str = "") -> None:
         """Look for divergence before a step is recorded, or in what a step does not record.
@@ -223,7 +241,8 @@ class Recorder:
         """Record that the job ended after `step`."""
         if self._perf is not None and self._perf.perf:
             self._perf_file.write(self._perf)
-        self.metrics.event("end", step=step)
+        with self._noting_absences():
+            self.metrics.event("end", step=step)
         self.log.info("training ends", extra={"step": step, "unit": self._unit})
         self._ended = True
 

@@ -496,7 +496,7 @@ VALUES: dict[str, Key] = {
     "pool": Key(
         "int", "local processes that share the work of one simulation; empty: no pool", low=1, high=1024, null=True
     ),
-    "join_timeout": Key("seconds", "maximum time that the server waits for processes to join", above=0),
+    "join_timeout": Key("seconds", "maximum wait for a process that is still starting or restarting", above=0),
     "silence": Key(
         "seconds",
         "time without any traffic after which a host counts as lost",

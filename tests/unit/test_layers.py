@@ -51,7 +51,7 @@ LAYERS: dict[str, str] = {
     "learner._node_states": "errors record.atomic record.checkpoint",
     "learner.device": "errors identity.gpus",
     "learner.saved": "errors score models.pretrained models.state_file record.atomic record.plain",
-    "record": "errors files.phases files.plain_pickle files.wandb_run score",
+    "record": "errors files.degraded files.phases files.plain_pickle files.wandb_run score",
     "record.inputs": "files.user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
     # what was asked for
@@ -60,7 +60,7 @@ LAYERS: dict[str, str] = {
     "config.instantiate": "errors registry config.targets models._torchvision",
     # the data plane's way in
     "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets",
-    "run": "errors record.atomic record.log runtime.process runtime.pool files.yaml_text",
+    "run": "errors record.atomic record.log runtime.process runtime.pool files.starting files.yaml_text",
     "compile_ahead": "aggregation attacks compression cluster.staging.snapshot",
     "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.nvidia",
     # the control plane

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import replace
 
-from kuiper.analysis.entries import UNMEASURED
+from kuiper.analysis.entries import UNMEASURED, is_counted
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.progress import AXES
@@ -45,7 +45,7 @@ def budget_grids(runs: Runs, layout: Layout) -> list[Grid]:
 
 def common_budget(runs: Runs, x: X) -> float:
     """Return what every run that spends anything has spent; 0 where all have spent alike, or it is not on record."""
-    ended = [run for run in runs if run.rounds and run.diverged is None and run.state in ("SUCCEEDED", "")]
+    ended = [run for run in runs if is_counted(run)]
     if not ended or not all(run.along(x) for run in ended):
         return 0.0
     spent = [run.along(x)[-1] for run in ended]

@@ -70,7 +70,7 @@ def _cut(texts: Sequence[str], room: float, font: float) -> list[str]:
 
 def _short(made: Table, entry: Entry) -> str:
     if entry.mean is None:
-        return {"diverged": "div.", "failed": "fail."}.get(entry.remark, "–")
+        return {"diverged": "div.", "failed": "fail.", "degraded": "degr."}.get(entry.remark, "–")
     number = f"{entry.mean:.1f}" if made.score.unit == "%" else f"{entry.mean:.3g}"
     return f"{number}*" if entry.remark else number
 

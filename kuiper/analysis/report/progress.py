@@ -64,6 +64,8 @@ def curve_parts(runs: Runs, layout: Layout) -> list[Picture | str]:
         for kind, count, most in (("lines", len(names), MOST_LINES), ("panels", len(facets), MOST_PANELS)):
             if count > most:
                 parts.append(f"{sentence(shared)}{count} {kind} are too many for a figure: it has the first {most}.")
+        if not facets:
+            continue
         parts += _pictures(f"curves-{index}", sentence(shared), facets[:MOST_PANELS], names[:MOST_LINES], layout)
     return parts
 
@@ -86,6 +88,10 @@ def _pictures(
     if any(len(curve.runs) != most for curve in curves):
         seeds += ", of some lines fewer"
     marks = " Cross: a run failed or diverged." if any(run.diverged is not None for run in runs) else ""
+    if left_out := sum(run._excluded for curve in curves for run in curve.left_out):
+        marks += f" Degraded runs left out: {left_out}."
+    if included := sum(bool(run.degraded) for run in runs):
+        marks += f" Degraded runs included: {included}."
     measured = capitalised(curves[0].measured) if curves else ""
     if len(facets) == 1:
         against = ", ".join(_spent(x, runs) for x in axes)
@@ -122,8 +128,8 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
 
 def _line(group: Sequence[Run]) -> Curve | None:
     """Return the curve of the runs that one entry of a table counts. Without any, failed runs are drawn and marked."""
-    drawn = [run for run in group if is_counted(run)] or list(group)
-    return mean_curve(drawn, [run for run in group if run not in drawn]) if drawn else None
+    drawn = [run for run in group if is_counted(run)] or [run for run in group if not run._excluded]
+    return mean_curve(group, drawn) if drawn else None
 
 
 def _thinned(curve: Curve) -> Curve:
@@ -144,7 +150,7 @@ def _thinned(curve: Curve) -> Curve:
 
 def target_of(runs: Runs) -> float | None:
     """Return a value that is nearly as good as the best mean at the end; None where every run diverged."""
-    learnt = [run for run in runs if run.rounds and run.diverged is None]
+    learnt = [run for run in runs if run.rounds and run.diverged is None and not run._excluded]
     if not learnt:
         return None
     best = runs.score.best(curve.values[-1] for curve in average(learnt))
@@ -180,10 +186,13 @@ def target_grid(runs: Runs, layout: Layout, target: float) -> Grid:
 
 def _costs(runs: Sequence[Run], target: float) -> list[str]:
     """Return how many runs of one configuration got there and, if all did, their mean costs."""
+    degraded, excluded = sum(bool(run.degraded) for run in runs), any(run._excluded for run in runs)
+    runs = [run for run in runs if not run._excluded]
     reached = [(run, index) for run in runs if (index := _reached(run, target)) is not None]
-    texts = [f"{len(reached)} of {len(runs)}"]
+    mark = f" ({'without' if excluded else 'includes'} {degraded} degraded)" if degraded else ""
+    texts = [f"{len(reached)} of {len(runs)}{mark}"]
     for x, form in ((X.ROUND, number), (X.TIME, duration), (X.WALL, duration), (X.BYTES, size)):
-        known = len(reached) == len(runs) and all(run.along(x) for run, _ in reached)
+        known = 0 < len(reached) == len(runs) and all(run.along(x) for run, _ in reached)
         texts.append(form(float(np.mean([run.along(x)[index] for run, index in reached]))) if known else "–")
     return texts
 

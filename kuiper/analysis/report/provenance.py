@@ -12,6 +12,7 @@ from kuiper.analysis.overview import settings
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
 from kuiper.analysis.study import Runs
+from kuiper.files.degraded import degraded_text
 
 MOST_SPECS = 3
 FIRST_LINE = 240  # characters of an error
@@ -22,16 +23,23 @@ def gap_grid(runs: Runs) -> Grid | None:
     axes = [axis for axis, values in runs.axes.items() if len(values) > 1]
     rows = [[*((gap.get(axis, ""), False) for axis in axes), ("not run", False), ("", False)] for gap in runs.gaps]
     for run in runs:
-        if run.state in ("SUCCEEDED", "") and run.diverged is None:
-            continue
-        state = run.state.lower() if run.state not in ("SUCCEEDED", "") else "diverged"
-        reason = first_error(run) or (f"at {run.unit} {run.diverged}" if run.diverged is not None else "")
+        state, reason = run.state.lower(), first_error(run)
+        if run.state in ("SUCCEEDED", ""):
+            if run.diverged is None and not run.degraded:
+                continue
+            state = "degraded" if run.diverged is None else "diverged"
+        if not reason and run.diverged is not None:
+            reason = f"at {run.unit} {run.diverged}"
+        elif not reason and run.degraded:
+            lost = degraded_text(run.degraded, run.unit).removeprefix("degraded: ")
+            reason = f"{lost} (the process {run.degraded[0]['reason']})"
         cell = runs.cell(run)
         rows.append([*((cell.get(axis, ""), False) for axis in axes), (state, False), (reason, False)])
     if not rows:
         return None
+    degraded = ", are degraded" if any(run.degraded for run in runs) else ""
     total = len(runs) + len(runs.gaps)
-    caption = f"{len(rows)} of {total} runs failed, diverged or are missing."
+    caption = f"{len(rows)} of {total} runs failed, diverged{degraded} or are missing."
     return Grid([*axes, "state", "first error"], rows, caption, keys=len(axes))
 
 
@@ -123,6 +131,6 @@ def runs_grid(runs: Runs) -> Grid:
         rows.append([
             (str(job.get("run_id") or job["job_name"]), False),
             *((cell.get(axis, ""), False) for axis in axes),
-            ((run.state or "–").lower(), False), (score, False),
+            ((run.state or "–").lower() + ", degraded" * bool(run.degraded), False), (score, False),
         ])  # fmt: skip
     return Grid(["run", *axes, "state", runs.score.label], rows, f"All runs: {len(runs)}.")

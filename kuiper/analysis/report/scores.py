@@ -32,6 +32,8 @@ def score_parts(runs: Runs, layout: Layout, value: str | None, name: str = "scor
             caption = f"{sentence(shared)}{made.caption.partition(' Bold:')[0]}"
             if any(entry.count and entry.remark for entry in made.cells.values()):
                 caption += " An asterisk marks a mean that lacks some seeds."
+            if any(entry.degraded_included for entry in made.cells.values()):
+                caption += " It also marks scores of degraded runs."
             parts.append(Picture(f"{name}-{index}", caption, partial(heat_map, made)))
     return parts
 

@@ -9,7 +9,9 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import Any
 
+from kuiper.files.degraded import Absence, merged
 from kuiper.files.phases import StepTime, step_time
+from kuiper.files.starting import WAITING
 
 
 class State(StrEnum):
@@ -72,6 +74,8 @@ class ProcessStatus:
         ended_ago: seconds since the end; comparable between hosts whose clocks differ.
         reached: whether its host answered; if not, `state` is the last one that was observed.
         wandb: of rank 0: `url` once its run has been online, and `offline`, the reason, after a fallback.
+        degraded: absences of other processes that it has recorded.
+        starting: what it is doing, while it runs and has not begun to train; else ''.
     """
 
     name: str
@@ -97,6 +101,8 @@ class ProcessStatus:
     ended_ago: float | None = None
     reached: bool = True
     wandb: dict[str, str] = field(default_factory=dict)
+    degraded: list[Absence] = field(default_factory=list)
+    starting: str = ""
 
 
 @dataclass(frozen=True)
@@ -107,6 +113,7 @@ class JobStatus:
         processes: by rank; empty when they were not observed.
         evaluation: the last on rank 0's record, as in metrics.jsonl.
         diverged: the step at which it diverged, None if it did not; scores after that step are meaningless.
+        degraded: absences of nodes that the spec did not ask for; empty for a complete run.
     """
 
     state: State
@@ -114,6 +121,7 @@ class JobStatus:
     processes: tuple[ProcessStatus, ...] = ()
     evaluation: dict[str, Any] | None = None
     diverged: int | None = None
+    degraded: list[Absence] = field(default_factory=list)
 
     @property
     def alive(self) -> bool:
@@ -172,10 +180,14 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
         reached=not elsewhere,
         checkpoint=facts.get("checkpoint"),
         wandb=facts.get("wandb") or {},
+        degraded=(facts.get("degraded") or {}).get("absences", []),
         **_progress(events),
     )
     if state is not State.RUNNING:
         return status
+    if (starting := facts.get("starting")) and starting["time"] >= proc.get("started", 0.0) - AT_ONCE:
+        doing = f"{starting['doing']} ({max(0.0, now - starting['time']):.0f} s so far)"
+        status = replace(status, starting=starting["doing"], reason="; ".join(filter(None, [reason, doing])))
     if facts["agent_alive"] and (why := _hung(facts["heartbeat"] or {}, now)):
         status = replace(status, hung=True, reason=why)
     stalled = _stalled(events, proc.get("started", 0.0), now)
@@ -309,7 +321,8 @@ def job_status(processes: Sequence[ProcessStatus], submitting: bool, failure: st
         failure: why that submit failed, if it did.
     """
     state, reason = _job_state(processes, submitting, failure)
-    return JobStatus(state, reason, tuple(processes), processes[0].evaluation, processes[0].diverged)
+    degraded = merged(process.degraded for process in processes)
+    return JobStatus(state, reason, tuple(processes), processes[0].evaluation, processes[0].diverged, degraded)
 
 
 def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: str | None) -> tuple[State, str]:
@@ -327,11 +340,24 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
         return rank_0, _explain(processes)
     if rank_0 is State.RUNNING:
         starting = submitting and states & {State.STAGED, State.STARTING}
-        reasons = [*_explain_stall(processes), _explain(processes)]
+        reasons = [*_explain_start(processes), *_explain_stall(processes), _explain(processes)]
         return (State.STARTING if starting else rank_0), "; ".join(filter(None, reasons))
     if rank_0 in (State.QUEUED, State.STARTING) or submitting or not processes[0].reached:
         return rank_0, processes[0].reason
     return State.LOST, "nothing ran: the submit was interrupted, or a scheduler has forgotten the job"
+
+
+def _explain_start(processes: Sequence[ProcessStatus]) -> list[str]:
+    """Name the processes for which rank 0 waits, with what they are doing."""
+    if not processes[0].starting.startswith(WAITING):
+        return []
+    late = [
+        f"{process.name} is {process.starting or 'running setup_commands or starting Python'}"
+        for process in processes
+        if process.state is State.RUNNING and not process.starting.startswith(WAITING)
+        and (process.starting or process.step is None)
+    ]  # fmt: skip
+    return [processes[0].starting, *late[:3]]
 
 
 def _explain_stall(processes: Sequence[ProcessStatus]) -> list[str]:

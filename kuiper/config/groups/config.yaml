@@ -63,7 +63,7 @@ device: auto
 threads: 1
 loader_workers: null
 pool: null
-join_timeout: 60
+join_timeout: 600
 silence: 30
 tracker: none
 ports: null

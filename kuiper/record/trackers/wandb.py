@@ -21,6 +21,7 @@ from typing import Any
 
 import wandb
 
+from kuiper.files import degraded
 from kuiper.files.wandb_run import OFFLINE_RUNS, STATE, WandbRun
 from kuiper.record.atomic import write_json
 from kuiper.record.privacy import epsilon_note
@@ -41,9 +42,11 @@ class Wandb:
 
     Args:
         first_step: the run has all steps before it.
+        folder: of rank 0, which has degraded.json.
     """
 
-    def __init__(self, run: wandb.Run, score: Score, first_step: int = 0) -> None:
+    def __init__(self, run: wandb.Run, score: Score, first_step: int = 0, folder: Path | None = None) -> None:
+        self._folder = folder
         self._run = run
         self._first_step = first_step
         run.define_metric("*", step_metric="step")
@@ -54,8 +57,19 @@ class Wandb:
         if step >= self._first_step:
             evaluated = "test/clock" in values  # nothing more comes for this step
             self._run.log({"step": step, **values, "_timestamp": time}, step=step, commit=evaluated)
+            if evaluated:
+                self._mark_degraded()
+
+    def _mark_degraded(self) -> None:
+        if self._folder is None or not (path := self._folder / degraded.FILE).exists():
+            return
+        found = json.loads(path.read_bytes())["absences"]
+        others = tuple(tag for tag in self._run.tags or () if tag != "degraded")
+        self._run.tags = (*others, "degraded") if found else others
+        self._run.summary["degraded"] = degraded.degraded_text(found).removeprefix("degraded: ")
 
     def close(self, failed: bool) -> None:
+        self._mark_degraded()
         self._run.finish(exit_code=int(failed))
         wandb.teardown()  # its helper process ends with the run, not some time after it
 
@@ -68,7 +82,7 @@ def start(folder: Path, config: Mapping[str, Any]) -> Wandb:
     write_json(folder / STATE, {"url": run.url})
     for offline in folder.glob(OFFLINE_RUNS):  # their steps are uploaded now, and `wandb sync` would repeat them
         shutil.rmtree(offline)
-    return Wandb(run, Score.of(config), run.starting_step)
+    return Wandb(run, Score.of(config), run.starting_step, folder)
 
 
 def fall_back(folder: Path, config: Mapping[str, Any], error: Exception) -> Wandb:
@@ -91,7 +105,7 @@ def _start_offline(folder: Path, config: Mapping[str, Any], chosen: WandbRun) ->
     """
     first_step = max(map(repair, list(folder.glob(OFFLINE_RUNS))), default=0)
     run_id = config["job"]["run_id"] + ("-offline" if "url" in _state(folder) else "")
-    return Wandb(_init(folder, config, chosen, run_id), Score.of(config), first_step)
+    return Wandb(_init(folder, config, chosen, run_id), Score.of(config), first_step, folder)
 
 
 def _state(folder: Path) -> dict[str, str]:
