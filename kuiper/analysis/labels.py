@@ -72,7 +72,7 @@ def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
             for name, entry in metrics.items()
             for key, value in entry.items()
         }
-    if isinstance(primary := conf.get("primary_metric"), Mapping):
+    if isinstance(primary := conf.get("primary_metric"), Mapping) and "_name_" not in primary:
         conf["primary_metric"] = " ".join(*primary.items())
     return conf
 

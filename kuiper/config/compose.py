@@ -199,15 +199,17 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
-        if self.spec.job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
+        own = added_values().keys() & known.groups  # the user's groups that have the name of a newer key
+        job_conf = {key: value for key, value in self.spec.job_conf.items() if key.partition(".")[0] not in own}
+        if job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
             at = self.spec.location("job_conf", "train_step")
             self.chosen["optimizer"] = Choice("configure_optimizers", at, {"_target_": own_step.LIGHTNING_OPTIMIZER})
         for group in known.groups:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
-                    default = known.tasks.get(dataset.name) or metrics.default_task(self.spec.job_conf, default)
-                if group == "task" and own_step.has_no_task(self.spec.job_conf):
+                    default = known.tasks.get(dataset.name) or metrics.default_task(job_conf, default)
+                if group == "task" and own_step.has_no_task(job_conf):
                     default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
                 self.unset.add(group)
@@ -432,7 +434,8 @@ class _Composer:
             conf["quorum"] = conf["num_workers"] - conf["f"]
         conf["loss"] = conf["loss"] or next(iter(conf["task"]["_losses_"]), None)
         if conf["engine"] == "auto":
-            one_by_one = conf["grad_accumulation"] > 1 or conf["train_step"] or conf["local_update"]
+            values = without_own_groups(conf)
+            one_by_one = conf["grad_accumulation"] > 1 or values["train_step"] or values["local_update"]
             conf["engine"] = "sequential" if one_by_one else conf["model"]["_engine_"]
         if conf["clock"] == "auto":
             conf["clock"] = "virtual" if self.simulate else conf["algorithm"].get("_clock_", "wall")

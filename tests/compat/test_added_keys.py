@@ -106,11 +106,14 @@ def test_a_users_group_keeps_the_name_of_a_newer_key(key: str, tmp_path: Path, m
     def losses(name: str, conf: dict[str, Any]) -> list[float]:
         [config] = kuiper.check(spec(tmp_path, conf, allow=[module]))
         assert name == "plain" or config["conf"][key]["_name_"] == "half"
+        assert config["conf"]["engine"] == config["conf"]["model"]["_engine_"]
         return train(config, tmp_path / "runs" / name)
 
     plain = losses("plain", {"optimizer.lr": 0.125})
     assert losses("default", {"algorithm": "damped", "optimizer.lr": 0.25}) == plain
     assert losses("chosen", {"algorithm": "damped", "optimizer.lr": 0.5, key: {"half": {"value": 0.25}}}) == plain
+    axes = kuiper.load(*(tmp_path / "runs" / name for name in ("default", "chosen"))).axes
+    assert axes == {f"{key}.value": ["0.5", "0.25"], "optimizer.lr": ["0.25", "0.5"]}
 
 
 @pytest.mark.parametrize("version", ["0.3.0"])
