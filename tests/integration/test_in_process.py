@@ -107,7 +107,9 @@ def test_a_run_works_with_the_other_commands(command: Any) -> None:
 def test_quitting_at_a_breakpoint_stops_the_run_and_resume_finishes_it(command: Any) -> None:
     with paused_at_breakpoint() as child:
         assert state(command) == ("RUNNING", "")
-        assert "(Pdb) 42" in child.communicate("p secret\nquit\n")[0]
+        child.stdin.write("p secret\nquit\n")
+        child.stdin.close()
+        assert "(Pdb) 42" in child.stdout.read()  # `communicate` would miss what `readline` has buffered
     assert (child.returncode, state(command)) == (103, ("STOPPED", ""))
     command("resume job")
     command("wait job")
