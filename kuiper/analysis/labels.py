@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from kuiper.compat.keys import comparable, without_own_groups
+
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
@@ -63,14 +65,15 @@ def show(value: Any) -> str:
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on."""
-    conf = dict(config["conf"])
-    if metrics := conf.get("metrics"):
+    conf = comparable(config["conf"])
+    known = without_own_groups(conf)
+    if metrics := known["metrics"]:
         conf["metrics"] = {"_name_": "+".join(metrics)} | {
             name if key == "_target_" else f"{name}.{key}": value
             for name, entry in metrics.items()
             for key, value in entry.items()
         }
-    if isinstance(primary := conf.get("primary_metric"), Mapping):
+    if isinstance(primary := known["primary_metric"], Mapping):
         conf["primary_metric"] = " ".join(*primary.items())
     return conf
 
