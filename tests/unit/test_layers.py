@@ -74,8 +74,7 @@ LAYERS: dict[str, str] = {
     "api": "errors config cluster analysis display in_process",
     "cli": "errors files score registry spec config cluster analysis display in_process record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.keys", "compat.tokenizers_shim", "user_code",
-              "score.names")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.keys", "compat.tokenizers_shim", "user_code", "score.names")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 

@@ -79,8 +79,8 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *sizes.CHECKS,
         *memory.CHECKS,
         *personal.CHECKS,
-        *metrics.CHECKS,
         *own_step.CHECKS,
+        *metrics.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
