@@ -65,14 +65,12 @@ def configure(folder, options=(), **conf):
     return compose(spec(folder, options, **conf), True, "run")
 
 
-def run(folder, options=(), task_scores=True, **conf):
+def run(folder, options=(), **conf):
     """Run a job in this process and return its evaluations."""
     config = configure(folder, options, **conf)
     (folder / "ps").mkdir()
     (folder / "config.yaml").write_text(dump(config))
     process = Process(config, folder, 0)
-    if not task_scores:
-        process.builder.task._scores_nothing = True
     with process.recorder:
         process.run()
     return events(folder, "evaluation")
@@ -145,7 +143,7 @@ def test_runs_are_labelled_by_the_argument_in_which_a_metric_differs(tmp_path):
 
 @pytest.mark.parametrize("conf", [{}, {"algorithm": "d_psgd", "num_workers": 4, "topology": "ring"}])
 def test_records_without_a_test_loss_can_be_read(tmp_path, conf):
-    last = run(tmp_path, task_scores=False, evaluate=own("mistakes"), primary_metric={"mistakes": "min"}, **conf)[-1]
+    last = run(tmp_path, train_step=own("step"), evaluate=own("mistakes"), primary_metric={"mistakes": "min"}, **conf)[-1]
     assert not last.keys() & {"loss", "top_1"} and "loss" not in evaluation_text(last)
     [found] = load_runs([tmp_path])
     assert found.diverged is None and found.values[-1] == last["mistakes"]
@@ -168,6 +166,21 @@ def test_scores_of_nodes_use_the_primary_metric(tmp_path, conf):
     for name in names:
         assert [metric[name], 100 * (1 - wrong[name])] == pytest.approx([built_in[name]] * 2, abs=1e-4)
     assert metric["acc"] == pytest.approx(built_in["top_1"])
+
+
+def test_a_train_step_with_evaluate_needs_a_loss_or_a_primary_metric(tmp_path):
+    conf = {"train_step": own("step"), "self_check": False}
+    [problem] = trial(configure(tmp_path, evaluate=own("mistakes"), **conf))["problems"]
+    assert problem["key"] == "primary_metric" and "primary_metric: NAME" in problem["remedy"]
+    last = run(tmp_path, evaluate=own("mistakes", name="loss"), **conf)[-1]
+    assert last["score"]["name"] == "loss" and last["score"]["lower_is_better"]
+
+
+def test_a_train_step_is_scored_by_metrics_on_held_out_data(tmp_path):
+    conf = ROUNDS | {"client_holdout": 0.25}
+    built_in = run(tmp_path / "built_in", **conf)[-1]
+    last = run(tmp_path / "step", train_step=own("step"), metrics={"acc": own("accuracy")}, primary_metric="acc", **conf)[-1]
+    assert [last["acc"], last["nodes_mean"]] == pytest.approx([built_in["top_1"], built_in["nodes_mean"]])
 
 
 def test_evaluate_cannot_disturb_the_job_and_draws_the_same_numbers(tmp_path):
