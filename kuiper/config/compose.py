@@ -188,7 +188,8 @@ class _Composer:
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
-                if value is None and key not in EVERY_JOB:
+                of_lightning = key == "optimizer" and self.spec.job_conf.get("train_step") == "lightning"
+                if value is None and (key not in EVERY_JOB or of_lightning):
                     continue  # as if it were not there: `-o aggregator=null`
                 self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
                 if group == "algorithm" and (algorithm := self.chosen[group]):  # read first, for its defaults
@@ -209,7 +210,7 @@ class _Composer:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
                     default = known.tasks.get(dataset.name) or metrics.default_task(job_conf, default)
-                if group == "task" and own_step.has_no_task(job_conf):
+                if group == "task" and inline.has_no_task(job_conf):
                     default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
                 self.unset.add(group)

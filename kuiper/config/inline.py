@@ -51,6 +51,11 @@ def is_inline(value: Any) -> bool:
     return isinstance(value, Mapping) and "_target_" in value
 
 
+def has_no_task(job_conf: Mapping[str, Any]) -> bool:
+    """Return True if the user's functions give all the scores, unless the spec names a task."""
+    return bool(job_conf.get("train_step") or (job_conf.get("local_update") and job_conf.get("evaluate")))
+
+
 def as_group(group: str, written: Mapping[str, Any]) -> dict[str, Any]:
     """Return an inline object with the metadata that a group file would give it."""
     given = {key: value for key, value in written.items() if key not in _IMPLIED}

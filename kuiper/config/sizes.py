@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.config import inline
-from kuiper.config.bounds import own_step, poisoning, privacy
+from kuiper.config.bounds import poisoning, privacy
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -216,7 +216,7 @@ def task_loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     has = conf["task"]["_losses_"]
     if isinstance(conf["loss"], Mapping):  # an inline target
         return
-    if not has and not own_step.has_no_task(conf):
+    if not has and not inline.has_no_task(conf):
         message = f"names no _target_, and task {conf['task']['_name_']} has no loss of its own"
         report("loss", message, "name one, for example `loss: {_target_: torch.nn.L1Loss}`")
     elif has and conf["loss"] not in (None, *has):

@@ -25,6 +25,7 @@ def data(kind="pairs"):
     samples = {
         "pairs": TensorDataset(x, y),
         "dicts": [{"name": f"{i}.png", "image": a, "mask": a[0] > 0, "label": b} for i, (a, b) in enumerate(zip(x, y))],
+        "large": TensorDataset(x.repeat(1, 1, 4, 4), y),
         "unlabelled": list(x),
         "masks": [{"image": a, "mask": a[0] > 0} for a in x],
         "triples": TensorDataset(x, x.flip(-1), y.int()),

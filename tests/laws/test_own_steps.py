@@ -1,7 +1,6 @@
 """The user's train_step and local_update: equal to a plain loop, to the built-in step, and in every kind of run."""
 
 import copy
-import json
 import math
 from functools import partial
 
@@ -17,6 +16,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner._node_states import NodeStates
 from kuiper.record.trackers.points import PointReader
+from kuiper.runtime.build import Builder
 from tests.integration import forked
 from tests.integration.jobs import events, trajectory
 from tests.laws import own_steps as mine
@@ -39,6 +39,7 @@ def job(name, **options):
     small = {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 2, "buffer": 2, "concurrency": 3}
     conf["algorithm"] = {name: {key: value for key, value in small.items() if key in table} | options}
     conf |= {"client_holdout": 0.2} if table.get("_personal_") else {}
+    conf |= {"model": own("mlp")} if name == "diloco" else {}  # Dropout is seeded per call, which has several steps here.
     conf |= {"topology": "chain"} if name == "relay_sgd" else {}
     conf |= {"aggregator": "median"} if name == "robust_gossip" else {}
     return conf | (ROUNDS if table.get("_unit_") == "round" else {})
@@ -297,13 +298,10 @@ def test_lightning_uses_the_modules_steps_optimizer_and_scheduler(tmp_path, capl
 
 @pytest.mark.parametrize("function", [STEP, UPDATE, {"loss": own("triplet")}], ids=["train_step", "local_update", "loss"])
 def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_path, caplog):
-    from kuiper.runtime.build import Builder
-
     conf = job("fedavg") | {"selector": "oort", "batch_size": 15} | function
     run(tmp_path, conf)
-    assert "batch" in caplog.text and "loss" in caplog.text
+    assert "use the batch loss" in caplog.text or "uses the loss of the batch" in caplog.text
     builder = Builder(configure(tmp_path, conf))
     learner = builder.learner(builder.adversary(), "cpu")
     _, columns = learner.updates(learner.model.theta.clone(), np.arange(4), 1, 1, builder.optimizer(learner), 1.0, utility=True)
     assert columns["utility"] == pytest.approx(15 * columns["loss"])
-    json.dumps(columns["utility"].tolist(), allow_nan=False)

@@ -275,7 +275,9 @@ def test_a_check_refuses_wrong_inline_objects(conf, says, tmp_path):
 
 def test_a_buffer_that_changes_only_later_ends_the_job_with_the_remedy(tmp_path):
     with pytest.RaisesGroup(pytest.RaisesExc(JobFailed, match=r"running_buffers: \[centre\]")):
-        train(tmp_path, configure(tmp_path, **case("Periodic")))
+        train(tmp_path, configure(tmp_path, **case("Periodic"), self_check=False))
+    [problem] = trial(configure(tmp_path, **case("Periodic")))["problems"]
+    assert "running_buffers: [centre]" in problem["remedy"]
 
 
 def test_evaluation_keeps_to_its_batch_size_and_leaves_the_test_set_unchanged(tmp_path):

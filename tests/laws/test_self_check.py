@@ -89,7 +89,7 @@ def test_a_loop_that_does_not_repeat_itself_only_warns(tmp_path, caplog):
 @pytest.mark.parametrize("conf", [
     {"model": own("net", norm=True), "optimizer": {"_target_": "torch.optim.Adam"}, "precision": "bfloat16", "grad_accumulation": 2},
     FLIPPED | {"train_step": own("remembering"), "clip_grad_norm": 0.1},
-    {"model": {"convnet": {}}, "dataset": "digits", "loss": {"_target_": "torch.nn.CrossEntropyLoss"}},
+    {"model": {"convnet": {}}, "dataset": own("data", kind="large"), "loss": {"_target_": "torch.nn.CrossEntropyLoss"}},
 ])
 def test_the_check_does_not_change_results(conf, tmp_path, caplog):
     assert trajectory(run(tmp_path, conf)) == trajectory(run(tmp_path, conf | {"self_check": False}))

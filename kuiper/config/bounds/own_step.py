@@ -23,11 +23,6 @@ def is_constant(schedule: Mapping[str, Any]) -> bool:
     return schedule["_name_"] == "constant" and not schedule.get("warmup")
 
 
-def has_no_task(job_conf: Mapping[str, Any]) -> bool:
-    """Return True if the user's functions give all the scores, unless the spec names a task."""
-    return bool(job_conf.get("train_step") or (job_conf.get("local_update") and job_conf.get("evaluate")))
-
-
 def either(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check the settings that both kinds of function exclude."""
     given = [key for key in _KEYS if conf[key]]
