@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from kuiper.data.augment import check_names
-from kuiper.data.source import Batch, Source, TensorSource, tensors_in
+from kuiper.data.source import Batch, Source, TensorSource, probe_indices, shapes_in, tensors_in
 from kuiper.data.targets import KINDS, kind_of
 from kuiper.errors import SpecError
 
@@ -49,6 +49,8 @@ class Dataset:
         train_names: (N,) text, names of the training samples, by which a `client_map` finds them; None without names.
         encode: tokenizes a list of texts as inputs of this dataset; None where it has no tokenizer.
         held_out: for each node, indices of the training samples that it holds out (`kuiper.data.client_holdout`).
+        train_weights: (N,) float64, in proportion to which a node draws the samples of its shard, with replacement.
+            A node whose weights are all NaN goes through its shard in epochs, as all nodes do with None.
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -71,6 +73,7 @@ class Dataset:
     train_names: np.ndarray | None = None
     encode: Callable[[list[str]], Any] | None = None
     held_out: Sequence[np.ndarray] | None = None
+    train_weights: np.ndarray | None = None
 
     @classmethod
     def from_sources(
@@ -135,6 +138,14 @@ class Dataset:
     def example(self) -> Batch:
         """Inputs and targets of the first two training samples."""
         return self.train.take(np.arange(min(2, len(self.train))))
+
+    def _first_batch(self, size: int) -> Batch:
+        """Return a batch of the first training samples, which are repeated if there are too few."""
+        return self.train.take(np.arange(size) % len(self.train))
+
+    @cached_property
+    def _shapes_vary(self) -> bool:
+        return len({shapes_in(self.train.take(index[None])) for index in probe_indices(len(self.train))}) > 1
 
     @property
     def targets(self) -> Any:

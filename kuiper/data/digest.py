@@ -27,8 +27,9 @@ def digests(data: Dataset) -> dict[str, str]:
         {"train": ..., "test": ...}
     """
     if not data.in_memory:
+        weights = () if data.train_weights is None else (data.train_weights,)
         return {
-            "train": digest_of(data.classes, data.train.digest(), data.train_clients),
+            "train": digest_of(data.classes, data.train.digest(), data.train_clients, *weights),
             "test": digest_of(data.classes, data.test.digest()),
         }
     return {"train": _digest(data.classes, data.train_x, data.train_y, data.train_clients),

@@ -46,6 +46,37 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
     return from_torch(**{**defaults, **result})
 
 
+def as_own_dataset(result: Any, lone: str, **defaults: Any) -> Dataset:
+    """Convert a result that may be one set alone. Both `train` and `test` of the Dataset are then that set.
+
+    Args:
+        lone: "train" for a client, whose test set is optional; "test" for the server, whose training set is not read.
+    """
+    if isinstance(result, Dataset):
+        return (
+            result
+            if lone == "train"
+            else Dataset.from_sources(
+                result.test,
+                result.test,
+                result.classes,
+                result.validation,
+                tokens=result.vocabulary,
+                names=result.names,
+            )
+        )
+    if isinstance(result, tuple | list) and len(result) == 2:
+        result = dict(zip(("train", "test"), result, strict=True))
+    sets = dict(result) if isinstance(result, Mapping) else {lone: result}
+    if lone == "test" or sets.get("test") is None:
+        sets |= {"train": sets.get(lone), "test": sets.get(lone), "train_clients": None, "test_clients": None}
+    return as_dataset(sets, **defaults)
+
+
+def no_test_set() -> None:
+    """Stand in for `dataset` in a job that has only `client_dataset`."""
+
+
 def from_torch(
     train: Any,
     test: Any,
@@ -75,8 +106,10 @@ def from_torch(
     sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
     sources, clients = {}, {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
-        dataset, own_collate, ids = _unwrap(given, name)
-        sources[name] = TorchSource(dataset, Collator(collate_fn or own_collate, inputs, target, pad_value), name)
+        is_train = given is train
+        dataset, own_collate, ids = _unwrap(given, "train" if is_train else name)
+        source = TorchSource(dataset, Collator(collate_fn or own_collate, inputs, target, pad_value), name)
+        sources[name] = sources.get("train", source) if is_train else source
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):
             raise SpecError(
@@ -84,7 +117,7 @@ def from_torch(
                 "give one client id per sample",
             )
         clients[name] = ids
-    counts = [_index(source, classes is None, tokens is None) for source in sources.values()]
+    counts = [_index(source, classes is None, tokens is None) for source in dict.fromkeys(sources.values())]
     found_classes, found_tokens = map(max, zip(*counts, strict=True))
     names = _class_names(sources["train"], sources["test"])
     classes = classes or max(found_classes, 1)
@@ -93,13 +126,14 @@ def from_torch(
         classes=classes,
         tokens=found_tokens if tokens is None else tokens,
         names=names if len(names) == classes else (),
+        train_weights=_weights(train),
         **_number_clients(clients["train"], clients["test"]),
     )
 
 
 def _unwrap(given: Any, name: str) -> tuple[Any, Any, np.ndarray | None]:
     """Return the Dataset, its collate function (None for the default), and its client ids (None without any)."""
-    if isinstance(given, list | tuple) and given and isinstance(given[0], torch_data.Dataset | torch_data.DataLoader):
+    if _is_list_of_sets(given):
         parts, collates, _ = zip(*(_unwrap(part, f"{name}[{i}]") for i, part in enumerate(given)), strict=True)
         return torch_data.ConcatDataset(parts), collates[0], np.repeat(np.arange(len(parts)), list(map(len, parts)))
     collate = None
@@ -116,16 +150,50 @@ def _unwrap(given: Any, name: str) -> tuple[Any, Any, np.ndarray | None]:
 
 def _sampled(loader: torch_data.DataLoader[Any], name: str) -> Any:
     """Return the samples that a DataLoader draws from. Ignoring its sampler could mix training and test samples."""
-    sampler = getattr(loader.batch_sampler, "sampler", loader.batch_sampler)
+    sampler = _sampler(loader)
     if isinstance(sampler, torch_data.SubsetRandomSampler):
         return torch_data.Subset(loader.dataset, [int(index) for index in sampler.indices])
     plain = isinstance(sampler, torch_data.RandomSampler | torch_data.SequentialSampler)
-    if plain or isinstance(loader.dataset, torch_data.IterableDataset):
+    weighted = isinstance(sampler, torch_data.WeightedRandomSampler) and name.startswith("train")
+    if plain or weighted or isinstance(loader.dataset, torch_data.IterableDataset):
         return loader.dataset
     raise SpecError(
         f"dataset: the {name} DataLoader samples with {type(sampler).__name__}, but each node draws its own batches",
         "remove the sampler and set a batch_size; select samples with torch.utils.data.Subset",
     )
+
+
+def _sampler(loader: torch_data.DataLoader[Any]) -> Any:
+    return getattr(loader.batch_sampler, "sampler", loader.batch_sampler)
+
+
+def _is_list_of_sets(given: Any) -> bool:
+    first = given[0] if isinstance(given, list | tuple) and given else None
+    return isinstance(first, torch_data.Dataset | torch_data.DataLoader)
+
+
+def _weights(given: Any) -> np.ndarray | None:
+    """Return the weights (N,) of a WeightedRandomSampler, scaled to mean 1; NaN for the parts of a list without one."""
+    if _is_list_of_sets(given):
+        parts = [(_weights(part), len(_unwrap(part, "train")[0])) for part in given]
+        joined = np.concatenate([np.full(size, np.nan) if part is None else part for part, size in parts])
+        return None if np.isnan(joined).all() else joined
+    sampler = _sampler(given) if isinstance(given, torch_data.DataLoader) else None
+    if not isinstance(sampler, torch_data.WeightedRandomSampler):
+        return None
+    weights, size = sampler.weights.cpu().numpy(), len(given.dataset)
+    if not sampler.replacement:
+        raise SpecError(
+            "dataset: the WeightedRandomSampler has replacement=False, and nodes draw with replacement",
+            "use replacement=True, or select samples with torch.utils.data.Subset",
+        )
+    if len(weights) != size or not (np.isfinite(weights).all() and weights.min() >= 0 and weights.any()):
+        raise SpecError(
+            f"dataset: the WeightedRandomSampler has {len(weights)} weights from {weights.min():g} to "
+            f"{weights.max():g}, for {size} samples",
+            "give one finite weight per sample, not per class; none may be negative, and one must be positive",
+        )
+    return weights / weights.mean()
 
 
 def _index(source: TorchSource, count_classes: bool, count_tokens: bool) -> tuple[int, int]:

@@ -128,6 +128,11 @@ def tensors_in(nested: Any) -> list[Tensor]:
     return [leaf for leaf in tree_leaves(nested) if isinstance(leaf, Tensor)]
 
 
+def shapes_in(batch: Batch) -> tuple[torch.Size, ...]:
+    """Return the shapes of the tensors of a batch."""
+    return tuple(tensor.shape for tensor in tensors_in(batch))
+
+
 def to_device(nested: Any, device: torch.device | str) -> Any:
     """Move the tensors of a batch, or of its inputs or targets, to a device."""
     if isinstance(nested, Tensor):

@@ -20,7 +20,8 @@ from kuiper.attacks.poisoning import Poisoning
 from kuiper.data import IGNORED, Dataset
 from kuiper.data.augment import augment
 from kuiper.data.masking import hide
-from kuiper.data.source import Batch, probe_indices, tensors_in, to_device
+from kuiper.data.silos import ClientData
+from kuiper.data.source import Batch, shapes_in, to_device
 from kuiper.errors import SpecError
 
 _INDICES = 1 << 20  # drawn at once
@@ -32,7 +33,8 @@ class Batches:
 
     A node goes through its shard in a new random order each epoch; a batch that reaches the end of an
     epoch continues in the next, so that all batches have the same size and no sample is left out.
-    Nodes are handled as arrays: dozens cost as much as one.
+    Nodes are handled as arrays: dozens cost as much as one. A node whose samples have weights draws each sample
+    of a batch independently instead, as a WeightedRandomSampler does.
 
     Args:
         shards: for each node 0..n-1 the indices of its training samples.
@@ -63,6 +65,14 @@ class Batches:
         self._orders = np.empty_like(self.samples)  # each shard in the order of its epoch
         self._epochs = np.full(len(shards), -1)  # that `_orders` holds of each node
         self._last_plan = (b"", 0)  # its nodes, and the batch number that follows it
+        self._cumulative: dict[int, np.ndarray | None] = {}  # sampling weights by node
+
+    @property
+    def _hosted(self) -> np.ndarray:
+        """The nodes whose samples this process can read, ascending."""
+        if isinstance(self.data, ClientData):
+            return np.array(sorted(self.data.silos.hosted), np.int64)
+        return np.arange(len(self.sizes))
 
     @cached_property
     def poisoning(self) -> Poisoning | None:
@@ -92,7 +102,7 @@ class Batches:
         else:
             plan = self._plan(nodes, range(number, number + 1))
             batches = [source.take_planned(plan, row) for row in range(len(nodes))]
-            if self._shapes_vary or len(set(map(_shapes, batches))) > 1:
+            if self.data._shapes_vary or len(set(map(shapes_in, batches))) > 1:
                 raise SpecError(
                     "engine: batched needs samples of one shape, and those of this dataset differ",
                     "use engine: sequential, or pad all samples to one length",
@@ -189,11 +199,6 @@ class Batches:
 
         return tree_map_only(torch.Tensor, attack, x) if self.adversary.acts_on == "inputs" else x
 
-    @cached_property
-    def _shapes_vary(self) -> bool:
-        source = self.data.train
-        return len({_shapes(source.take(index[None])) for index in probe_indices(len(source))}) > 1
-
     def indices(self, nodes: np.ndarray, number: int, count: int = 1) -> np.ndarray:
         """Return indices (k, count b) int64 into the training set, of `count` batches from `number` on."""
         wanted = np.arange((number - 1) * self.batch_size, (number - 1 + count) * self.batch_size)
@@ -206,7 +211,20 @@ class Batches:
             self._shuffle(nodes[there], first[there] + later)
             now = epochs == first[:, None] + later
             index[now] = self._orders[positions[now]]
+        for row, node in enumerate(nodes.tolist() if self.data.train_weights is not None else ()):
+            if (cumulative := self._cumulative_weights(node)) is not None:
+                draws = random.uniforms(self.seed, "weighted batch", node, wanted)
+                index[row] = self.samples[self.starts[node] + np.searchsorted(cumulative, draws, "right")]
         return index
+
+    def _cumulative_weights(self, node: int) -> np.ndarray | None:
+        """Return the cumulative probabilities of a node's samples; None if they have no weights."""
+        if node not in self._cumulative:
+            assert self.data.train_weights is not None
+            weights = self.data.train_weights[self.samples[self.starts[node] :][: self.sizes[node]]]
+            sums = np.nan_to_num(weights, nan=1.0).cumsum()  # the weights of a sampler have mean 1
+            self._cumulative[node] = None if np.isnan(weights).all() else sums / sums[-1]
+        return self._cumulative[node]
 
     def _shuffle(self, nodes: np.ndarray, epochs: np.ndarray) -> None:
         """Draw the orders of the given epochs, one per node; shards of similar size are drawn as one matrix."""
@@ -222,7 +240,3 @@ class Batches:
                 held = order < sizes[:, None]
                 self._orders[(starts + np.arange(order.shape[1]))[held]] = self.samples[(starts + order)[held]]
         self._epochs[nodes] = epochs
-
-
-def _shapes(batch: Batch) -> tuple[torch.Size, ...]:
-    return tuple(tensor.shape for tensor in tensors_in(batch))

@@ -11,6 +11,7 @@ import numpy as np
 
 from kuiper import random
 from kuiper.data import Dataset
+from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
 
@@ -36,8 +37,8 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
     """Choose samples of nodes (n,): those that they hold out, else their own test samples, else training samples.
 
     Nodes without a sample of the chosen kind are not scored. Of more than `most_nodes`, as many are drawn by seed.
-    Held-out samples are all used. Of the other kinds, all nodes together get at most twice as many as the test set
-    has, though 20 each.
+    Held-out samples and those of `client_dataset` are all used. Of the other kinds, all nodes together get at most
+    twice as many as the test set has, though 20 each.
     """
     part, starts, ends, order = _ranges(data, batches, nodes)
     scored = np.flatnonzero(ends > starts)
@@ -45,7 +46,8 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
         raise SpecError("client_holdout: no evaluated honest client has two samples", "use a milder partition")
     if len(scored) > most_nodes:
         scored = scored[random.chosen(batches.seed, "scored nodes", len(scored), most_nodes)]
-    most = len(order) if part == "held_out" else max(_SAMPLES, 2 * len(data.test) // len(scored))
+    uses_all = part == "held_out" or isinstance(data, ClientData)
+    most = len(order) if uses_all else max(_SAMPLES, 2 * len(data.test) // len(scored))
     chosen = {}
     for node, start, end in zip(*(each[scored].tolist() for each in (nodes, starts, ends)), strict=True):
         index = order[start:end]
@@ -60,6 +62,10 @@ def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np
     if data.held_out is not None:
         bounds = np.cumsum([0, *map(len, data.held_out)])
         return "held_out", bounds[nodes], bounds[nodes + 1], np.concatenate(data.held_out)
+    if isinstance(data, ClientData):
+        bounds = np.cumsum([0, *(report["test"] for report in data.silos.reports)])
+        if bounds[-1]:
+            return "test", bounds[nodes], bounds[nodes + 1], np.arange(bounds[-1])
     owners = None if data.train_clients is None else batches.owners(data.train_clients.cpu().numpy())
     if owners is not None and data.test_clients is not None:
         clients = data.test_clients.cpu().numpy()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from kuiper.compat import formats
 from kuiper.errors import RecordError
@@ -14,7 +15,12 @@ Digests = Mapping[str, str]
 
 
 def write_data(
-    path: Path, dataset: str, source: Mapping[str, str], held: Mapping[str, Digests], frozen: str = ""
+    path: Path,
+    dataset: str,
+    source: Mapping[str, str],
+    held: Mapping[str, Digests],
+    frozen: str = "",
+    clients: Mapping[str, Any] | None = None,
 ) -> None:
     """Write the record.
 
@@ -23,11 +29,13 @@ def write_data(
         source: where rank 0 read it, by parameter.
         held: digests of the parts of the data set, by the name of the process.
         frozen: digest of the model's frozen tensors, if it has any.
+        clients: the reports on the data of `client_dataset`, if the job has it.
 
     Raises:
         RecordError: it cannot be written.
     """
-    write_json(path, {"dataset": dataset, "source": source, "held": held} | ({"frozen": frozen} if frozen else {}))
+    optional = {key: value for key, value in (("frozen", frozen), ("clients", clients)) if value}
+    write_json(path, {"dataset": dataset, "source": source, "held": held, **optional})
 
 
 def read_data(path: Path) -> dict[str, Digests]:
@@ -43,6 +51,11 @@ def read_data(path: Path) -> dict[str, Digests]:
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise RecordError(f"cannot read {path}: {error}", "submit the job again") from error
     return held
+
+
+def read_clients(path: Path) -> dict[str, Any]:
+    """Return the reports on the clients' data that the run began with; empty if none are recorded."""
+    return json.loads(path.read_bytes()).get("clients", {}) if read_data(path) else {}
 
 
 def read_frozen(path: Path) -> str | None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
@@ -13,20 +14,25 @@ import torch
 
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
+from kuiper.attacks.triggers import white
+from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
-from kuiper.data.from_torch import as_dataset
+from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.seeding import seed_globals
+from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
-from kuiper.errors import SpecError
+from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+
+log = logging.getLogger(__name__)
 
 
 class DataBuilder:
@@ -52,6 +58,10 @@ class DataBuilder:
         self.servers = np.arange(self.n, self.n + registry.servers(self.conf))
         self.digests: dict[str, str] = {}
         self.form = ""
+        # With `client_dataset`, a process of several narrows these two, and exchanges its reports with the others.
+        self._hosted: Iterable[int] = range(self.n)
+        self._loads_test_set = True
+        self._exchange: Callable[[dict[str, Report]], dict[str, Report]] = lambda reports: reports
 
     def make(self, group: str, *args: Any) -> Any:
         return self.factory(group)(*args)
@@ -96,11 +106,19 @@ class DataBuilder:
         if self.conf.get("byzantine_data") == "all":
             attackers, everything = set(self.byzantine()), data.trainable
             shards = [everything if node in attackers else shard for node, shard in enumerate(shards)]
+        for node, shard in enumerate(shards if data.train_weights is not None else ()):
+            if data.train_weights is not None and not data.train_weights[shard].any():
+                raise SpecError(
+                    f"dataset: all {len(shard)} samples of node {node} have weight 0 in the WeightedRandomSampler",
+                    "leave such samples out with torch.utils.data.Subset, or use fewer workers",
+                )
         batch_size = self.conf["batch_size"] * self.conf.get("grad_accumulation", 1)
         return Batches(data, shards, batch_size, self.seed, adversary, device)
 
     def shards(self, data: Dataset) -> list[np.ndarray]:
         """Indices of the training samples of each node."""
+        if isinstance(data, ClientData):
+            return np.split(np.arange(len(data.train)), data.silos.bounds[1:-1])
         partition = self.conf["partition"]
         by = data.train_clients if partition.get("_by_client_") else data.labels
         if by is None:
@@ -129,8 +147,16 @@ class DataBuilder:
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
-        seed_globals(int(random.keys(self.seed, "dataset")))  # random_split gives the same split in every process
-        group, extras, defaults = self.conf["dataset"], dict[str, Any](), dict[str, Any]()
+        if self.conf.get("client_dataset"):
+            return self._client_data()
+        data, partition = self._loaded("dataset", as_dataset), self.conf["partition"]
+        file = partition.get("_client_map_")
+        return with_client_map(data, partition[file]) if file else data
+
+    def _loaded(self, key: str, convert: Callable[..., Dataset], *client: int) -> Dataset:
+        """Call the function of `dataset` or `client_dataset`, and convert its result."""
+        seed_globals(int(random.keys(self.seed, "dataset", *client)))  # random_split is the same in every process
+        group, extras, defaults = self.conf[key], dict[str, Any](), dict[str, Any]()
         if self.preprocessor is not None:
             extras |= {"preprocessor": self.preprocessor, "preprocess": self.preprocessor.image}
             if not self.preprocessor.takes_images:
@@ -139,14 +165,54 @@ class DataBuilder:
                     defaults["classes"] = self.preprocessor.size
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
-        data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
-        partition = self.conf["partition"]
-        file = partition.get("_client_map_")
-        return with_client_map(data, partition[file]) if file else data
+        make = self.factory(key)
+        make = partial(make.func, *client, *make.args, **make.keywords)
+        return convert(call(group, make, {"seed": self.seed}, **extras), **defaults)
+
+    def _client(self, client: int) -> tuple[Dataset, Report]:
+        """Load the data of one client, and describe it."""
+        try:
+            data = self._loaded("client_dataset", partial(as_own_dataset, lone="train"), client)
+            report = describe(data, self.conf["batch_size"])
+        except KuiperError as error:
+            message = error.message.removeprefix("dataset: ")
+            raise SpecError(f"client_dataset: client {client}: {message}", error.remedy) from error
+        except Exception as error:
+            raise SpecError(
+                f"client_dataset: loading client {client} raised {type(error).__name__}: {error}",
+                "the function runs on the host of that client, or on this machine in a simulation: is its data there?",
+            ) from error
+        if data.augment or data.masked or data.validation is not None:
+            raise SpecError(
+                f"client_dataset: the data of client {client} has a validation set, `augment` or `masked`",
+                "return a training set or (train, test), as torch Datasets with their own transforms",
+            )
+        if registry.acts_on(self.conf["attack"]) == "samples" and not self.conf["attack"].get("words"):
+            report["white"] = white(data).tolist()  # all clients must paint the trigger in one color
+        return data, report
+
+    def _client_data(self) -> ClientData:
+        """Load the hosted clients and the server's test set, and learn the sizes and classes of the others."""
+        hosted = {client: self._client(client) for client in self._hosted}
+        own, server = {str(client): report for client, (_, report) in hosted.items()}, None
+        if self._loads_test_set and self.conf["dataset"]["_target_"] != NO_TEST_SET:
+            server = self._loaded("dataset", partial(as_own_dataset, lone="test"))
+            own[SERVER] = describe(server, 2)
+        reports = self._exchange(own)
+        silos = Silos(self._client, hosted, [reports[str(client)] for client in range(self.n)])
+        tested = SERVER in reports or any(report["test"] for report in silos.reports)
+        if not (tested or self.conf["client_holdout"]):
+            log.warning(
+                "client_dataset: there is no test set, so scores are of the clients' training samples; "
+                "return (train, test), or set `dataset` or `client_holdout`"
+            )
+        return joined(silos, reports.get(SERVER), server)
 
     def dataset(self) -> Dataset:
         data = self.samples()
-        self.digests, self.form = digests(data), form(data)
+        # The reports of clients cover the test sets too.
+        found = dict.fromkeys(("train", "test"), data.silos.digest()) if isinstance(data, ClientData) else digests(data)
+        self.digests, self.form = found, form(data)
         return self.split(data)
 
     def split(self, data: Dataset) -> Dataset:

@@ -9,7 +9,7 @@ import socket
 import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -17,9 +17,12 @@ import torch
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
+from kuiper.config.bounds import client_data
+from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, JobFailed, QuorumLost
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
+from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.device import device_of, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
@@ -30,7 +33,7 @@ from kuiper.link.reduction import reduce_channels
 from kuiper.link.transport.attendance import Attendance, FailurePolicy
 from kuiper.link.transport.collective import CollectiveTransport, announcements
 from kuiper.link.transport.inbox import Inbox
-from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS
+from kuiper.link.transport.mesh.handshake import SIDE, SILENCE_SECONDS, Handshaker, Hello
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.link.transport.rendezvous import located
@@ -45,6 +48,7 @@ from kuiper.runtime.gpu_start import start_on_gpu
 from kuiper.runtime.pool import Pool
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
+from kuiper.runtime.silos import Coordinator, Member, Reports
 
 REPORT_SECONDS = 60.0
 
@@ -127,6 +131,11 @@ class Process:
             self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
         )
         self.data = RunData(config, run_dir, rank)
+        self._side: Coordinator | Member | None = None
+        self.builder._exchange = self._exchange_reports
+        if config["job"]["mode"] != "simulate":
+            self.builder._hosted = self.plan[rank]["nodes"] if self.placement.roles[rank] == WORKER else ()
+            self.builder._loads_test_set = rank == 0
 
     def header(self) -> dict[str, Any]:
         """Return the description of the job for training_perf."""
@@ -155,6 +164,8 @@ class Process:
         torch.autograd.set_multithreading_enabled(False)  # backward() runs on one device
         if self.rank == 0:
             self.recorder.track(conf["tracker"], self.config)
+            for line in client_data.warnings(conf):
+                self.recorder.log.warning("%s", line)
         builder = self.builder
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = builder.adversary()
@@ -179,6 +190,29 @@ class Process:
         if not self.rolls_back:  # else `deploy` has, before its goodbye
             self.finish(job)
 
+    def _exchange_reports(self, own: Reports) -> Reports:
+        """Return the reports on the data of all clients, given those of this process."""
+        conf, about, timeout = self.conf, self.config["job"], float(self.conf["join_timeout"])
+        if about["mode"] == "simulate":
+            return self.data._completed(own)
+        tls = self.folder / "tls" if conf["security"] == "tls" else None
+        handshaker = Handshaker(about["run_id"], [each["name"] for each in self.plan], tls, silence=conf["silence"])
+        if self.rank:
+            hello = Hello(self.rank, 0, handshaker.run, direction=SIDE)
+            self._side = Member(handshaker.dial(0, *self._endpoint(), hello, timeout, self.queued))
+            return self._side.exchange(own)
+        assert self.listener is not None
+        self._side = side = Coordinator(self.plan, timeout if conf["quorum"] or conf["deadline"] else None)
+        reports = self.data._completed(
+            own | side.collect(self.listener, handshaker, about["retry"], timeout, self.ended)
+        )
+        side.share(reports)
+        return reports
+
+    def _endpoint(self) -> tuple[str, int]:
+        endpoint = json.loads((self.run_dir / "ps" / "endpoint.json").read_text())
+        return endpoint["host"], endpoint["port"]
+
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
         self.recorder.end(job.steps)
@@ -188,7 +222,8 @@ class Process:
 
     def warm_up(self, algorithm: Algorithm) -> None:
         """Make the first calls, which import and compile, before the job's clock starts."""
-        algorithm.warm_up_rows()
+        if len(algorithm.job.learner.batches._hosted):
+            algorithm.warm_up_rows()
         if self.rank == 0:
             algorithm.warm_up()
 
@@ -230,6 +265,21 @@ class Process:
         serves = self.placement.roles[self.rank] != WORKER
         job.checkpoints.roles = frozenset({"serve"} if serves else {"work"} if algorithm.stateful else ())
         link, mesh = self.link(builder, job, algorithm, adversary)
+        side, data = self._side, cast(ClientData, job.learner.data)
+        if isinstance(side, Coordinator):
+            side.attach(mesh, data.silos)
+        roles = [self._run_role(job, algorithm, link, mesh)]
+        if isinstance(side, Member):  # it goes on after the role has ended, until the last evaluation
+            scorer = ClientScorer(job.learner, job.optimizer, job.node_scoring, job.nodes)
+            roles.append(side.serve(data.silos, scorer, job.learner.model))
+        try:
+            await asyncio.gather(*roles)
+        finally:
+            if side is not None:
+                side.close()
+
+    async def _run_role(self, job: JobParts, algorithm: Algorithm, link: Link, mesh: Mesh) -> None:
+        serves = self.placement.roles[self.rank] != WORKER
         self.connect(mesh)
         await link.start()
         try:
@@ -403,8 +453,7 @@ class Process:
             for rank in set(range(1, len(self.plan))) - connected:
                 mesh.handler.gone(rank, self.ended(rank) or f"did not join within {timeout:g} s")
         else:
-            endpoint = json.loads((self.run_dir / "ps" / "endpoint.json").read_text())
-            mesh.join(endpoint["host"], endpoint["port"], timeout, self.queued)
+            mesh.join(*self._endpoint(), timeout, self.queued)
         if not self.has_server or len(self.placement.ranks(SERVER)) > 1:
             mesh.connect_all(timeout)
 

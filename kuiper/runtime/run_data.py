@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from kuiper.errors import DifferentData
+from kuiper.data.silos import SERVER, Report, require_unchanged
+from kuiper.errors import DifferentData, JobFailed
 from kuiper.files.user_paths import data_folder
 from kuiper.link.transport.mesh.holding import Holding, difference, pack, unpack
-from kuiper.record.data import Digests, read_data, read_frozen, write_data
+from kuiper.record.data import Digests, read_clients, read_data, read_frozen, write_data
 
 RECORD = "data.json"
 NAMED = 3
@@ -29,6 +30,7 @@ class RunData:
         self._processes = config["processes"]
         self._record = run_dir / RECORD
         self._rank = rank
+        self._clients, self._reports = config["conf"]["num_workers"], dict[str, Report]()
 
     @property
     def digests(self) -> Digests:
@@ -66,6 +68,27 @@ class RunData:
                 "bring back the files that it began with, or submit the job again for a new run",
             )
 
+    def _completed(self, reports: dict[str, Report]) -> dict[str, Report]:
+        """Return the reports of all clients on rank 0. Those of absent clients come from the record of the run.
+
+        Raises:
+            DifferentData: the data of a client has changed since the run began.
+            JobFailed: a client has never reported.
+        """
+        recorded = read_clients(self._record)
+        for key in (key for key in reports if key in recorded):
+            require_unchanged("the server" if key == SERVER else f"client {key}", recorded[key], reports[key])
+        self._reports = recorded | reports
+        absent = {client for client in range(self._clients) if str(client) not in self._reports}
+        if absent:
+            names = [f"{each['name']} on {each['host']}" for each in self._processes if absent & set(each["nodes"])]
+            raise JobFailed(
+                f"client_dataset: {', '.join(names[:NAMED])} failed or did not join in time, and the job cannot start "
+                f"without the sizes and classes of clients {sorted(absent)[:10]}",
+                "look for the first error: `kuiper logs JOB --errors`; slow loading needs a larger join_timeout",
+            )
+        return self._reports
+
     def require_same(self, different: Mapping[int, bytes]) -> None:
         """Raise DifferentData if processes were refused; `different` has their digests by rank."""
         if not different:
@@ -83,7 +106,7 @@ class RunData:
         """Write the digests of all processes that have joined."""
         held = {0: self.holding.data, **self.holding.known}
         named = {self._processes[rank]["name"]: unpack(data) for rank, data in sorted(held.items())}
-        write_data(self._record, self._dataset["_name_"], self._source(), named, self.holding.frozen)
+        write_data(self._record, self._dataset["_name_"], self._source(), named, self.holding.frozen, self._reports)
 
     def _source(self) -> dict[str, str]:
         """Return the paths of the data set's files on this host, by the parameter that sets them."""

@@ -84,6 +84,8 @@ class Attendance:
         self.workers = placement.nodes_of(WORKER)
         self.notify: Notify = notify or (lambda event, **values: None)
         self._policy = policy or FailurePolicy()
+        self._takes_over: Callable[[int, int], bool] = lambda rank, node: True
+        """Has a rank prepare for a node of a lost process; False if it cannot host that node."""
         self._lost: dict[int, float] = {}
         """When each was lost, on the monotonic clock; not those that said goodbye."""
         self._reasons: dict[int, str] = {}
@@ -157,13 +159,17 @@ class Attendance:
         workers = self.workers
         expected = self.expected(workers) | np.isin(self.rank_of[workers], list(self._returned))
         lost, left = workers[~expected], np.unique(self.rank_of[workers[expected]])
-        if len(lost) and len(left):
-            self.rank_of[lost] = left[np.arange(len(lost)) % len(left)]
+        before, ranks = self.rank_of[lost], left.tolist()
+        for turn, node in enumerate(lost.tolist()):
+            in_turn = (ranks[(turn + later) % len(ranks)] for later in range(len(ranks)))
+            self.rank_of[node] = next((rank for rank in in_turn if self._takes_over(rank, node)), self.rank_of[node])
+        moved = lost[self.rank_of[lost] != before]
+        if len(moved):
             self.blocks = tuple(np.flatnonzero(self.rank_of == rank) for rank in range(len(self.blocks)))
-            self.notify("reassigned", nodes=lost.tolist(), ranks=left.tolist())
+            self.notify("reassigned", nodes=moved.tolist(), ranks=ranks)
             for callback in self.on_reassign:
-                callback(lost)
-        return bool(len(left))
+                callback(moved)
+        return bool(ranks) and len(moved) == len(lost)
 
     def explained(self, error: QuorumLost) -> QuorumLost:
         """Return an error that also names the lost processes, each with the reason."""

@@ -40,6 +40,7 @@ class Acceptor:
         refused: number of refused connections.
         port: on which it listens, 0 before that.
         different: by rank, the digests of processes that were refused for their data.
+        on_side: takes the rank and the socket of a side connection, in its own thread; None refuses them.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class Acceptor:
         self.refused = 0
         self.port = 0
         self.different: dict[int, bytes] = {}
+        self.on_side: Callable[[int, socket.socket], None] | None = None
         self._rank = rank
         self._attempt = attempt
         self._retry = retry
@@ -154,12 +156,12 @@ class Acceptor:
                 if stale is not None:
                     stale.close()
                 self._halves[hello.rank] = (hello.attempt, connection)
-            elif status == handshake.WELCOME:
+            elif status == handshake.WELCOME and hello.direction == handshake.RECEIVES:
                 _, first = self._halves.pop(hello.rank)
                 self._attempts[hello.rank] = hello.attempt
                 if hello.data != NOTHING:
                     self._handshaker.holding.known[hello.rank] = hello.data
-            else:
+            elif status != handshake.WELCOME:
                 self.refused += 1
             self._changed.notify_all()
         try:
@@ -179,6 +181,8 @@ class Acceptor:
             if status == handshake.OTHER_DATA:
                 self.different[hello.rank] = hello.data
                 self._barred(hello.rank)
+        elif hello.direction == handshake.SIDE and self.on_side:
+            self.on_side(hello.rank, connection)
         elif first is None:
             self._await_second(hello.rank, connection)
         else:
@@ -191,6 +195,8 @@ class Acceptor:
         dials = hello.rank > self._rank or (hello.attempt and 0 < hello.rank < self._rank)  # a restarted one dials all
         if not dials or hello.attempt > self._retry or self._closing:
             return handshake.NOT_YOU
+        if hello.direction == handshake.SIDE:
+            return handshake.WELCOME if self.on_side else handshake.NOT_YOU
         known = self._attempts.get(hello.rank)
         if known is not None and hello.attempt <= known:
             return handshake.NOT_NEWER

@@ -19,8 +19,8 @@ from kuiper.errors import HostError, ProtocolError
 from kuiper.link.transport.mesh import tls
 from kuiper.link.transport.mesh.holding import HOLDING_BYTES, Holding
 
-SENDS, RECEIVES = 0, 1
-"""The direction of a connection, as seen from the side that dials."""
+SENDS, RECEIVES, SIDE = 0, 1, 255
+"""The direction of a connection, as seen from the side that dials; SIDE for one that carries no frames, see `side`."""
 WELCOME, OTHER_RUN, NOT_YOU, NOT_NEWER, NO_FIRST, OTHER_DATA = range(6)
 REFUSALS = {
     OTHER_RUN: "it belongs to another run",
@@ -86,7 +86,7 @@ class Hello:
             ProtocolError: the bytes are not one.
         """
         magic, direction, status, port, rank, attempt, run, held = _HELLO.unpack(data)
-        if magic != _MAGIC or direction not in (SENDS, RECEIVES):
+        if magic != _MAGIC or direction not in (SENDS, RECEIVES, SIDE):
             raise ProtocolError(f"a connection begins with {magic.hex()} instead of a hello")
         return Hello(rank, attempt, run, port, direction, status, held)
 

@@ -19,8 +19,8 @@ SHOWN = 12
 """Digits of a digest in a message; data.json has all of them."""
 FORM_SHOWN = 300
 REMEDY = (
-    "copy the files of one host to all, or write `allow_different_data: true` in job_conf where each process "
-    "is meant to have data of its own"
+    "copy the files of one host to all; where data is meant to differ, use `client_dataset` in job_conf, "
+    "or write `allow_different_data: true` to partition the data of each process"
 )
 FORM_REMEDY = "all processes train one model: give all samples one shape, and the data of each process the same classes"
 FROZEN_REMEDY = "; frozen weights must be equal everywhere: load them from one file, for example with `init_from`"

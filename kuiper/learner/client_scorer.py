@@ -1,0 +1,40 @@
+"""Scores per node, where each client's data stays in its own process."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, cast
+
+import numpy as np
+import torch
+
+from kuiper.data.silos import ClientData
+from kuiper.learner.client_scores import Scores, scored_set
+from kuiper.learner.node_scores import NodeScorer
+from kuiper.learner.personal import PersonalLearner
+
+
+class ClientScorer(NodeScorer):
+    """A `NodeScorer` that leaves fine-tuning and scoring to the process that hosts a client."""
+
+    def of_shared(self, theta: torch.Tensor) -> dict[str, Any]:
+        model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
+        scores = self._primary(model, self.nodes.tolist())
+        return self._summary(list(scores.values()), self._sizes[np.isin(self.nodes, list(scores))])
+
+    def of_own(self, model: torch.Tensor, node: int) -> float:
+        return self._primary(model, [node]).get(node, math.nan)
+
+    def answer(self, model: torch.Tensor, clients: list[int], fine_tuned: bool) -> dict[int, Scores]:
+        """Return all scores of a whole model at clients of this process."""
+        data = cast(ClientData, self._whole.data)
+        return {
+            client: self._whole._evaluate_on(
+                self._fine_tuned(model, client) if fine_tuned else model, scored_set(data, client)
+            )
+            for client in clients
+        }
+
+    def _primary(self, model: torch.Tensor, clients: list[int]) -> dict[int, float]:
+        ask, name = cast(ClientData, self._whole.data).silos.ask or self.answer, self._whole.model.task.leading.name
+        return {client: scores[name] for client, scores in ask(model, clients, True).items()}
