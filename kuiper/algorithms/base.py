@@ -103,7 +103,7 @@ class Algorithm(ABC):
 
     def warm_up_rows(self) -> None:
         """Compute a row before the clock starts, in every process: the first one is slow."""
-        self.job.learner.gradients(self.job.theta, self.job.nodes[:1], batch=1)
+        self.job.learner.gradients(self.job.theta, self.job.learner.batches._hosted[:1], batch=1)
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""

@@ -12,6 +12,8 @@ import torch
 
 from kuiper.aggregation.sums import ordered_mean
 from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
+from kuiper.data.silos import ClientData
+from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.memory import buffers
 from kuiper.memory.pieces import is_large, spans
@@ -117,7 +119,8 @@ class Evaluator:
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""
         nodes = np.setdiff1d(self.nodes.nodes, self.nodes.byzantine) if nodes is None else nodes
-        return NodeScorer(self.training.learner, self.training.optimizer, self.recording.node_scoring, nodes)
+        scorer = ClientScorer if isinstance(self.training.learner.data, ClientData) else NodeScorer
+        return scorer(self.training.learner, self.training.optimizer, self.recording.node_scoring, nodes)
 
     def save_model(self, step: int, theta: torch.Tensor, scores: Mapping[str, Any], source: str) -> None:
         """Write the model theta (d,) of an evaluation, if the job keeps it."""

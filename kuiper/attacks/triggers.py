@@ -15,6 +15,7 @@ from torch.utils._pytree import tree_map
 
 from kuiper.attacks.poisoning import Trigger
 from kuiper.data import Dataset
+from kuiper.data.silos import ClientData
 from kuiper.data.source import probe_indices
 from kuiper.data.tokens import UNKNOWN
 from kuiper.errors import SpecError
@@ -30,6 +31,8 @@ def white(data: Dataset) -> Tensor:
     Raises:
         SpecError: the samples are not images.
     """
+    if isinstance(data, ClientData):
+        return torch.tensor([report["white"] for report in data.silos.reports]).amax(0)
     example = data.example[0]
     if not (isinstance(example, Tensor) and example.is_floating_point() and example.ndim == 4):
         raise SpecError(

@@ -14,6 +14,7 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
+from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -195,6 +196,12 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
+        if "client_dataset" in self.chosen or values.get("client_dataset") is not None:
+            values.setdefault("buffers", "aggregate")
+            known.defaults["partition"] = "natural"
+            self.chosen.setdefault(
+                "dataset", Choice(NO_TEST_SET, self.location("client_dataset"), {"_target_": NO_TEST_SET})
+            )
         for group in known.groups:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
@@ -413,6 +420,8 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
+        if conf["dataset"]["_target_"] == NO_TEST_SET:  # plots and tables show this name
+            conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)

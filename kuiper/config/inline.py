@@ -29,6 +29,7 @@ _METADATA: dict[str, dict[str, Any]] = {
 _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
     "dataset": ("seed", "preprocessor", "preprocess"),
+    "client_dataset": ("seed", "preprocessor", "preprocess"),
     "schedule": ("optimizer", "step", "steps"),
     "train_step": ("node", "step", "state", "global_model", "label_counts"),
     "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer"),

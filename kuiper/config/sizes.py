@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.config import inline
-from kuiper.config.bounds import poisoning, privacy
+from kuiper.config.bounds import client_data, poisoning, privacy
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -52,6 +52,7 @@ def warnings(conf: Conf) -> list[str]:
     shard, size = smallest_shard(conf), conf["batch_size"]
     if shard is not None and size > shard:
         found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")
+    found += client_data.warnings(conf)
     return [*found, *poisoning.warnings(conf), *privacy.warnings(conf), *inline.relative_paths(conf)]
 
 
@@ -72,7 +73,7 @@ def validation(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """Every node has a sample, or as many as the partition asks for."""
     total, partition, n = samples(conf["dataset"]), conf["partition"], conf["num_workers"]
-    if total is None:
+    if total is None or conf.get("client_dataset"):
         return
     left = total - held_out(conf, total)
     parameter = partition.get("_per_node_")

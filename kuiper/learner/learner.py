@@ -12,7 +12,9 @@ import torch
 from kuiper.aggregation.sums import partial_sum
 from kuiper.compat.names import keeps_old_names
 from kuiper.data import Dataset
+from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
+from kuiper.learner.client_scores import mean_over_clients
 from kuiper.learner.engines import ENGINES, Sequential
 from kuiper.learner.evaluate import evaluate, evaluate_nodes, put, trusted_batches
 from kuiper.learner.flat import FlatModel
@@ -189,7 +191,12 @@ class Learner:
 
     def evaluate(self, theta: torch.Tensor) -> dict[str, Any]:
         """Return the scores of theta (d,) on the test set, and on a validation set, if any; see `kuiper.tasks`."""
-        return evaluate(self.model, theta, self.data, self._trusted, self.by_class, self.batches.poisoning)
+        if isinstance(self.data, ClientData) and not self.data.has_test_set:
+            return mean_over_clients(self._evaluate_on, theta, self.data, self.batches)
+        return self._evaluate_on(theta, self.data)
+
+    def _evaluate_on(self, theta: torch.Tensor, data: Dataset) -> dict[str, Any]:
+        return evaluate(self.model, theta, data, self._trusted, self.by_class, self.batches.poisoning)
 
     def evaluate_nodes(self, theta: torch.Tensor, nodes: np.ndarray) -> tuple[str, list[float]]:
         """Return the leading score of theta (d,) on each node's own samples, see `local_samples`.

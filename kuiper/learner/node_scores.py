@@ -71,16 +71,22 @@ class NodeScorer:
 
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""
+        [score] = self._evaluate(self._fine_tuned(model, node), self._own_batches(node), [self._samples[node]])
+        return score
+
+    def _fine_tuned(self, model: torch.Tensor, node: int) -> torch.Tensor:
         if steps := self._settings.fine_tune_steps:
             lr = self._settings.fine_tune_lr
             scale = 1.0 if lr is None else lr / self._optimizer.lr
             model = model + self._whole.updates(model, np.array([node]), 1, steps, self._optimizer, scale)[0][0]
-        [score] = self._evaluate(model, self._own_batches(node), [self._samples[node]])
-        return score
+        return model
 
     def summary(self, scores: list[float]) -> dict[str, Any]:
         """Return the metrics `nodes_...` of the scores of all `nodes`."""
-        weighted = float(np.average(scores, weights=self._sizes))
+        return self._summary(scores, self._sizes)
+
+    def _summary(self, scores: list[float], sizes: np.ndarray) -> dict[str, Any]:
+        weighted = float(np.average(scores, weights=sizes))
         spread = self._whole.model.task.leading.spread(scores)
         return {**spread, "nodes_weighted_mean": weighted, "nodes_set": self.part}
 

@@ -141,14 +141,13 @@ class Builder(DataBuilder):
         module = self.module(data.shape, data.classes, offered(data))
         target = conf["model"]["_target_"]
         built_in = target.startswith("kuiper.models.") and not target.startswith("kuiper.models.pretrained")
-        probed = np.arange(2 if built_in else conf["batch_size"]) % len(data.train)
         return FlatModel(
             module,
             self.task,
             device,
             buffers=conf["buffers"] != "reestimate",
             precision=precision,
-            example=(*data.train.take(probed), data.classes),
+            example=(*data._first_batch(2 if built_in else conf["batch_size"]), data.classes),
             channels_last=built_in,
             running_buffers=conf.get("running_buffers", ()),
             unused_parameters=conf.get("unused_parameters", "zero"),  # older checkpoints have no room for flags

@@ -157,7 +157,8 @@ class Clients(ServerAlgorithm):
         if self._personal is None:
             super().warm_up_rows()
         else:
-            self._personal.whole.gradients(self._personal.model.theta.clone(), self.job.nodes[:1], batch=1)
+            whole = self._personal.whole
+            whole.gradients(whole.model.theta.clone(), whole.batches._hosted[:1], batch=1)
         if self.job.averages:
             self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 

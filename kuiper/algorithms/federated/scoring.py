@@ -15,6 +15,7 @@ import torch
 
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.personal import PersonalLearner
 from kuiper.link import SHARED, Channel, Link
@@ -47,6 +48,7 @@ class ClientScoring:
         nodes, recording = evaluator.nodes, evaluator.recording
         self._scorer = evaluator.node_scorer()
         self._tests_clients = recording.node_scoring.client_models or self._scorer.part == "train"
+        self._tests_clients &= not isinstance(learner.data, ClientData)  # such clients lack the server's test set
         unsupported = {
             "eval_at_time": recording.eval_at_time,
             "eval_at_bytes": recording.eval_at_bytes,

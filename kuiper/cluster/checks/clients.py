@@ -24,7 +24,7 @@ def client_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     A malformed file is a problem too. A missing file is reported by another check.
     """
     conf = config["conf"]
-    file = _client_file(conf["dataset"], conf["partition"])
+    file = None if conf.get("client_dataset") else _client_file(conf["dataset"], conf["partition"])
     try:
         sizes = _sizes(file, os.path.getmtime(file)) if file else []
     except OSError:

@@ -39,6 +39,8 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, setup = config["conf"], list(spec.setup_commands)
     if config["job"]["mode"] == "simulate":
         setup = guarded(setup, ())
+    if conf.get("client_dataset"):  # only the server reads `dataset`
+        pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
         order = {
             "given": conf["dataset"][parameter],
@@ -104,5 +106,5 @@ def _finding(name: str, conf: Mapping[str, Any], parameter: str, found: dict[str
     remedy = "copy them from one host to all"
     if dataset.get("download"):  # files that are still missing may be the only difference
         return finding("warning", other, remedy)
-    own = "write `allow_different_data: true` in job_conf if each host has its own data on purpose"
+    own = "use `client_dataset` in job_conf if each host has its own data on purpose"
     return finding("wrong", other, f"{remedy}, or {own}")

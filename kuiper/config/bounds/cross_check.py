@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.config import sizes
 from kuiper.config.bounds import (
     attackers,
+    client_data,
     collective,
     compressor,
     fragments,
@@ -77,6 +78,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *sizes.CHECKS,
         *memory.CHECKS,
         *personal.CHECKS,
+        *client_data.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
