@@ -65,7 +65,7 @@ def check(
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)
         built = build_once(specs[0], configs[0]) if build else {}
-        if build:
+        if "sizes" in built:
             memory = check_memory(spec, configs[:1], capacities, Sizes(**built["sizes"])) or memory
         notes += memory
         notes += [f"warning: {line}" for line in built.pop("warnings", []) if f"warning: {line}" not in notes]
@@ -89,7 +89,7 @@ def check(
         for line in notes:
             note(line)
         more = [_study(spec)] if spec.study else []
-        if build:
+        if "parameters" in built:
             more.append(
                 f"  built      {built['parameters']:,} parameters, {built['samples']:,} training samples of shape "
                 f"{built['shape']} in {built['classes']} {built['unit']}, at least {built['smallest_shard']:,} per node"
@@ -97,6 +97,15 @@ def check(
             more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         print("\n".join(summary(configs[0]) + more))
     return 0
+
+
+def _data(conf: dict[str, Any]) -> str:
+    from kuiper.config.bounds.client_data import NO_TEST_SET
+
+    if not conf.get("client_dataset"):
+        return f"{_call(conf['dataset'])}, {_call(conf['partition'])}"
+    test = "" if conf["dataset"]["_target_"] == NO_TEST_SET else f", test set of {_call(conf['dataset'])}"
+    return f"{_call(conf['client_dataset'])} at each client{test}"
 
 
 def summary(config: dict[str, Any]) -> list[str]:
@@ -121,7 +130,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
-        ("data", f"{_call(conf['dataset'])}, {_call(conf['partition'])}, batch {conf['batch_size']}"),
+        ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("model", f"{_call(conf['model'])}, {_call(conf['loss'])}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
     ]

@@ -22,6 +22,7 @@ from kuiper.cluster.staging.prepared_hosts import PreparedHost, assumed_address,
 from kuiper.cluster.staging.run_files import File
 from kuiper.config.bounds.privacy import budget
 from kuiper.config.memory.sizes import sizes_of
+from kuiper.errors import SpecError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -96,6 +97,8 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
         if measure:
             key = json.dumps([config["conf"].get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)])
             built[key] = built.get(key) or build_once(one, config)
+            if "ms_per_sample" not in built[key]:
+                raise SpecError("nothing can be measured here: all clients are on other hosts", "add --simulate")
             made[-1]["ms_per_sample"] = built[key]["ms_per_sample"]
             sizes = replace(sizes, **built[key].get("sizes", {}))
         made[-1]["memory"] = memory_report(one, config, capacities, sizes)

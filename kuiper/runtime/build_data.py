@@ -6,7 +6,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -31,6 +31,7 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.spec.hostnames import LOCAL
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +62,7 @@ class DataBuilder:
         # With `client_dataset`, a process of several narrows these two, and exchanges its reports with the others.
         self._hosted: Iterable[int] = range(self.n)
         self._loads_test_set = True
+        self._load_client = self._client
         self._exchange: Callable[[dict[str, Report]], dict[str, Report]] = lambda reports: reports
 
     def make(self, group: str, *args: Any) -> Any:
@@ -193,20 +195,45 @@ class DataBuilder:
 
     def _client_data(self) -> ClientData:
         """Load the hosted clients and the server's test set, and learn the sizes and classes of the others."""
-        hosted = {client: self._client(client) for client in self._hosted}
+        hosted = {client: self._load_client(client) for client in self._hosted}
         own, server = {str(client): report for client, (_, report) in hosted.items()}, None
-        if self._loads_test_set and self.conf["dataset"]["_target_"] != NO_TEST_SET:
+        central = self.conf["dataset"]["_target_"] != NO_TEST_SET
+        if central and self._loads_test_set:
             server = self._loaded("dataset", partial(as_own_dataset, lone="test"))
             own[SERVER] = describe(server, 2)
         reports = self._exchange(own)
         silos = Silos(self._client, hosted, [reports[str(client)] for client in range(self.n)])
-        tested = SERVER in reports or any(report["test"] for report in silos.reports)
+        tested = central or any(report["test"] for report in silos.reports)
         if not (tested or self.conf["client_holdout"]):
             log.warning(
                 "client_dataset: there is no test set, so scores are of the clients' training samples; "
                 "return (train, test), or set `dataset` or `client_holdout`"
             )
         return joined(silos, reports.get(SERVER), server)
+
+    def _keep_to_this_machine(self) -> bool:
+        """Have a trial build read only the data of processes on this machine; return False if it hosts no client."""
+        if not self.conf.get("client_dataset"):
+            return True
+        processes = self.config["processes"]
+        here = {node for each in processes if each["host"] == LOCAL for node in each["nodes"] if node < self.n}
+        if self.config["job"]["mode"] == "simulate" and processes[0]["host"] == LOCAL:
+            here = set(range(self.n))
+        if not here:
+            log.warning(
+                "client_dataset: all clients are on other hosts, so the data and the model were not built; "
+                "add --simulate to build them from files on this machine"
+            )
+        elif len(here) < self.n:
+            log.warning(
+                "client_dataset: %d clients are on other hosts, and this build uses the data of client %d for them",
+                self.n - len(here),
+                min(here),
+            )
+        load = cache(self._client)
+        self._load_client = lambda client: load(client if client in here else min(here))
+        self._loads_test_set = processes[0]["host"] == LOCAL
+        return bool(here)
 
     def dataset(self) -> Dataset:
         data = self.samples()

@@ -65,6 +65,7 @@ def trial(config: Mapping[str, Any], only_model: bool = False, steps: bool = Fal
     try:
         with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
             tried = _Trial(config, Path(folder))
+            tried.has_data = steps or tried.builder._keep_to_this_machine()
             tried.run_model() if only_model else tried.run()
         if steps and not tried.problems:
             tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
@@ -91,6 +92,7 @@ class _Trial:
         self.builder = Builder(config)
         self.problems: list[Problem] = []
         self.built: dict[str, Any] = {}
+        self.has_data = True
         self.steps = 0
         self.meter = MemoryMeter()
 
@@ -216,8 +218,8 @@ class _Trial:
                 f"selector: selects {chosen.tolist()} of clients 0 to {len(clients) - 1}", "return ids of clients"
             )
 
-    def dataset(self) -> Dataset:
-        return self.builder.split(self.builder.samples())
+    def dataset(self) -> Dataset | None:
+        return self.builder.split(self.builder.samples()) if self.has_data else None
 
     def partition(self, data: Dataset) -> None:
         shards, n = self.builder.shards(data), self.builder.n
@@ -255,7 +257,8 @@ class _Trial:
         """Evaluate on as many test samples as one forward pass of an evaluation takes."""
         count = SCORED if data.in_memory else min(SCORED, max(learner.batch_size, VALUES // data.sample_values))
         first = data.test.subset(np.arange(min(len(data.test), learner.model.eval_batch_size or count)))
-        learner.data = Dataset.from_sources(data.train, first, data.classes)
+        if not self.conf.get("client_dataset"):
+            learner.data = Dataset.from_sources(data.train, first, data.classes)
         theta = learner.model.theta.clone()
         with self.meter.peak("evaluation"):
             learner.evaluate(theta)

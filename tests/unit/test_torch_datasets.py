@@ -179,7 +179,7 @@ def test_an_attack_on_inputs_changes_the_attackers_floats() -> None:
     (Made(lambda i: (torch.ones(2), torch.ones(1 + i))), "cannot be padded"),
     (Made(lambda i: (torch.ones(3, 4 + i, 5 + i), 0)), "Resize"),
     (Made(plain, class_to_idx={"ant": 0, "cat": 1}), "'cat' is number 1 in the train set and 0"),
-    (tud.DataLoader(Made(plain), sampler=tud.WeightedRandomSampler([1] * 24, 24)), "WeightedRandomSampler"),
+    (tud.DataLoader(Made(plain), sampler=tud.DistributedSampler(range(24), 2, 0)), "DistributedSampler"),
 ])
 def test_unusable_datasets_are_refused(train: Any, message: str) -> None:
     with pytest.raises(SpecError, match=message):

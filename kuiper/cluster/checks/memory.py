@@ -30,7 +30,7 @@ PLAUSIBLE_PARAMETERS = 25_000_000
 """A model of unknown size is built before a submit only if one of this size, a ResNet-50, could not fit."""
 SMALLEST_GPU = 2 << 30
 """A host is asked for the memory of its GPUs only if a job needs more."""
-_SETS_SIZES = ("model", "dataset", "task")
+_SETS_SIZES = ("model", "dataset", "client_dataset", "task")
 _SMI = ("nvidia-smi", "--query-gpu=memory.total", "--format=csv,noheader,nounits")
 _SMI_SECONDS = 20.0
 
@@ -171,11 +171,11 @@ def _built_if_needed(
     at_risk = any(each.cannot_fit for each in _exceeded(spec, config, capacities, plausible))
     if not at_risk or conf["dataset"].get("download") or conf["model"].get("_requires_"):  # these may download
         return sizes
-    key = json.dumps([conf[name] for name in _SETS_SIZES])
+    key = json.dumps([conf.get(name) for name in _SETS_SIZES])
     if key not in built:
         built[key] = sizes
         with suppress(SpecError):  # it may build only on the hosts
-            built[key] = replace(sizes, **build_once(spec, config, SOON, ["model"])["sizes"])
+            built[key] = replace(sizes, **build_once(spec, config, SOON, ["model"]).get("sizes", {}))
     return built[key]
 
 
