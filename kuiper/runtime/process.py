@@ -196,7 +196,7 @@ class Process:
         if about["mode"] == "simulate":
             return self.data._completed(own)
         tls = self.folder / "tls" if conf["security"] == "tls" else None
-        handshaker = Handshaker(about["run_id"], [each["name"] for each in self.plan], tls, silence=conf["silence"])
+        handshaker = Handshaker(about["run_id"], [each["name"] for each in self.plan], tls, silence=int(conf["silence"]))
         if self.rank:
             hello = Hello(self.rank, 0, handshaker.run, direction=SIDE)
             self._side = Member(handshaker.dial(0, *self._endpoint(), hello, timeout, self.queued))
