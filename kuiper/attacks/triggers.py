@@ -18,6 +18,7 @@ from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.data.source import probe_indices
 from kuiper.data.tokens import UNKNOWN
+from kuiper.data.whole_batch import model_inputs, on_model_inputs
 from kuiper.errors import SpecError
 from kuiper.models._shapes import PADDING
 
@@ -33,7 +34,7 @@ def white(data: Dataset) -> Tensor:
     """
     if isinstance(data, ClientData):
         return torch.tensor([report["white"] for report in data.silos.reports]).amax(0)
-    example = data.example[0]
+    example = model_inputs(data.example[0])
     if not (isinstance(example, Tensor) and example.is_floating_point() and example.ndim == 4):
         raise SpecError(
             "attack.patches: needs images (channels, height, width), and the samples of this dataset are not",
@@ -41,7 +42,7 @@ def white(data: Dataset) -> Tensor:
         )
     indices = probe_indices(len(data.train), _PROBED)
     parts = np.array_split(indices, -(-len(indices) // 32))
-    return torch.stack([data.train.take(part)[0].amax((0, 2, 3)) for part in parts]).amax(0)
+    return torch.stack([model_inputs(data.train.take(part)[0]).amax((0, 2, 3)) for part in parts]).amax(0)
 
 
 def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequence[int]) -> Trigger:
@@ -63,7 +64,7 @@ def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequ
             painted[:count, :, top : top + height, left : left + width] = color
         return painted
 
-    return paint
+    return on_model_inputs(paint)
 
 
 def word_trigger(words: str, data: Dataset) -> Trigger:

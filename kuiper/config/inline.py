@@ -30,6 +30,7 @@ _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
     "dataset": ("seed", "preprocessor", "preprocess"),
     "client_dataset": ("seed", "preprocessor", "preprocess"),
+    "optimizer": ("model",),
     "schedule": ("optimizer", "step", "steps"),
     "train_step": ("node", "step", "state", "global_model", "label_counts"),
     "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer"),

@@ -8,6 +8,7 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -48,6 +49,7 @@ from kuiper.runtime.gpu_start import start_on_gpu
 from kuiper.runtime.pool import Pool
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
+from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.silos import Coordinator, Member, Reports
 
 REPORT_SECONDS = 60.0
@@ -169,7 +171,7 @@ class Process:
         builder = self.builder
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = builder.adversary()
-            learner = builder.learner(adversary, self.device)
+            learner = (partial(checked_learner, builder) if self._trains else builder.learner)(adversary, self.device)
             self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
         if self.pool:
             pool = self.pool
@@ -196,7 +198,9 @@ class Process:
         if about["mode"] == "simulate":
             return self.data._completed(own)
         tls = self.folder / "tls" if conf["security"] == "tls" else None
-        handshaker = Handshaker(about["run_id"], [each["name"] for each in self.plan], tls, silence=int(conf["silence"]))
+        handshaker = Handshaker(
+            about["run_id"], [each["name"] for each in self.plan], tls, silence=int(conf["silence"])
+        )
         if self.rank:
             hello = Hello(self.rank, 0, handshaker.run, direction=SIDE)
             self._side = Member(handshaker.dial(0, *self._endpoint(), hello, timeout, self.queued))
@@ -212,6 +216,13 @@ class Process:
     def _endpoint(self) -> tuple[str, int]:
         endpoint = json.loads((self.run_dir / "ps" / "endpoint.json").read_text())
         return endpoint["host"], endpoint["port"]
+
+    @property
+    def _trains(self) -> bool:
+        """True if nodes train in this process. A server may train on root data, or fine-tune before it scores."""
+        if self.config["job"]["mode"] == "simulate" or self.placement.roles[self.rank] == WORKER:
+            return True
+        return bool(self.conf.get("fine_tune_steps")) or "root" in self.conf.get("aggregator", {}).get("_context_", ())
 
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
@@ -349,6 +360,7 @@ class Process:
             samples=len(job.learner.data.trainable),
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
+            **({} if self.builder._shortcuts else {"shortcuts": False}),
         )
 
     def continue_from(self, job: JobParts, step: int, now: float | None = None) -> None:

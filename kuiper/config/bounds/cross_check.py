@@ -12,6 +12,7 @@ from kuiper.config.bounds import (
     compressor,
     fragments,
     memory,
+    own_step,
     personal,
     poisoning,
     privacy,
@@ -79,6 +80,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *memory.CHECKS,
         *personal.CHECKS,
         *client_data.CHECKS,
+        *own_step.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
