@@ -1,7 +1,7 @@
 """Both ends of the side connections of a job with `client_dataset`.
 
 The model and the mesh depend on the clients' data, so the processes exchange their reports before they build either.
-Later, rank 0 uses the same connections to have a model scored and to move the clients of a lost process. Other processes
+Later, rank 0 uses the same connections to have a model scored and to move the clients of a lost process. The others
 answer between two operations of their role, so this works with every algorithm. It counts as no traffic.
 """
 
@@ -177,10 +177,8 @@ class Member:
                     request, theta = await asyncio.to_thread(side.receive, self._connection, model.size)
                 except OSError:
                     return
-                if "host" in request:
-                    answer = _hosts(silos, request["host"])
-                else:
-                    answer = _scores(scorer, model, theta, request)
+                moves = "host" in request
+                answer = _hosts(silos, request["host"]) if moves else _scores(scorer, model, theta, request)
         finally:
             self.close()
 
