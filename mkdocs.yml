@@ -77,6 +77,7 @@ nav:
       - extending.md
       - pytorch.md
       - training-step.md
+      - metrics.md
       - models.md
       - pretrained.md
       - data.md

@@ -100,9 +100,9 @@ def check(
 
 
 def _data(conf: dict[str, Any]) -> str:
-    from kuiper.config.bounds.client_data import NO_TEST_SET
+    from kuiper.config.bounds.client_data import NO_TEST_SET, is_used
 
-    if not conf.get("client_dataset"):
+    if not is_used(conf):
         return f"{_call(conf['dataset'])}, {_call(conf['partition'])}"
     test = "" if conf["dataset"]["_target_"] == NO_TEST_SET else f", test set of {_call(conf['dataset'])}"
     return f"{_call(conf['client_dataset'])} at each client{test}"

@@ -15,8 +15,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import added_values, without_own_groups
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
-from kuiper.config.bounds import own_step
-from kuiper.config.bounds.client_data import NO_TEST_SET
+from kuiper.config.bounds import client_data, metrics, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -184,6 +183,8 @@ class _Composer:
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
+            elif group == "metrics" and group not in known.groups:
+                values[group] = metrics.with_dotted_keys(self.spec.job_conf)
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
@@ -198,12 +199,12 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
-        if "client_dataset" in self.chosen or values.get("client_dataset") is not None:
+        own_data = self.chosen.get("client_dataset")
+        if (own_data and own_data.is_inline) or values.get("client_dataset") is not None:
             values.setdefault("buffers", "aggregate")
             known.defaults["partition"] = "natural"
-            self.chosen.setdefault(
-                "dataset", Choice(NO_TEST_SET, self.location("client_dataset"), {"_target_": NO_TEST_SET})
-            )
+            absent = client_data.NO_TEST_SET
+            self.chosen.setdefault("dataset", Choice(absent, self.location("client_dataset"), {"_target_": absent}))
         if self.spec.job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
             at = self.spec.location("job_conf", "train_step")
             self.chosen["optimizer"] = Choice("configure_optimizers", at, {"_target_": own_step.LIGHTNING_OPTIMIZER})
@@ -211,7 +212,7 @@ class _Composer:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
-                    default = known.tasks.get(dataset.name, default)
+                    default = known.tasks.get(dataset.name) or metrics.default_task(self.spec.job_conf, default)
                 if group == "task" and own_step.has_no_task(self.spec.job_conf):
                     default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
@@ -428,7 +429,7 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
-        if conf["dataset"]["_target_"] == NO_TEST_SET:  # plots and tables show this name
+        if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
             conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):

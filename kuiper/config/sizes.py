@@ -73,7 +73,7 @@ def validation(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """Every node has a sample, or as many as the partition asks for."""
     total, partition, n = samples(conf["dataset"]), conf["partition"], conf["num_workers"]
-    if total is None or conf.get("client_dataset"):
+    if total is None or client_data.is_used(conf):
         return
     left = total - held_out(conf, total)
     parameter = partition.get("_per_node_")

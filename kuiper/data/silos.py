@@ -147,8 +147,8 @@ def joined(silos: Silos, server_report: Report | None, server: Dataset | None) -
         SpecError: one model cannot take the samples of all.
     """
     named = {f"client {client}": report for client, report in enumerate(silos.reports)}
-    named |= {"the test set of `dataset`": server_report} if server_report else {}
     _require_one_layout(named)
+    named |= {"the test set of `dataset`": server_report} if server_report else {}
     classes, names = max(report["classes"] for report in named.values()), _class_names(named)
     test, validation = (server.test, server.validation) if server else (silos, None)
     return ClientData(

@@ -19,6 +19,7 @@ from kuiper.compat.keys import without_own_groups
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
+from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -27,7 +28,7 @@ from kuiper.data.prefetch import with_prefetch
 from kuiper.data.seeding import seed_globals
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
-from kuiper.data.targets import kind_of
+from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
@@ -90,6 +91,12 @@ class DataBuilder:
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
                 "choose an attack on gradients, such as sign_flip",
+            )
+        learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
+        if adversary.acts_on in ("labels", "samples") and learns_classes and are_soft_labels(data.example[1]):
+            raise SpecError(
+                f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
+                "return class numbers and mix them in a `train_step`, or choose an attack on gradients",
             )
         if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
@@ -172,7 +179,10 @@ class DataBuilder:
             extras["targets"] = self.conf["task"]["_targets_"]
         make = self.factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
-        return convert(call(group, make, {"seed": self.seed}, **extras), **defaults)
+        data = convert(call(group, make, {"seed": self.seed}, **extras), **defaults)
+        if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
+            data = with_class_labels(data, binary=task.endswith("Binary"))
+        return data
 
     def _client(self, client: int) -> tuple[Dataset, Report]:
         """Load the data of one client, and describe it."""

@@ -120,11 +120,11 @@ class Coordinator:
 
     def _ask(self, requests: Mapping[int, Any], vector: torch.Tensor | None = None) -> dict[int, Any]:
         """Send requests by rank, and return the answers of the processes that are alive and in time."""
-        calls = {}
+        calls, lost = {}, self._attendance.lost()  # a peer that has taken its last step still answers
         for rank, request in requests.items():
             with self._changed:
                 caller = self._callers.get(rank)
-            if caller and self._attendance.alive[rank] and (caller.overdue is None or caller.overdue.done()):
+            if caller and rank not in lost and (caller.overdue is None or caller.overdue.done()):
                 calls[rank] = caller.overdue = caller.call(request, vector)
         done = wait(calls.values(), self._patience).done
         return {rank: call.result() for rank, call in calls.items() if call in done and not call.exception()}

@@ -45,7 +45,7 @@ MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together
 BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
-_KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
+_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
@@ -262,7 +262,7 @@ class _Trial:
         """Evaluate on as many test samples as one forward pass of an evaluation takes."""
         count = SCORED if data.in_memory else min(SCORED, max(learner.batch_size, VALUES // data.sample_values))
         first = data.test.subset(np.arange(min(len(data.test), learner.model.eval_batch_size or count)))
-        if not self.conf.get("client_dataset"):
+        if not self.builder.conf.get("client_dataset"):
             learner.data = Dataset.from_sources(data.train, first, data.classes)
         theta = learner.model.theta.clone()
         with self.meter.peak("evaluation"):

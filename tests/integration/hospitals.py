@@ -92,6 +92,19 @@ def images(client):
     return TensorDataset(x.view(-1, 1, 4, 4) * (1 + client), y)
 
 
+def records(client):
+    return [[{"name": "a", "x": x, "labels": y} for x, y in part] for part in whole(client)]
+
+
+def step(model, batch, label_counts):
+    return nn.functional.cross_entropy(model(batch["x"]) + (1 + label_counts).log(), batch["labels"])
+
+
+def one_class_at_client_0(client):
+    x, y = samples(8, 2, client)
+    return TensorDataset(x, y.float()), TensorDataset(x, y.float() * bool(client))
+
+
 def net(classes):
     return nn.Sequential(nn.Linear(5, 6), nn.BatchNorm1d(6), nn.Tanh(), nn.Dropout(0.1), nn.Linear(6, classes))
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import importlib
 import json
 import shutil
 from pathlib import Path
@@ -10,6 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from sklearn.metrics import roc_auc_score
 from torch.nn import functional as F
 
 from kuiper.algorithms.base import Algorithm
@@ -43,6 +46,8 @@ FAMILIES = {
     "d_psgd": {"algorithm": "d_psgd", "steps": 4, "topology": "ring", "client_holdout": 0.25},
     "byzsgd": {"algorithm": "byzsgd", "steps": 4, "num_servers": 2, "aggregator": "median"},
 }
+OWN_STEP = {**FEDAVG, "client_dataset": own("records"), "train_step": own("step"), "num_byzantine": 1,
+            "attack": "label_flip"}
 
 
 def spec_of(folder: Path, conf: dict[str, Any], processes: int = 0, name: str = "silos", **keys: Any) -> Path:
@@ -109,6 +114,48 @@ def test_processes_equal_the_simulation_and_read_only_their_own(family: str, mor
         assert trajectory(run_dir) == trajectory(simulated)
     calls = ["ps test"] * ("dataset" in conf) + ["worker_1 0", "worker_1 1", "worker_2 2", "worker_2 3"]
     assert sorted(log.read_text().splitlines()) == calls
+
+
+def test_a_train_step_gets_whole_batches_and_label_counts_in_every_process(tmp_path: Path) -> None:
+    simulated = simulate(spec_of(tmp_path, OWN_STEP, name="simulated"), tmp_path / "simulated")
+    assert trajectory(follow(spec_of(tmp_path, OWN_STEP, 2))["run_dir"]) == trajectory(simulated)
+
+
+def test_a_score_that_is_undefined_at_a_client_is_the_mean_of_the_others(tmp_path: Path) -> None:
+    model = {"_target_": "torch.nn.Linear", "in_features": 5, "out_features": 1}
+    learner = built(tmp_path, {"client_dataset": own("one_class_at_client_0"), "task": "binary", "model": model})
+    scores = learner.evaluate(learner.model.theta.clone())
+    tests = [hospitals.one_class_at_client_0(client)[1].tensors for client in (1, 2, 3)]
+    assert scores["auc"] == pytest.approx(np.mean([roc_auc_score(y, learner.model.module(x).detach()) for x, y in tests]))
+
+
+def test_the_example_equals_a_plain_loop(tmp_path: Path, monkeypatch: Any) -> None:
+    folder = Path(__file__).parents[2] / "examples" / "silos"
+    monkeypatch.syspath_prepend(folder)
+    silos = importlib.import_module("silos")
+    run_dir = simulate(folder / "silos.yml", tmp_path / "run")
+    builder = Builder(compose(load(folder / "silos.yml", simulate=True), True))
+    learner, conf = builder.learner(builder.adversary(), "cpu"), builder.conf
+    model, batches, steps = copy.deepcopy(learner.model.module), learner.batches, conf["algorithm"]["local_steps"]
+    clients = [silos.load(client) for client in range(3)]
+    tables = [train.dataset.tensors for train, _ in clients]
+    shares = np.array([len(y) for _, y in tables]) / sum(len(y) for _, y in tables)
+    for done in range(conf["rounds"]):
+        trained = [copy.deepcopy(model) for _ in clients]
+        for client, (local, (x, y)) in enumerate(zip(trained, tables, strict=True)):
+            optimizer = torch.optim.SGD(local.parameters(), lr=conf["optimizer"]["lr"])
+            drawn = batches.indices(np.array([client]), done * steps + 1, steps) - batches.starts[client]
+            for rows in drawn.reshape(steps, -1):
+                optimizer.zero_grad()
+                F.binary_cross_entropy_with_logits(local(x[rows])[:, 0], y[rows]).backward()
+                optimizer.step()
+        states = [local.state_dict() for local in trained]
+        model.load_state_dict({name: sum(w * each[name] for w, each in zip(shares, states)) for name in states[0]})
+    tests = [(model(test.tensors[0]).detach()[:, 0], test.tensors[1]) for _, test in clients]
+    last = events(run_dir, "evaluation")[-1]
+    assert last["auc"] == pytest.approx(np.mean([roc_auc_score(y, logits) for logits, y in tests])) and last["auc"] > 0.95
+    assert last["loss"] == pytest.approx(np.mean([F.binary_cross_entropy_with_logits(*each) for each in tests]), rel=1e-4)
+    assert last["score"]["name"] == "auc"
 
 
 @pytest.mark.parametrize("family", ["fedavg", "d_psgd"])

@@ -15,6 +15,7 @@ from kuiper.cluster.checks.survey import ENDING, after_setup, environment
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.staging.own_environment import guarded
+from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
@@ -39,7 +40,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, setup = config["conf"], list(spec.setup_commands)
     if config["job"]["mode"] == "simulate":
         setup = guarded(setup, ())
-    if conf.get("client_dataset"):  # only the server reads `dataset`
+    if client_data.is_used(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
         order = {

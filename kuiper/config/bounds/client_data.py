@@ -17,11 +17,16 @@ NO_TEST_SET = "kuiper.data.from_torch.no_test_set"
 _NEEDS_CENTRAL_DATA = "which needs a central training set, and with client_dataset there is none"
 
 
+def is_used(conf: Mapping[str, Any]) -> bool:
+    """Return True if the clients of a resolved job load their own data. A user's group may have the key's name."""
+    return bool((conf.get("client_dataset") or {}).get("_inline_"))
+
+
 def central_data(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Refuse the settings that need all training samples, or the server's test set, in one process."""
     if conf["client_dataset"] is None:
         return
-    if not conf["client_dataset"].get("_inline_"):
+    if not is_used(conf):
         report("client_dataset", "names no _target_", "write `client_dataset: {_target_: mine.load_client}`")
     for key, needs_it, remedy in (
         ("validation", conf["validation"], "write `client_holdout: 0.2` to score clients on held-out samples"),

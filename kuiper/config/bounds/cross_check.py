@@ -12,6 +12,7 @@ from kuiper.config.bounds import (
     compressor,
     fragments,
     memory,
+    metrics,
     own_step,
     personal,
     poisoning,
@@ -81,6 +82,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *personal.CHECKS,
         *client_data.CHECKS,
         *own_step.CHECKS,
+        *metrics.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
