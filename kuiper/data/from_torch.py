@@ -105,7 +105,7 @@ def from_torch(
         SpecError: a set is empty or not map-style, or a sample cannot be read or collated.
     """
     sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
-    sources, clients = {}, {"train": train_clients, "test": test_clients}
+    sources, clients = dict[str, TorchSource](), {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         is_train = given is train
         dataset, own_collate, ids = _unwrap(given, "train" if is_train else name)
