@@ -6,7 +6,7 @@ each process builds the same `ClientData`, in which only the samples of its own 
 
 from __future__ import annotations
 
-import multiprocessing
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -64,7 +64,7 @@ class Silos(Source):
         hosted: Mapping[int, tuple[Dataset, Report]],
         reports: list[Report],
     ) -> None:
-        self._load, self.reports = load, reports
+        self._load, self.reports, self._pid = load, reports, os.getpid()
         self.bounds = np.cumsum([0, *(report["train"] for report in reports)])
         if all(report["labelled"] for report in reports):
             self.labels = torch.zeros(len(self), dtype=torch.int64)
@@ -95,7 +95,7 @@ class Silos(Source):
     def of(self, client: int) -> Dataset:
         """Return the data of a client of this process."""
         if client not in self.hosted:
-            if multiprocessing.parent_process() is None:
+            if os.getpid() == self._pid:
                 raise JobFailed(f"the data of client {client} is in another process")
             self.host(client)  # this loader process started before the client moved to its parent
         return self.hosted[client]

@@ -116,12 +116,12 @@ class DataBuilder:
         if self.conf.get("byzantine_data") == "all":
             attackers, everything = set(self.byzantine()), data.trainable
             shards = [everything if node in attackers else shard for node, shard in enumerate(shards)]
-        for node, shard in enumerate(shards if data.train_weights is not None else ()):
-            if data.train_weights is not None and not data.train_weights[shard].any():
-                raise SpecError(
-                    f"dataset: all {len(shard)} samples of node {node} have weight 0 in the WeightedRandomSampler",
-                    "leave such samples out with torch.utils.data.Subset, or use fewer workers",
-                )
+        weights = data.train_weights
+        if weights is not None and (idle := [node for node, shard in enumerate(shards) if not weights[shard].any()]):
+            raise SpecError(
+                f"dataset: all samples of nodes {idle[:10]} have weight 0 in the WeightedRandomSampler",
+                "leave such samples out with torch.utils.data.Subset, or use fewer workers",
+            )
         batch_size = self.conf["batch_size"] * self.conf.get("grad_accumulation", 1)
         return Batches(data, shards, batch_size, self.seed, adversary, device)
 

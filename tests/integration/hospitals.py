@@ -105,6 +105,11 @@ def one_class_at_client_0(client):
     return TensorDataset(x, y.float()), TensorDataset(x, y.float() * bool(client))
 
 
+def one_sample_counts():
+    data = TensorDataset(*samples(8, 2, 0))
+    return DataLoader(data, sampler=WeightedRandomSampler([1] + 7 * [0], 8)), data
+
+
 def net(classes):
     return nn.Sequential(nn.Linear(5, 6), nn.BatchNorm1d(6), nn.Tanh(), nn.Dropout(0.1), nn.Linear(6, classes))
 

@@ -283,6 +283,11 @@ def test_a_trial_build_reads_only_the_clients_of_this_machine(hosts: Any, calls:
     assert log.read_text().split()[1::2] == calls and bool(report["job"]) == bool(calls)
 
 
+def test_a_shard_without_weight_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(SpecError, match="have weight 0 in the WeightedRandomSampler"):
+        built(tmp_path, {"client_dataset": None, "dataset": own("one_sample_counts")})
+
+
 def test_allow_different_data_warns_and_names_the_new_key(tmp_path: Path) -> None:
     conf = {**FEDAVG, "client_dataset": None, "dataset": own("natural"), "allow_different_data": True}
     [line] = warnings(compose(load(spec_of(tmp_path, conf, 2)))["conf"])
