@@ -104,7 +104,7 @@ class Algorithm(ABC):
 
     def warm_up_rows(self) -> None:
         """Compute a row before the clock starts, in every process: the first one is slow."""
-        self.job.learner._rehearse(self.job.theta, self.job.nodes[:1])
+        self.job.learner._rehearse(self.job.theta, self.job.learner.batches._hosted[:1])
 
     @property
     def _own(self) -> OwnCode | None:

@@ -15,7 +15,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import added_values, without_own_groups
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
-from kuiper.config.bounds import metrics, own_step
+from kuiper.config.bounds import client_data, metrics, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -200,6 +200,12 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
+        own_data = self.chosen.get("client_dataset")
+        if (own_data and own_data.is_inline) or values.get("client_dataset") is not None:
+            values.setdefault("buffers", "aggregate")
+            known.defaults["partition"] = "natural"
+            absent = client_data.NO_TEST_SET
+            self.chosen.setdefault("dataset", Choice(absent, self.location("client_dataset"), {"_target_": absent}))
         own = added_values().keys() & known.groups  # the user's groups that have the name of a newer key
         job_conf = {key: value for key, value in self.spec.job_conf.items() if key.partition(".")[0] not in own}
         if job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
@@ -426,6 +432,8 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
+        if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
+            conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.checks.location import location_of
+from kuiper.config.bounds import client_data
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.spec.client_count import samples_by_client
@@ -24,7 +25,7 @@ def client_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     A malformed file is a problem too. A missing file is reported by another check.
     """
     conf = config["conf"]
-    file = _client_file(conf["dataset"], conf["partition"])
+    file = None if client_data.is_used(conf) else _client_file(conf["dataset"], conf["partition"])
     try:
         sizes = _sizes(file, os.path.getmtime(file)) if file else []
     except OSError:

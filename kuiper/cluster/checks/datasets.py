@@ -15,6 +15,7 @@ from kuiper.cluster.checks.survey import ENDING, after_setup, environment
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.cluster.staging.own_environment import guarded
+from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
@@ -39,6 +40,8 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, setup = config["conf"], list(spec.setup_commands)
     if config["job"]["mode"] == "simulate":
         setup = guarded(setup, ())
+    if client_data.is_used(conf):  # only the server reads `dataset`
+        pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
         order = {
             "given": conf["dataset"][parameter],
@@ -104,5 +107,5 @@ def _finding(name: str, conf: Mapping[str, Any], parameter: str, found: dict[str
     remedy = "copy them from one host to all"
     if dataset.get("download"):  # files that are still missing may be the only difference
         return finding("warning", other, remedy)
-    own = "write `allow_different_data: true` in job_conf if each host has its own data on purpose"
+    own = "use `client_dataset` in job_conf if each host has its own data on purpose"
     return finding("wrong", other, f"{remedy}, or {own}")
