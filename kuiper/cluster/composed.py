@@ -15,6 +15,7 @@ from kuiper.cluster.checks.trial_build import weights_fit
 from kuiper.cluster.launchers.choice import use
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.provision.data import follow_copies
+from kuiper.compat.keys import without_own_groups
 from kuiper.score.names import named_metric
 from kuiper.spec.schema import InvalidSpec, Problem
 
@@ -84,7 +85,7 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         return
     by, location = named[0], spec.location("study", "tune", "by")
     for config in configs:
-        if remedy := unknown_metric(config["conf"], by.removeprefix("validation_")):
+        if remedy := unknown_metric(without_own_groups(config["conf"]), by.removeprefix("validation_")):
             message = f"is {by!r}, which neither the task nor `metrics` produces"
             raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
     if by.startswith("validation_") and not all(config["conf"]["validation"] for config in configs):

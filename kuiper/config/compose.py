@@ -15,7 +15,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import added_values, without_own_groups
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
-from kuiper.config.bounds import metrics, own_step
+from kuiper.config.bounds import client_data, metrics, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -188,7 +188,8 @@ class _Composer:
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value
             elif group in known.groups or named_inline:
-                if value is None and key not in EVERY_JOB:
+                of_lightning = key == "optimizer" and self.spec.job_conf.get("train_step") == "lightning"
+                if value is None and (key not in EVERY_JOB or of_lightning):
                     continue  # as if it were not there: `-o aggregator=null`
                 self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
                 if group == "algorithm" and (algorithm := self.chosen[group]):  # read first, for its defaults
@@ -199,15 +200,23 @@ class _Composer:
                     remedy = f"move it out of job_conf, to the top level of the spec: `{key}: ...`"
                 self.report(key, "is not a key that kuiper knows", remedy)
         self.take_moved(known)
-        if self.spec.job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
+        own_data = self.chosen.get("client_dataset")
+        if (own_data and own_data.is_inline) or values.get("client_dataset") is not None:
+            values.setdefault("buffers", "aggregate")
+            known.defaults["partition"] = "natural"
+            absent = client_data.NO_TEST_SET
+            self.chosen.setdefault("dataset", Choice(absent, self.location("client_dataset"), {"_target_": absent}))
+        own = added_values().keys() & known.groups  # the user's groups that have the name of a newer key
+        job_conf = {key: value for key, value in self.spec.job_conf.items() if key.partition(".")[0] not in own}
+        if job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
             at = self.spec.location("job_conf", "train_step")
             self.chosen["optimizer"] = Choice("configure_optimizers", at, {"_target_": own_step.LIGHTNING_OPTIMIZER})
         for group in known.groups:
             if group not in self.chosen and group in known.defaults:
                 default, dataset = known.defaults[group], self.chosen.get("dataset")
                 if group == "task" and dataset:
-                    default = known.tasks.get(dataset.name) or metrics.default_task(self.spec.job_conf, default)
-                if group == "task" and own_step.has_no_task(self.spec.job_conf):
+                    default = known.tasks.get(dataset.name) or metrics.default_task(job_conf, default)
+                if group == "task" and inline.has_no_task(job_conf):
                     default = "custom"
                 self.chosen[group] = Choice(default, self.spec.location("job_conf"))
                 self.unset.add(group)
@@ -423,6 +432,8 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
+        if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
+            conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)
@@ -432,7 +443,8 @@ class _Composer:
             conf["quorum"] = conf["num_workers"] - conf["f"]
         conf["loss"] = conf["loss"] or next(iter(conf["task"]["_losses_"]), None)
         if conf["engine"] == "auto":
-            one_by_one = conf["grad_accumulation"] > 1 or conf["train_step"] or conf["local_update"]
+            values = without_own_groups(conf)
+            one_by_one = conf["grad_accumulation"] > 1 or values["train_step"] or values["local_update"]
             conf["engine"] = "sequential" if one_by_one else conf["model"]["_engine_"]
         if conf["clock"] == "auto":
             conf["clock"] = "virtual" if self.simulate else conf["algorithm"].get("_clock_", "wall")

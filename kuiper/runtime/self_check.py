@@ -76,7 +76,8 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
     """
     batches, conf = builder._batches(adversary, device, data or builder.dataset()), builder.conf
     targets = [target for key in _OBJECTS for target in mentioned(conf.get(key))]
-    if conf.get("self_check") and (builder._own or not all(each.startswith("kuiper.") for each in targets)):
+    has_own_objects = builder._own or not all(each.startswith("kuiper.") for each in targets)
+    if conf.get("self_check") and has_own_objects and len(batches._hosted):
         builder._shortcuts = _once_per_study(builder, batches)
     return builder._learner(batches, device)
 
@@ -100,8 +101,9 @@ def _check(builder: Builder, batches: Batches) -> bool:
     """Run the check, and return False if the job agrees with the plain loop only without kuiper's shortcuts."""
     clean = copy.copy(batches)
     vars(clean).update(adversary=Adversary(np.empty(0, np.int64)), poisoning=None)
-    node, attackers = 0, batches.adversary.byzantine
-    other = int(attackers[0]) if _attacks_data(batches) else builder.n - 1
+    node, other = int(batches._hosted[0]), int(batches._hosted[-1])
+    if _attacks_data(batches):
+        other = int(np.intersect1d(batches.adversary.byzantine, batches._hosted)[0])
 
     def plain(nudged: bool = False) -> Weights:
         with _fresh(builder) as fresh:
@@ -283,7 +285,8 @@ class _Trial:
 
 
 def _attacks_data(batches: Batches) -> bool:
-    return batches.adversary.acts_on in ("labels", "inputs", "samples") and bool(len(batches.adversary.byzantine))
+    has_attackers = bool(np.isin(batches.adversary.byzantine, batches._hosted).any())
+    return batches.adversary.acts_on in ("labels", "inputs", "samples") and has_attackers
 
 
 def _distances(first: Weights, second: Weights) -> dict[str, float]:

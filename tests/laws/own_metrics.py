@@ -62,6 +62,10 @@ def linear(outputs=10, flat=False, sigmoid=False):
     return nn.Sequential(nn.Linear(64, outputs), *[nn.Flatten(0)] * flat, *[nn.Sigmoid()] * sigmoid)
 
 
+def step(model, batch):
+    return F.cross_entropy(model(batch[0]), batch[1])
+
+
 def macro_f1(predictions, targets, average="macro"):
     from sklearn.metrics import f1_score
 
