@@ -22,6 +22,7 @@ from typing import Any
 from kuiper import user_code
 from kuiper.compat import formats
 from kuiper.errors import KuiperError, RecordError
+from kuiper.files.starting import announce
 from kuiper.files.yaml_text import parse
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger
@@ -105,6 +106,7 @@ def main() -> int:
             host = config["processes"][0]["host"] if host != LOCAL else host
             placed = json.loads(os.environ.get("KUIPER_ENDPOINT", "{}"))  # by a batch scheduler
             write_json(folder / "endpoint.json", {"host": host, "port": port, **placed})
+        announce(folder, "importing PyTorch")
         count = config["conf"]["pool"]
         pool = Pool(run_dir, rank, count) if count else None
         with long_lived():

@@ -23,6 +23,11 @@ def cells(configs: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
     return [{key: columns[key][index] for key in keys} for index in range(len(configs))]
 
 
+def without_seed(cell: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the values of a cell on all axes but the seed."""
+    return tuple(value for axis, value in cell.items() if axis != SEED)
+
+
 def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
     """List every key in which configurations may differ: groups and values, then parameters of groups."""
     above = dict.fromkeys(key for config in configs for key in config["conf"])

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from scipy.special import stdtrit
 
-from kuiper.analysis.cells import cells
+from kuiper.analysis.cells import cells, without_seed
 from kuiper.analysis.groups import by_configuration, distinctions
 from kuiper.analysis.labels import labels
 from kuiper.analysis.runs import Run, X, load_runs
@@ -135,9 +135,9 @@ def average(loaded: Sequence[Run]) -> list[Curve]:
         for curve in curves:
             curve.config["conf"].pop("seed", None)
     names = labels([curve.config for curve in curves])
-    settings = [tuple(cell.items()) for cell in cells([curve.config for curve in curves])]
+    settings = [without_seed(cell) for cell in cells([curve.config for curve in curves])]
     more = distinctions(groups, settings)
-    shown = [axis for axis in ("hosts", "code", "variant") if axis != "variant" or len(set(names)) < len(names)]
+    shown = ("hosts", "code", "variant") if len(set(names)) < len(names) else ("hosts", "code")
     return [
         replace(curve, label=", ".join([name, *(f"{axis}={axes[axis]}" for axis in shown if axis in axes)]))
         for curve, name, axes in zip(curves, names, more, strict=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
 
-from kuiper.analysis.cells import SEED, cells
+from kuiper.analysis.cells import cells, without_seed
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import by_configuration, code_notes, distinctions
 from kuiper.analysis.privacy import privacy_notes
@@ -156,9 +156,9 @@ class Runs(Sequence[Run]):
         """Return a row for each run.
 
         Columns: one for each axis, job_name, run_id, run_dir, state, diverged (the step, None where it did not),
-        degraded (True or False), steps; of the last evaluation every score by its name (top_1, loss, validation_top_1, ...), clock, wall
-        (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of another column, such
-        as `loss`, is called `job_conf.loss`.
+        degraded (True or False), steps; of the last evaluation every score by its name (top_1, loss, validation_top_1,
+        ...), clock, wall (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of
+        another column, such as `loss`, is called `job_conf.loss`.
         """
         return _frame(self.rows())
 
@@ -234,14 +234,10 @@ def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({}
     )
 
 
-def _seedless(cell: Cell) -> tuple[str, ...]:
-    return tuple(value for axis, value in cell.items() if axis != SEED)
-
-
 def _including_single(runs: Sequence[Run], every: Sequence[Cell]) -> list[Run]:
     """Show the score of a degraded run that is the only one of its configuration. `every` begins with their cells."""
-    seeds = Counter(map(_seedless, every))
-    single = [seeds[_seedless(cell)] == 1 for cell in every]
+    seeds = Counter(map(without_seed, every))
+    single = [seeds[without_seed(cell)] == 1 for cell in every]
     return [replace(run, _included=True) if run.degraded and single[at] else run for at, run in enumerate(runs)]
 
 
@@ -249,7 +245,7 @@ def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
     """Add axes until the runs that are equal on all axes but the seed are different seeds of one configuration."""
     alike: dict[tuple[str, ...], list[Run]] = {}
     for run, cell in zip(runs, given, strict=True):
-        alike.setdefault(_seedless(cell), []).append(run)
+        alike.setdefault(without_seed(cell), []).append(run)
     named = [(name, group) for name, some in alike.items() for group in by_configuration(some)]
     found = distinctions([group for _, group in named], [name for name, _ in named])
     more = {run.folder: axes for (_, group), axes in zip(named, found, strict=True) for run in group}

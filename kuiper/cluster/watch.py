@@ -18,7 +18,6 @@ from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, job_stat
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.spec.address import Address
-from kuiper.spec.hostnames import LOCAL
 
 
 def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
@@ -72,32 +71,37 @@ def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) ->
     if any(process.alive and process.reached for process in processes):  # a node was silent, or a scheduler late
         job.final = None
     if job.final is not None:
-        if "degraded" not in job.final and len(job.processes) > 1 and job.paths.process("ps").metrics.exists():
-            job.final = {**job.final, "degraded": absences_in(job.run_dir)}  # of an earlier release
         return JobStatus(
             State(job.final["state"]), job.final["reason"], tuple(processes), job.final.get("evaluation"),
-            job.final.get("diverged"), job.final["degraded"] if "degraded" in job.final else _failed_processes(job),
+            job.final.get("diverged"), _final_absences(job),
         )  # fmt: skip
     submitting = is_alive(job.submitter)
     status = job_status(processes, submitting, job.failure)
     if status.state.final and status.reached and not status.alive and not submitting:
-        if len(job.processes) > 1 and job.processes[0].host == LOCAL and not status.degraded:
-            status = replace(status, degraded=absences_in(job.run_dir))  # earlier releases wrote no degraded.json
         job.final = {
             "state": status.state.value,
             "reason": status.reason,
             "evaluation": status.evaluation,
             "diverged": status.diverged,
-            "degraded": status.degraded,
+            **({"degraded": status.degraded} if status.degraded else {}),
         }
+        return replace(status, degraded=_final_absences(job))
     return status
 
 
-def _failed_processes(job: Job) -> list[Absence]:
-    """Return the absences of a successful run of an earlier release whose record is on another host, without steps."""
+def _final_absences(job: Job) -> list[Absence]:
+    """Return the absences of a job that has ended. Earlier releases wrote no degraded.json, so they are derived.
+
+    While the record is on another host, only the processes that failed are known, without nodes and steps.
+    """
+    assert job.final is not None
+    if "degraded" not in job.final and len(job.processes) > 1 and (job.run_dir / "ps" / "exit.json").exists():
+        job.final = {**job.final, "degraded": absences_in(job.run_dir)}
+    if "degraded" in job.final:
+        return list(job.final["degraded"])
     succeeded = job.seen.get(job.processes[0].name) == State.SUCCEEDED
     return [
-        {"rank": process.rank, "nodes": list(process.nodes), "reason": job.seen[process.name].lower()}
+        {"rank": process.rank, "nodes": [], "reason": job.seen[process.name].lower()}
         | dict.fromkeys(("missing_from", "back_at", "state_reset", "moved"))
         for process in job.processes
         if succeeded and job.seen.get(process.name) in (State.FAILED, State.LOST)

@@ -83,7 +83,7 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], rows: int = ROWS) -
     for column in ("job", "run id", "state", unit, "score", ""):
         table.add_column(column, overflow="fold", no_wrap=column != "")
     each = list(zip(jobs, statuses, strict=True))
-    by_urgency = sorted(each, key=lambda pair: (not pair[1].degraded, URGENT.index(pair[1].state.value)))
+    by_urgency = sorted(each, key=lambda pair: (URGENT.index(pair[1].state.value), not pair[1].degraded))
     shown = by_urgency[:rows] if len(each) > rows else each
     for job, status in shown:
         step = next((process.step for process in status.processes), None)

@@ -89,7 +89,7 @@ def _text(absence: Absence, unit: str) -> str:
     nodes = "+".join(f"{span[0]}-{span[-1]}" if len(span) > 1 else str(span[0]) for span in spans)
     who, first, back = f"node{'s' * (len(absence['nodes']) > 1)} {nodes}", absence["missing_from"], absence["back_at"]
     if first is None:
-        return f"{who} lost"
+        return f"process {absence['rank']} {absence['reason']}"
     if back is None:
         return f"{who} {'moved to other processes' if absence['moved'] else 'missing'} from {unit} {first}"
     reset = " and lost state" if absence["state_reset"] else ""

@@ -21,6 +21,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, JobFailed, QuorumLost
+from kuiper.files.starting import WAITING, announce
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
@@ -113,9 +114,12 @@ class Process:
         self._early: list[tuple[str, dict[str, Any]]] | None = [] if self.resume else None
         """Events from before the record is cut back to a checkpoint; None once it is."""
         self._events = threading.Lock()
+        self._of_a_return: dict[str, bool] = {}
+        """Added to `joined` events: they decide if a restart has changed the result."""
         self.pool = pool
         self.queued = queued
         self.folder = run_dir / self.plan[rank]["name"]
+        announce(self.folder, "importing your modules, loading data and building the model")
         self.device = device_of(self.plan, rank)
         found = environment(running(), config["job"].get("git")) | {"device": name_of(self.device)}
         write_json((run_dir if rank == 0 else self.folder) / "environment.json", found)
@@ -197,6 +201,7 @@ class Process:
         conf, about, timeout = self.conf, self.config["job"], float(self.conf["join_timeout"])
         if about["mode"] == "simulate":
             return self.data._completed(own)
+        self._announce_waiting()
         tls = self.folder / "tls" if conf["security"] == "tls" else None
         handshaker = Handshaker(
             about["run_id"], [each["name"] for each in self.plan], tls, silence=int(conf["silence"])
@@ -212,6 +217,10 @@ class Process:
         )
         side.share(reports)
         return reports
+
+    def _announce_waiting(self) -> None:
+        whom = "the other processes" if self.rank == 0 else self.plan[0]["name"]
+        announce(self.folder, f"{WAITING} up to {self.conf['join_timeout']:g} s for {whom}")
 
     def _endpoint(self) -> tuple[str, int]:
         endpoint = json.loads((self.run_dir / "ps" / "endpoint.json").read_text())
@@ -255,6 +264,7 @@ class Process:
 
     async def simulate(self, builder: Builder, job: JobParts, adversary: Adversary) -> None:
         """Run all nodes in this process, over the local link."""
+        announce(self.folder, None)
         self.data.keep()
         serving, working = local_links(builder.n, adversary, builder.clock(), max(1, len(builder.servers)))
         server, workers = (builder.algorithm(job, records) for records in (True, False))
@@ -291,8 +301,12 @@ class Process:
 
     async def _run_role(self, job: JobParts, algorithm: Algorithm, link: Link, mesh: Mesh) -> None:
         serves = self.placement.roles[self.rank] != WORKER
+        awaited = self.has_server and self.conf["clock"] == "virtual"
+        self._of_a_return = {"state_reset": algorithm.stateful, "awaited": awaited}
+        self._announce_waiting()
         self.connect(mesh)
         await link.start()
+        announce(self.folder, None)
         try:
             if self.resume:
                 self.continue_from(job, await self.agree(link, job, algorithm.stateful))
@@ -484,6 +498,8 @@ class Process:
         """Report an event to the user, in the log and among the metrics."""
         named = ((self.unit if name == "step" else name, value) for name, value in values.items())
         self.recorder.log.warning("%s: %s", event, ", ".join(f"{name} {value}" for name, value in named))
+        if event == "joined":
+            values |= self._of_a_return
         with self._events:
             if self._early is None:
                 self.recorder.metrics.event(event, **values)
