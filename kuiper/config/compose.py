@@ -116,13 +116,13 @@ def _constant(value: str, *ignored: Any) -> str:
     return value
 
 
-def _merged(parameters: dict[str, Any], keys: dict[str, Key]) -> dict[str, Any]:
-    """Move a dotted parameter, such as `lora.r`, into the mapping that it belongs to."""
+def _merged(parameters: dict[str, Any], keys: dict[str, Key], defaults: dict[str, Any]) -> dict[str, Any]:
+    """Move a dotted parameter, such as `lora.r`, into the mapping that it belongs to, or into its default."""
     merged = dict(parameters)
     for name in parameters:
         outer, _, inner = str(name).partition(".")
         if inner and outer in keys and keys[outer].kind == "mapping" and isinstance(merged.get(outer), dict | None):
-            merged[outer] = {**(merged.get(outer) or {}), inner: merged.pop(name)}
+            merged[outer] = {**(merged.get(outer, defaults.get(outer)) or {}), inner: merged.pop(name)}
     return merged
 
 
@@ -315,7 +315,7 @@ class _Composer:
                 del keys[group]
                 self.good.discard(group)
         bad = {}
-        for path, value in self.settings(keys, values, known):
+        for path, value in self.settings(conf, keys, values, known):
             reason = tree.assign(conf, path, value)
             if reason:
                 bad[".".join(path)] = reason
@@ -344,14 +344,14 @@ class _Composer:
         return {key: conf.get(key) for key in (*VALUES, *known.groups) if key in (*VALUES, *EVERY_JOB, *used)}
 
     def settings(
-        self, keys: dict[str, dict[str, Key]], values: dict[str, Any], catalogue: Catalogue
+        self, conf: dict[str, Any], keys: dict[str, dict[str, Key]], values: dict[str, Any], catalogue: Catalogue
     ) -> Iterator[tuple[tuple[str, ...], Any]]:
         """Yield the path and value of each setting that overrides a default; report unknown parameters."""
         for name, value in values.items():
             yield (name,), registry.as_list(value) if name == "pre_aggregator" else value
         for group, known in keys.items():
             choice = self.choice(group)
-            for name, value in () if choice.is_inline else _merged(choice.parameters, known).items():
+            for name, value in () if choice.is_inline else _merged(choice.parameters, known, conf[group]).items():
                 if name in known:
                     yield (group, name), value
                 else:

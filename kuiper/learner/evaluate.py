@@ -23,6 +23,7 @@ from kuiper.errors import SpecError
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.score import ATTACK_SUCCESS
+from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.calling import predictions, select
 
 _CHUNK = 1000  # outputs of a forward pass
@@ -125,7 +126,7 @@ def evaluate_nodes(
     if data.masked and part != "test":  # in the test set they are hidden already
         source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
     owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
-    if hasattr(model.task, "_user_metrics") or getattr(model.task, "_per_batch", False):
+    if hasattr(model.task, "_user_metrics") or isinstance(model.task, StepTask):
         places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
         return [_scores(model, data, source.subset(each), only=name)[name] for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
@@ -154,7 +155,7 @@ def _scores(
     task, batches = model.task, partial(_batches, model, data, source)
     own: UserMetrics = getattr(task, "_user_metrics", _NO_METRICS)
     own = own if only is None else own.only(only)
-    task_scores = not getattr(task, "_scores_nothing", False)
+    task_scores = not (isinstance(task, StepTask) and task._scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
     for inputs, held in batches() if task_scores or own.metrics or confusion is not None else ():
@@ -162,7 +163,7 @@ def _scores(
         if task_scores:
             total = _added(total, task.sums(outputs, held))
         if own.metrics:
-            own.update(predictions(outputs), held)
+            own.update(predictions(outputs), task._scored_targets(held) if isinstance(task, StepTask) else held)
         if confusion is not None:
             _count(confusion, _by_class(model, outputs), class_of(held))
     scores = task.scores(total) if task_scores else {}

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from contextlib import suppress
+from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
@@ -14,8 +15,9 @@ from kuiper.data import IGNORED
 from kuiper.data.source import tensors_in
 from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
-from kuiper.tasks.calling import call_module, predictions
+from kuiper.tasks.calling import Substituted, call_module, predictions
 from kuiper.tasks.custom import Custom
+from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.task import Task
 
 Forward = Callable[[nn.Module, Any], Any]
@@ -45,8 +47,6 @@ class StepTask(Task):
         outputs: returns the model's outputs where `forward` needs the targets too; None calls it on the inputs.
     """
 
-    _per_batch = True
-
     def __init__(self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None) -> None:
         self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
         self._scores_nothing = test_loss is None and scored_as is None
@@ -75,12 +75,12 @@ class StepTask(Task):
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
         if self._task is not None:
-            scored = functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
-            sums = self._task.sums(self._predictions(outputs, targets), scored)
+            logits, scored = self._predictions(outputs, targets), self._scored_targets(targets)
+            if isinstance(self._task, Language):
+                scored = self._counted(outputs, whole_batch(*_copy((outputs.inputs, targets))), scored)
+            sums = self._task.sums(logits, scored)
         if self._test_loss is not None:
-            batch = whole_batch(
-                *tree_map_only(Tensor, Tensor.clone, (outputs.inputs, targets))
-            )  # It may write to them.
+            batch = whole_batch(*_copy((outputs.inputs, targets)))
             count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
             sums |= {"step loss": float(self._test_loss(outputs.module, batch)) * count, "step samples": count}
         return sums
@@ -88,6 +88,23 @@ class StepTask(Task):
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         scores = {} if self._task is None else self._task.scores(sums)
         return scores if self._test_loss is None else scores | {"loss": sums["step loss"] / sums["step samples"]}
+
+    def _scored_targets(self, targets: Any) -> Any:
+        """Return the targets that predictions are compared with."""
+        return functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
+
+    def _counted(self, call: _Call, batch: Any, targets: Tensor) -> Tensor:
+        """Return tokens with `IGNORED` where they are negative, or where the step ignores the model's output."""
+        targets, test_loss = targets.masked_fill(targets < 0, IGNORED), self._test_loss
+        if test_loss is None or self._outputs is not None:
+            return targets
+
+        def loss(outputs: Any, _: Tensor) -> Tensor:
+            return test_loss(cast(nn.Module, Substituted(call.module, lambda *_, **__: outputs)), batch)
+
+        with suppress(RuntimeError, ValueError, IndexError):  # The step calls the model on inputs of another shape.
+            return counted_targets(loss, call.outputs, targets)
+        return targets
 
     def _predictions(self, call: _Call, targets: Any) -> Tensor:
         if self._outputs is not None:
@@ -112,6 +129,11 @@ def has_unshifted_labels(predict: Callable[[Any], Tensor], inputs: Any, targets:
     other[:, -1] = torch.where(ids[:, -1] == ids.max(), ids.min(), ids.max())
     before, after = predict(inputs), predict(tree_map_only(Tensor, lambda one: other if one is ids else one, inputs))
     return before.shape[:2] == targets.shape and torch.allclose(before[:, :-1], after[:, :-1], atol=1e-6)
+
+
+def _copy(batch: Any) -> Any:
+    """Copy a batch that the step may write to."""
+    return tree_map_only(Tensor, Tensor.clone, batch)
 
 
 def _samples(batch: Any) -> int:

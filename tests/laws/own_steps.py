@@ -208,6 +208,15 @@ def stepping(model, batch):
     return loss.detach()
 
 
+def next_token(model, batch):
+    logits = model(batch["input_ids"])["logits"]
+    return F.cross_entropy(logits[:, :-1].flatten(0, 1), batch["labels"][:, 1:].flatten(), ignore_index=0)
+
+
+def token_loss(logits, labels):
+    return F.cross_entropy(logits.flatten(0, 1), labels.flatten(), ignore_index=-100)
+
+
 def without_labels(model, batch):
     return model(batch[0]).square().mean()
 

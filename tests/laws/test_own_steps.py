@@ -269,6 +269,15 @@ def test_model_loss_scores_a_causal_model_on_the_next_token(tmp_path):
     assert perplexity == pytest.approx(plain.model(**plain.test_set)["loss"].exp().item(), rel=1e-5) and perplexity > 20
 
 
+def test_perplexity_and_metrics_follow_the_positions_of_the_step(tmp_path):
+    conf = {"model": own("Causal"), "dataset": own("data", kind="tokens"), "task": "language", "train_step": own("next_token")}
+    plain, run_dir = Plain(tmp_path, conf, mine.Causal), run(tmp_path, conf | {"metrics": {"every_token": own("token_loss")}})
+    plain.train(sgd(plain.model), mine.next_token)
+    scores = events(run_dir, "evaluation")[-1]
+    assert scores["perplexity"] == pytest.approx(mine.next_token(plain.model, plain.test_set).exp().item(), rel=1e-5)
+    assert scores["every_token"] == pytest.approx(plain.model(**plain.test_set)["loss"].item(), rel=1e-5)
+
+
 def test_model_loss_sums_the_losses_of_a_detector(tmp_path):
     conf = {"model": own("Detector"), "dataset": own("data", kind="boxes"), "train_step": "model_loss"}
     plain, run_dir = Plain(tmp_path, conf, mine.Detector), run(tmp_path, conf)

@@ -85,3 +85,9 @@ def test_a_key_that_leads_nowhere_is_refused(key, says, write):
         resolved(write(), f"model.{key}=1")
     [problem] = raised.value.problems
     assert (problem.key, problem.location) == (f"job_conf.model.{key}", f"-o model.{key}=1") and says in str(problem)
+
+
+def test_a_dotted_key_keeps_the_other_defaults_of_a_group_file(write, tmp_path):
+    (tmp_path / "groups/model").mkdir(parents=True)
+    (tmp_path / "groups/model/own.yaml").write_text("_target_: nested.make\n_engine_: sequential\nconfig: {a: 1, b: 2}\n")
+    assert resolved(write({"model": "own"}), "model.config.a=5") == [{"_target_": "nested.make", "config": {"a": 5, "b": 2}}]
