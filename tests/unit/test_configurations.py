@@ -16,7 +16,7 @@ from test_analysis import HEADER, config
 import kuiper
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.headline import cautions
-from kuiper.analysis.report.content import arrange, compose
+from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.scores import tables
 from kuiper.analysis.summary import compare
@@ -88,7 +88,7 @@ def test_a_study_that_accepted_other_code_keeps_its_mean_and_names_the_file(tmp_
             for seed in (1, 2)]
     note = "The runs used different code: spec/model.py."
     assert list(groups(runs).values()) == [["s1", "s2"]] and list(means(runs).values()) == [15]
-    assert cautions(load_curves(runs)) == [note] and note in compose(kuiper.load(*runs), "study").warnings
+    assert cautions(load_curves(runs)) == [note] and note in kuiper.table(kuiper.load(*runs)).notes
 
 
 def test_settings_that_follow_the_seed_do_not_split_a_cell(tmp_path: Path) -> None:

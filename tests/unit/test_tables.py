@@ -141,7 +141,7 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     tune = {"over": "optimizer.lr", "by": "validation_top_1"}
     known = {name: study(tmp_path / name, {"aggregator": [name], "optimizer.lr": rates, "seed": ["1", "2"]}, about, tune=tune)
              for name, rates in (("a", ["0.1", "0.2"]), ("b", ["0.3", "0.1"]))}
-    monkeypatch.setattr(tuning, "load", known.__getitem__)
+    monkeypatch.setattr(tuning, "load", lambda name, include_degraded: known[name])
     both = tuning.load_chosen(["a", "b"])
     assert len(both) == 4
     assert {run.evaluations[-1]["validation_top_1"] for run in both} == {20, 30}

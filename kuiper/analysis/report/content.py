@@ -45,7 +45,7 @@ def compose(
     begun = runs.having([run for run in runs if run.rounds])
     target = target_of(runs) if target is None else target
     environments, warnings = environment_grid(whole)
-    warnings += [note for note in runs.notes if "optimistic" in note or "different code" in note]
+    warnings += [note for note in runs.notes if "optimistic" in note]
     if degraded := [run for run in whole if run.degraded]:
         excluded = sum(run._excluded for run in degraded)
         left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
