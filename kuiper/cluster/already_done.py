@@ -105,7 +105,7 @@ def search(jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = F
 
     def compared(one: Spec, config: Mapping[str, Any], job: Job) -> Finding:
         if job.run_id in degraded:
-            return Finding(one, Need.AGAIN, job, seconds=_seconds(job), degraded=True)
+            return Finding(one, Need.AGAIN, job, degraded=True)
         files = {} if accept_code else changed_files(job, now)
         inputs = {name: how for name, how in current.changes(job, config).items() if how == CHANGED or not accept_code}
         if files or inputs:
