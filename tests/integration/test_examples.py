@@ -28,8 +28,8 @@ EXAMPLES = ROOT / "examples"
 NAMES = sorted(spec.parent.name for spec in EXAMPLES.glob("*/*.yml"))
 DIGITS = {"shape": (1, 8, 8), "classes": 10}
 LOCAL_STEPS = 3
-COHORTS = [[0, 1, 2], [3, 0, 1], [2, 3, 0]]
-"""The clients of each round under round_robin. Some miss a round, so their state must wait for them."""
+COHORTS = [[0, 1, 2], [0, 1, 3], [0, 1, 2]]
+"""The clients of each round under round_robin. Client 2 misses one, so its state must wait for it."""
 FEDERATED = ["num_workers=4", "rounds=3", "selector=round_robin", "algorithm.clients_per_round=3", f"algorithm.local_steps={LOCAL_STEPS}"]
 
 
