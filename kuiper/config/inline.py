@@ -29,6 +29,7 @@ _METADATA: dict[str, dict[str, Any]] = {
 _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
     "dataset": ("seed", "preprocessor", "preprocess"),
+    "client_dataset": ("seed", "preprocessor", "preprocess"),
     "optimizer": ("model",),
     "schedule": ("optimizer", "step", "steps"),
     "train_step": ("node", "step", "state", "global_model", "label_counts"),
@@ -49,6 +50,11 @@ _STEP_EVERY = schema.Key("int", low=1, literals=("epoch",))
 def is_inline(value: Any) -> bool:
     """Return True for a setting that names its own target."""
     return isinstance(value, Mapping) and "_target_" in value
+
+
+def has_no_task(job_conf: Mapping[str, Any]) -> bool:
+    """Return True if the user's functions give all the scores, unless the spec names a task."""
+    return bool(job_conf.get("train_step") or (job_conf.get("local_update") and job_conf.get("evaluate")))
 
 
 def as_group(group: str, written: Mapping[str, Any]) -> dict[str, Any]:
