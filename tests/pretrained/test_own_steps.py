@@ -25,16 +25,16 @@ SGD = {"_target_": "torch.optim.SGD", "lr": 0.05}
 @pytest.fixture
 def mine(hf, monkeypatch):
     monkeypatch.setattr(sys, "path", [str(Path(__file__).parent), *sys.path])
-    return importlib.import_module("own_steps")
+    return importlib.import_module("real_models")
 
 
 def own(name, **arguments):
-    return {"_target_": f"own_steps.{name}", **arguments}
+    return {"_target_": f"real_models.{name}", **arguments}
 
 
 def run(folder, data, **conf):
     """Simulate one worker. Return its run directory, and the batches that it drew from `data`."""
-    conf |= {"allow": ["own_steps"], "num_workers": 1, "steps": STEPS, "buffers": "aggregate"}
+    conf |= {"allow": ["real_models"], "num_workers": 1, "steps": STEPS, "buffers": "aggregate"}
     run_dir, built = simulate(folder, **conf), builder(folder, **conf)
     indices = built.learner(built.adversary(), "cpu").batches.indices(np.array([0]), 1, STEPS).reshape(STEPS, -1)
     return run_dir, [data.get("collate_fn", default_collate)([data["train"][index] for index in row]) for row in indices]
