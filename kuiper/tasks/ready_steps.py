@@ -37,7 +37,8 @@ _HOOKS = (
 
 def model_loss(model: nn.Module, batch: Any) -> Any:
     """Pass the whole batch to the model, and return the loss that it computes."""
-    result = _loss_in(_call(model, batch))
+    detects = any(each.__module__.startswith("torchvision.models.detection.") for each in type(model).__mro__)
+    result = None if detects and not model.training else _loss_in(_call(model, batch))
     if result is None and not model.training:  # Detection models compute their losses in training mode only.
         for layer in model.modules():
             layer.training = layer is model or any(layer.children())  # BatchNorm and dropout stay in eval mode.
