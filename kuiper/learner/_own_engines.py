@@ -71,7 +71,7 @@ class UpdateEngine(StepEngine):
     def updates(
         self, theta: torch.Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: torch.Tensor
     ) -> Columns:
-        model, own, losses = self.model, self._own, []
+        model, losses = self.model, []
         theta = theta.clone() if theta.data_ptr() == model.theta.data_ptr() else theta
         model.train_mode()
         keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
@@ -87,8 +87,6 @@ class UpdateEngine(StepEngine):
         columns, samples = {"loss": _numbers(losses)}, _first_pass(self.batches, nodes, numbers)
         if not training.utility:
             return columns
-        if not own.returns_loss:
-            raise SpecError("local_update: it returns no loss, and the selector needs one", "return the mean loss")
         return columns | {"utility": utilities(samples * columns["loss"] ** 2, samples)}
 
     def _train_node(

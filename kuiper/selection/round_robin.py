@@ -18,6 +18,8 @@ class RoundRobin(Selector):
     Where all are available, this is 0..k-1, k..2k-1 and so on. One that was away is next when it is back.
     """
 
+    _reads_utility = False
+
     def __init__(self) -> None:
         self.last_round = np.zeros(0, np.int64)
 

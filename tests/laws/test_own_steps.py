@@ -305,3 +305,10 @@ def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_p
     learner = builder.learner(builder.adversary(), "cpu")
     _, columns = learner.updates(learner.model.theta.clone(), np.arange(4), 1, 1, builder.optimizer(learner), 1.0, utility=True)
     assert columns["utility"] == pytest.approx(15 * columns["loss"])
+
+
+def test_round_robin_needs_no_loss(tmp_path, caplog):
+    conf = job("fedavg") | {"selector": "round_robin", "local_update": own("by_hand")}
+    assert len(events(run(tmp_path, conf), "step")) == conf["rounds"]
+    run(tmp_path, conf | {"local_update": own("update")})
+    assert "batch loss" not in caplog.text

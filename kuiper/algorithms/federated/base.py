@@ -125,7 +125,9 @@ class FederatedMethod(Clients):
 
     def _check_own_code(self) -> None:
         super()._check_own_code()
-        if self.guided and self._own is not None and self._own.returns_loss:
+        if self.guided and self._own is not None and getattr(self.selector, "_reads_utility", True):
+            if not self._own.returns_loss:
+                raise SpecError("local_update: it returns no loss, and the selector needs one", "return the mean loss")
             log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", self._own.key)
 
     def row_scale(self, step: int) -> float:
