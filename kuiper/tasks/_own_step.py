@@ -16,6 +16,7 @@ from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, predictions
 from kuiper.tasks.custom import Custom
+from kuiper.tasks.language import Language
 from kuiper.tasks.task import Task
 
 Forward = Callable[[nn.Module, Any], Any]
@@ -76,6 +77,8 @@ class StepTask(Task):
         sums: dict[str, Any] = {}
         if self._task is not None:
             scored = functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
+            if isinstance(self._task, Language):
+                scored = scored.masked_fill(scored < 0, IGNORED)  # nanoGPT, for example, ignores -1.
             sums = self._task.sums(self._predictions(outputs, targets), scored)
         if self._test_loss is not None:
             batch = whole_batch(

@@ -45,6 +45,25 @@ def translations(copy=False):
     return {"train": rows[:32], "test": rows[32:], "collate_fn": transformers.DataCollatorForSeq2Seq(tokenizer())}
 
 
+class NanoGPT(nn.Embedding):
+    """nanoGPT's interface: (logits, loss), targets of -1 are ignored, and without targets only the last position is predicted."""
+
+    def __init__(self):
+        super().__init__(WORDS, WORDS)
+
+    def forward(self, idx, targets=None):
+        logits = super().forward(idx)
+        if targets is None:
+            return logits[:, -1:], None
+        return logits, F.cross_entropy(logits.flatten(0, 1), targets.flatten(), ignore_index=-1)
+
+
+def padded():
+    ids = nn.utils.rnn.pad_sequence(list(map(torch.tensor, sentences(12, 0))), batch_first=True, padding_value=-1)
+    samples = TensorDataset(ids[:, :-1].clamp(min=0), ids[:, 1:])
+    return {"train": samples, "test": samples}
+
+
 def detector():
     backbone = nn.Sequential(nn.Conv2d(3, 32, 4, stride=4), nn.BatchNorm2d(32), nn.ReLU())
     backbone.out_channels = 32

@@ -81,6 +81,15 @@ def test_a_language_model_with_its_stock_collator(name, dataset, arguments, shif
     assert scores["loss"] == pytest.approx(outputs.loss.item(), rel=1e-4)
 
 
+def test_perplexity_leaves_out_negative_targets(mine, tmp_path):
+    data = mine.padded()
+    run_dir, batches = run(tmp_path, data, model=own("NanoGPT"), dataset=own("padded"), optimizer=SGD, train_step="model_loss", task="language")
+    model = initial(mine.NanoGPT)
+    train(model, batches, lambda batch: model(*batch)[1])
+    assert_saved(run_dir, model)
+    assert events(run_dir, "evaluation")[-1]["perplexity"] == pytest.approx(model(*data["test"].tensors)[1].exp().item(), rel=1e-4)
+
+
 def test_a_detection_model_with_lists_of_targets(mine, tmp_path):
     data = mine.scenes()
     run_dir, batches = run(tmp_path, data, model=own("detector"), dataset=own("scenes"), optimizer=SGD, train_step="model_loss")
