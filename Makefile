@@ -47,8 +47,8 @@ quickstart: $(or $(wildcard .venv/installed),.venv/runtime)
 	$(BIN)/python manager.py plot quickstart-average quickstart -o logs/quickstart.png
 
 lint: install
-	$(BIN)/ruff format --check kuiper evals docs scripts manager.py
-	$(BIN)/ruff check kuiper evals docs scripts tests manager.py
+	$(BIN)/ruff format --check kuiper evals examples docs scripts manager.py
+	$(BIN)/ruff check kuiper evals examples docs scripts tests manager.py
 	$(BIN)/mypy
 
 .venv/docs: .venv/installed

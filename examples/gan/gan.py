@@ -16,14 +16,16 @@ class GAN(nn.Module):
         super().__init__()
         self.latent, pixels = latent, math.prod(shape)
         self.generator = nn.Sequential(nn.Linear(latent, width), nn.ReLU(), nn.Linear(width, pixels))
-        self.discriminator = nn.Sequential(nn.Linear(pixels, width), nn.LeakyReLU(0.2), nn.Linear(width, 1))
+        self.discriminator = nn.Sequential(
+            nn.Linear(pixels, width), nn.LeakyReLU(0.2), nn.Linear(width, width), nn.LeakyReLU(0.2), nn.Linear(width, 1)
+        )
 
     def sample(self, count):
         """Return generated images, flattened."""
         return self.generator(torch.randn(count, self.latent, device=self.generator[0].weight.device))
 
 
-def update(model, batches, state, lr=0.002):
+def update(model, batches, state, lr=0.001):
     """Alternate between the discriminator and the generator, which has the non-saturating loss."""
     optimizers = {name: torch.optim.Adam(net.parameters(), lr, (0.5, 0.999)) for name, net in model.named_children()}
     for name, saved in state.items():

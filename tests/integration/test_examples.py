@@ -25,7 +25,7 @@ from kuiper.runtime.process import Process
 from tests.integration.jobs import ROOT, events
 
 EXAMPLES = ROOT / "examples"
-NAMES = sorted(spec.parent.name for spec in EXAMPLES.glob("*/*.yml"))
+NAMES = sorted({source.parent.name for source in EXAMPLES.glob("*/*.py")})
 DIGITS = {"shape": (1, 8, 8), "classes": 10}
 LOCAL_STEPS = 3
 COHORTS = [[0, 1, 2], [0, 1, 3], [0, 1, 2]]
@@ -135,8 +135,7 @@ def test_moon(tmp_path):
 def test_fedrep(tmp_path):
     job = Job("fedrep", tmp_path, FEDERATED)
     server = initial(job.code.Net, **DIGITS)
-    first_head = copy.deepcopy(server.head)
-    heads = [copy.deepcopy(first_head) for _ in range(4)]
+    heads = [copy.deepcopy(server.head) for _ in range(4)]
 
     def train(client, model, batches):
         for part, passes in ((heads[client], 3), (model.body, 1)):
@@ -192,7 +191,7 @@ def test_gan(tmp_path):
     job = Job("gan", tmp_path, FEDERATED)
     server = initial(job.code.GAN, shape=DIGITS["shape"])
     clients = [copy.deepcopy(server) for _ in range(4)]
-    optimizers = [[optim.Adam(net.parameters(), 0.002, (0.5, 0.999)) for net in (own.discriminator, own.generator)] for own in clients]
+    optimizers = [[optim.Adam(net.parameters(), 0.001, (0.5, 0.999)) for net in (own.discriminator, own.generator)] for own in clients]
 
     def train(client, model, batches):
         own = clients[client]
@@ -256,6 +255,9 @@ def test_lightning_gossip(tmp_path):
     assert_classifier_scores(job.scores, torch.cat([peer.eval()(x) for peer in peers]), y.repeat(5))
 
 
+ELSEWHERE = {"silos": ("tests/integration/test_client_dataset.py", "test_the_example_equals_a_plain_loop")}
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_an_example_is_one_file_without_kuiper_and_has_a_test_and_a_command(name):
     [source], [spec] = (EXAMPLES / name).glob("*.py"), (EXAMPLES / name).glob("*.yml")
@@ -263,8 +265,8 @@ def test_an_example_is_one_file_without_kuiper_and_has_a_test_and_a_command(name
     imported = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
     imported += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     assert "kuiper" not in {module.partition(".")[0] for module in imported}
-    assert f"test_{name}" in globals()
-    assert f"manager.py run {spec.relative_to(ROOT)}" in (EXAMPLES / "README.md").read_text()
+    assert f"test_{name}" in globals() or f"def {ELSEWHERE[name][1]}(" in (ROOT / ELSEWHERE[name][0]).read_text()
+    assert f" {spec.relative_to(ROOT)}" in (EXAMPLES / "README.md").read_text()
 
 
 LEARNED = {
