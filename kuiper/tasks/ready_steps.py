@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -17,6 +18,7 @@ from kuiper.errors import SpecError
 log = logging.getLogger(__name__)
 
 _LIGHTNING_PACKAGES = ("lightning", "pytorch_lightning", "lightning_fabric")
+_VALIDATION_LOSS = re.compile(r"val(id|idation)?[_/. -]?loss|loss[_/. -]?val(id|idation)?")
 _HOOKS = (
     "setup",
     "teardown",
@@ -91,15 +93,29 @@ def lightning(model: Any, batch: Any, step: int) -> dict[str, Any]:
     """Return the loss and the logged numbers of `training_step`; in eval mode, those of `validation_step`."""
     if not model.training and _defines(model, "validation_step"):
         numbers = _run_hook(model, model.validation_step, batch, 0)
-        if names := sorted((name for name in numbers if "loss" in name), key=len):
-            return {"loss": numbers[names[0]]}
+        if names := [name for name in numbers if "loss" in name]:
+            return {"loss": numbers[_total_loss(names)]}
     return _run_hook(model, model.training_step, batch, step - 1)
+
+
+def _total_loss(names: list[str]) -> str:
+    """Return the name of the whole loss among those that `validation_step` gives."""
+    totals = ["loss"] if "loss" in names else [name for name in names if _VALIDATION_LOSS.fullmatch(name)] or names
+    if len(totals) > 1:
+        raise SpecError(
+            f"train_step: validation_step logs several losses ({', '.join(totals)})",
+            "return the one that is the test loss, or log it as val_loss",
+        )
+    return totals[0]
 
 
 def _run_hook(model: Any, hook: Any, batch: Any, index: int) -> dict[str, Any]:
     with _logging_to(model) as logged:
         result = hook(batch, index) if len(inspect.signature(hook).parameters) > 1 else hook(batch)
-    numbers = {name.removeprefix("train_").removeprefix("train/"): value for name, value in logged.items()}
+    numbers = {  # A torchmetrics object stands for its value on this batch, as in Lightning.
+        name.removeprefix("train_").removeprefix("train/"): getattr(value, "_forward_cache", value)
+        for name, value in logged.items()
+    }
     return numbers | (dict(result) if isinstance(result, Mapping) else {} if result is None else {"loss": result})
 
 

@@ -2,6 +2,7 @@
 
 import lightning as L
 import torch
+import torchmetrics
 import transformers
 from tokenizers import Tokenizer, models
 from torch import nn
@@ -88,22 +89,25 @@ def points():
 
 
 class Lit(L.LightningModule):
-    def __init__(self, interval):
+    def __init__(self, interval, logged_as="val_loss"):
         super().__init__()
         self.save_hyperparameters()
         self.layers = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3))
+        self.accuracy = torchmetrics.Accuracy("multiclass", num_classes=3)
 
     def training_step(self, batch, batch_idx):
         x, y = batch
         logits = self.layers(x)
         loss = F.cross_entropy(logits, y, label_smoothing=0.2)
         self.log("train_loss", loss, prog_bar=True)
-        self.log_dict({"train_size": logits.norm()}, on_step=True)
+        self.accuracy(logits, y)
+        self.log_dict({"train_size": logits.norm(), "train_accuracy": self.accuracy}, on_step=True)
         return loss
 
     def validation_step(self, batch, batch_idx):
         x, y = batch
-        self.log("val_loss", F.cross_entropy(self.layers(x), y))
+        self.log("l2_loss", self.layers[0].weight.norm())
+        self.log(self.hparams.logged_as, F.cross_entropy(self.layers(x), y))
 
     def configure_optimizers(self):
         optimizer = torch.optim.AdamW(self.parameters(), 0.05)

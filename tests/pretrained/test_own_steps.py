@@ -13,6 +13,7 @@ from torch.utils.data import DataLoader, default_collate
 
 from kuiper import random
 from kuiper.data.seeding import seed_globals
+from kuiper.runtime.trial import trial
 from tests.integration.jobs import events
 from tests.pretrained.jobs import builder, simulate
 
@@ -126,4 +127,11 @@ def test_a_lightning_module_follows_its_trainer(interval, mine, tmp_path):
     assert_saved(run_dir, model)
     logged, last = trainer.callback_metrics, events(run_dir, "step")[-1]
     assert events(run_dir, "evaluation")[-1]["loss"] == pytest.approx(logged["val_loss"].item(), rel=1e-4)
-    assert (last["loss"], last["train_size"]) == pytest.approx((logged["train_loss"].item(), logged["train_size"].item()), rel=1e-4)
+    for ours, theirs in (("loss", "train_loss"), ("train_size", "train_size"), ("train_accuracy", "train_accuracy")):
+        assert last[ours] == pytest.approx(logged[theirs].item(), rel=1e-4)
+
+
+def test_several_validation_losses_without_a_total_are_refused(mine, tmp_path):
+    conf = {"model": own("Lit", interval="step", logged_as="ce_loss"), "dataset": own("points"), "train_step": "lightning"}
+    [problem] = trial(builder(tmp_path, allow=["real_models"], **conf).config)["problems"]
+    assert "several losses (l2_loss, ce_loss)" in problem["message"]
