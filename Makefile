@@ -6,7 +6,7 @@
 # make test         all tests but the slow ones and those below; needs only Python and make
 # make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
 # make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
-# make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, and evals/gpu in small
+# make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, examples/, and evals/gpu in small
 # make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
 #                   openssh-server, and root and iproute2 for links that are cut
 # make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
