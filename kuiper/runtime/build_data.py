@@ -33,9 +33,9 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.spec.hostnames import LOCAL
 
 log = logging.getLogger(__name__)
+_THIS_MACHINE = "localhost"
 
 
 class DataBuilder:
@@ -229,8 +229,8 @@ class DataBuilder:
         if not self.conf.get("client_dataset"):
             return True
         processes = self.config["processes"]
-        here = {node for each in processes if each["host"] == LOCAL for node in each["nodes"] if node < self.n}
-        if self.config["job"]["mode"] == "simulate" and processes[0]["host"] == LOCAL:
+        here = {node for each in processes if each["host"] == _THIS_MACHINE for node in each["nodes"] if node < self.n}
+        if self.config["job"]["mode"] == "simulate" and processes[0]["host"] == _THIS_MACHINE:
             here = set(range(self.n))
         if not here:
             log.warning(
@@ -245,7 +245,7 @@ class DataBuilder:
             )
         load = cache(self._client)
         self._load_client = lambda client: load(client if client in here else min(here))
-        self._loads_test_set = processes[0]["host"] == LOCAL
+        self._loads_test_set = processes[0]["host"] == _THIS_MACHINE
         return bool(here)
 
     def dataset(self) -> Dataset:

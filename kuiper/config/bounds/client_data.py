@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from kuiper.config.sizes import Report
     from kuiper.spec.job import Spec
 
+Report = Callable[[str, str, str], None]  # as in `kuiper.config.sizes`, which imports this module
 NO_TEST_SET = "kuiper.data.from_torch.no_test_set"
 """The target of `dataset` in a job that has only `client_dataset`."""
 _NEEDS_CENTRAL_DATA = "which needs a central training set, and with client_dataset there is none"
