@@ -119,7 +119,7 @@ class _Trial:
         self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
-        learner = self.attempt("model", lambda: checked_learner(builder, adversary, "cpu", data))
+        learner = self.attempt("engine", lambda: checked_learner(builder, adversary, "cpu", data))
         if learner is None:
             return
         if (optimizer := self.attempt("optimizer", lambda: builder.optimizer(learner))) is not None:
