@@ -188,7 +188,7 @@ def _attributes(module: nn.Module) -> dict[str, Any]:
     """Return copies of the numbers and tensors that layers hold as plain attributes, by name."""
     found = {}
     for path, layer in module.named_modules():
-        for name, value in vars(layer).items():
+        for name, value in () if type(layer).__module__.startswith("torchmetrics.") else vars(layer).items():
             if isinstance(value, list | tuple) and value and isinstance(value[-1], Tensor):
                 value = value[-1]  # such as the hidden state of an LSTM
             if isinstance(value, int | float | Tensor) and not isinstance(value, nn.Parameter):

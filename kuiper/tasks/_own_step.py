@@ -9,6 +9,7 @@ from typing import Any, cast
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
+from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
 
 from kuiper.data import IGNORED
@@ -38,6 +39,19 @@ class _Call:
         return predictions(self.outputs)
 
 
+class _IgnoredTokens(TorchFunctionMode):
+    """Collects the `ignore_index` of the cross entropies that are computed, also of those inside the model."""
+
+    def __init__(self, found: set[int]) -> None:
+        super().__init__()
+        self._found = found
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if function in (functional.cross_entropy, functional.nll_loss):
+            self._found.add(kwargs["ignore_index"])
+        return function(*args, **(kwargs or {}))
+
+
 class StepTask(Task):
     """Scores a model by the loss of the user's step, and by the metrics of another task.
 
@@ -51,6 +65,7 @@ class StepTask(Task):
         self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
         self._scores_nothing = test_loss is None and scored_as is None
         self._shifts = False
+        self._ignored: set[int] = set()
         self.leading = Custom.leading if scored_as is None else scored_as.leading
 
     def forward(self, module: nn.Module, inputs: Any) -> _Call:
@@ -66,7 +81,10 @@ class StepTask(Task):
         def predict(inputs: Any) -> Tensor:
             return self._predictions(_Call(outputs.module, inputs), targets)
 
-        self._task.check(predict(outputs.inputs), targets, classes)
+        with _IgnoredTokens(self._ignored):
+            self._task.check(predict(outputs.inputs), targets, classes)
+            if isinstance(self._task, Language) and self._test_loss is not None:
+                self._test_loss(outputs.module, whole_batch(*_copy((outputs.inputs, targets))))
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
@@ -94,8 +112,9 @@ class StepTask(Task):
         return functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
 
     def _counted(self, call: _Call, batch: Any, targets: Tensor) -> Tensor:
-        """Return tokens with `IGNORED` where they are negative, or where the step ignores the model's output."""
-        targets, test_loss = targets.masked_fill(targets < 0, IGNORED), self._test_loss
+        """Return tokens with `IGNORED` where they are negative, or where the step's loss leaves them out."""
+        ignored = (targets < 0) | torch.isin(targets, targets.new_tensor(list(self._ignored)))
+        targets, test_loss = targets.masked_fill(ignored, IGNORED), self._test_loss
         if test_loss is None or self._outputs is not None:
             return targets
 

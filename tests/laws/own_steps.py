@@ -110,12 +110,13 @@ def triplet(z, y):
 
 
 class Causal(nn.Embedding):
-    def __init__(self):
+    def __init__(self, padding=-100):
         super().__init__(20, 20)
+        self.padding = padding
 
     def forward(self, input_ids, labels=None):
         logits = super().forward(input_ids)
-        loss = None if labels is None else F.cross_entropy(logits[:, :-1].flatten(0, 1), labels[:, 1:].flatten())
+        loss = None if labels is None else F.cross_entropy(logits[:, :-1].flatten(0, 1), labels[:, 1:].flatten(), ignore_index=self.padding)
         return {"loss": loss, "logits": logits}
 
 

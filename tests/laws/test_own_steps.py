@@ -261,9 +261,10 @@ def test_functions_get_the_batch_of_a_dataloader(kind):
     torch.testing.assert_close(found, expected, rtol=0, atol=0)
 
 
-def test_model_loss_scores_a_causal_model_on_the_next_token(tmp_path):
-    conf = {"model": own("Causal"), "dataset": own("data", kind="tokens"), "task": "language", "train_step": "model_loss"}
-    plain, run_dir = Plain(tmp_path, conf, mine.Causal), run(tmp_path, conf)
+@pytest.mark.parametrize("padding", [-100, 0])
+def test_model_loss_scores_a_causal_model_on_the_next_token(padding, tmp_path):
+    conf = {"model": own("Causal", padding=padding), "dataset": own("data", kind="tokens"), "task": "language", "train_step": "model_loss"}
+    plain, run_dir = Plain(tmp_path, conf, partial(mine.Causal, padding)), run(tmp_path, conf)
     close(weights(run_dir), plain.train(sgd(plain.model), lambda model, batch: model(**batch)["loss"]))
     perplexity = events(run_dir, "evaluation")[-1]["perplexity"]
     assert perplexity == pytest.approx(plain.model(**plain.test_set)["loss"].exp().item(), rel=1e-5) and perplexity > 20
