@@ -17,7 +17,9 @@ from safetensors.torch import load_file
 
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
+from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import RecordError, SpecError
+from kuiper.files.preprocessing import PREPROCESSING, read_preprocessing
 from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests
 from kuiper.models import pretrained
 from kuiper.models.pretrained.checkpoint import Checkpoint
@@ -79,6 +81,20 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         raise damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
     built: torch.nn.Module = module.eval()
     return built
+
+
+def load_preprocessing(folder: str | Path) -> Preprocessing:
+    """Return the preprocessing that a run has saved with its model. `folder` is as for `load`.
+
+    Raises:
+        RecordError: there is none.
+    """
+    folder = Path(folder)
+    folder = folder / "ps" if (folder / "ps").is_dir() else folder
+    if not (saved := read_preprocessing(folder / WEIGHTS)):
+        remedy = "kuiper 0.3.0 and earlier saved none; otherwise run the job to the end with `save_model: last`"
+        raise RecordError(f"{folder} has no {PREPROCESSING}", remedy)
+    return Preprocessing(saved)
 
 
 def _load_pretrained(

@@ -24,7 +24,10 @@ def warn_of_blanks(name: str, array: np.ndarray, training: bool) -> None:
     if array.ndim == 4:
         warn_of_blank_pictures(name, blank_pictures(array), len(array))
         return
-    constant = np.flatnonzero(array.min(0) == array.max(0)) if training and len(array) > 1 else np.empty(0, np.int64)
+    constant = np.arange(array.shape[1] if training and len(array) > 1 else 0)
+    for start in range(0, len(array), _BLOCK):
+        if len(constant):
+            constant = constant[(array[start : start + _BLOCK, constant] == array[0, constant]).all(0)]
     if len(constant) == array.shape[1]:
         log.warning("%s: every feature has one value in all samples: there is nothing to learn from", name)
     elif len(constant):

@@ -95,6 +95,14 @@ class Standardizer:
         """Return the statistics that `save` stored."""
         return cls(_Scale(*(entry[field.name] for field in fields(_Scale))), entry["mean_c"], entry["deviation_c"])
 
+    def _in_raw_units(self) -> dict[str, list[float]]:
+        """Return the mean and the standard deviation of each feature or channel."""
+        scale = self.scale
+        low_c = np.ldexp(scale.low_c.astype(np.float64), -scale.first_c)
+        mean_c = np.ldexp(low_c + np.ldexp(self.mean_c[:, 0], scale.second_c), scale.first_c)
+        std_c = np.where(scale.constant_c, 1, np.ldexp(self.deviation_c[:, 0], scale.first_c + scale.second_c))
+        return {"mean": mean_c.tolist(), "std": std_c.tolist()}
+
     def __call__(self, array: np.ndarray, name: str = "a batch") -> Tensor:
         """Return samples (n, c, ...) as standardized float32."""
         result = np.empty(array.shape, np.float32)
@@ -105,7 +113,7 @@ class Standardizer:
                 table.take(array[part], out=result[part], mode="clip")
             return torch.from_numpy(result)
         with np.errstate(over="ignore", divide="ignore"):
-            for block, offset_ncp in self.scale.blocks(array):
+            for block, offset_ncp in self.scale.blocks(array, _LOOKED_UP):
                 result[block] = ((offset_ncp - self.mean_c) / self.deviation_c).reshape(result[block].shape)
         _check_finite(
             name,
@@ -197,8 +205,8 @@ class _Scale:
             offset_ncp = _shifted(_wide(values_ncp), -self.first_c) - _shifted(_wide(low_c), -self.first_c)
         return _shifted(offset_ncp, -self.second_c)
 
-    def blocks(self, array: np.ndarray) -> Iterator[tuple[slice, np.ndarray]]:
-        for block in _blocks(array):
+    def blocks(self, array: np.ndarray, values: int = _BLOCK) -> Iterator[tuple[slice, np.ndarray]]:
+        for block in _blocks(array, values):
             yield block, self.offsets(_ncp(array[block]))
 
     def moments(self, count: int, total_c: np.ndarray, squares_c: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -223,7 +231,9 @@ def _integer_offsets(values_ncp: np.ndarray, low_c: np.ndarray) -> np.ndarray:
 
 def _shifted(values: np.ndarray, exponents_c: np.ndarray) -> np.ndarray:
     """Values (..., c, p) times 2^exponents."""
-    return np.ldexp(values, exponents_c[:, None]) if exponents_c.any() else values
+    if np.abs(exponents_c).max(initial=0) > 1000:  # the factor itself would overflow; otherwise it is exact, and faster
+        return np.ldexp(values, exponents_c[:, None])
+    return values * np.ldexp(1.0, exponents_c[:, None]) if exponents_c.any() else values
 
 
 def _is_wide_float(array: np.ndarray) -> bool:
@@ -232,15 +242,15 @@ def _is_wide_float(array: np.ndarray) -> bool:
 
 def _wide(array: np.ndarray) -> np.ndarray:
     """In float64, or the array's own type where it is wider."""
-    return array.astype(np.promote_types(array.dtype.newbyteorder("="), np.float64))
+    return array.astype(np.promote_types(array.dtype.newbyteorder("="), np.float64), copy=False)
 
 
 def _ncp(array: np.ndarray) -> np.ndarray:
     return np.ascontiguousarray(array).reshape(*array.shape[:2], -1)
 
 
-def _blocks(array: np.ndarray) -> Iterator[slice]:
-    size = max(1, _BLOCK // max(1, array[:1].size))
+def _blocks(array: np.ndarray, values: int = _BLOCK) -> Iterator[slice]:
+    size = max(1, values // max(1, array[:1].size))
     progress = Progress("computing statistics", len(array))
     for start in range(0, len(array), size):
         yield slice(start, start + size)
@@ -250,7 +260,8 @@ def _blocks(array: np.ndarray) -> Iterator[slice]:
 def _extremes(array: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Least and greatest value of each feature, (c,), in the array's own type."""
     axes = (0, *range(2, array[:1].ndim))
-    parts = (array[block] for block in _blocks(array))
+    parts = (array[block] for block in _blocks(array, _LOOKED_UP if array[:1].ndim == 2 else _BLOCK))
+    parts = (np.asfortranarray(part) if part.ndim == 2 else part for part in parts)  # NumPy is slow on short rows
     lows, highs = zip(*((part.min(axes), part.max(axes)) for part in parts), strict=True)
     return np.min(lows, 0), np.max(highs, 0)
 
@@ -260,7 +271,8 @@ def _check_finite(name: str, array: np.ndarray, what: str, remedy: str) -> None:
         return
     bad = np.zeros(len(array), bool)
     for block in _blocks(array):
-        bad[block] = ~np.isfinite(array[block]).all(tuple(range(1, array.ndim)))
+        if not (finite := np.isfinite(array[block])).all():
+            bad[block] = ~finite.all(tuple(range(1, array.ndim)))
     if bad.any():
         sample = int(np.flatnonzero(bad)[0])
         first = np.argwhere(~np.isfinite(array[sample]))[0].tolist()

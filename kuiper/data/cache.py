@@ -23,7 +23,7 @@ from kuiper.errors import SpecError
 
 log = logging.getLogger(__name__)
 
-FORMAT = 1
+FORMAT = 2
 """Part of every entry's name. Raise it when the files of an entry, or the way that they are computed, change."""
 _INDEX = "entry.json"
 _REMEDY = "set the environment variable KUIPER_CACHE to a writable folder with enough space"

@@ -23,6 +23,7 @@ from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
+from kuiper.data.preprocessing import scaling_of
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import data_folder
 
@@ -167,7 +168,7 @@ def _dataset(
         ArraySource(entry[part], to_int64(entry[f"{part}_labels"]), convert, entry.digest(part), bool(preprocess))
         for part in ("train", "test")
     )
-    return assemble(train, test, storage, classes, augment=augment)
+    return assemble(train, test, storage, classes, augment=augment, _preprocessing=scaling_of(convert))
 
 
 def _require(published: Published, folder: Path, download: bool) -> None:

@@ -38,6 +38,7 @@ def image_folder(
     normalize: Mapping[str, Any] | None = None,
     storage: str = "memory",
     preprocess: Preprocess | None = None,
+    _saved: Mapping[str, Any] | None = None,
 ) -> Dataset:
     """Images `root/train/<class>/*` and `root/test/<class>/*`, (N, 3, size, size).
 
@@ -55,6 +56,7 @@ def image_folder(
         normalize: {mean, std} of pixels in [0, 1], used instead of the statistics of the training set.
         storage: auto, memory, mmap or files; see docs/data.md.
         preprocess: a pretrained model's own, which replaces resizing and normalization.
+        _saved: the preprocessing of the model that the job starts from; its scaling is used.
 
     Raises:
         SpecError: a folder is not there or has no images, test has a class that train has not, an
@@ -77,7 +79,7 @@ def image_folder(
         sets.append(FileSet(files, [file.removeprefix(prefix) for file in files], labels, f"image in {part}"))
     return image_dataset(
         folder, sets, decoder, normalize, storage, classes=len(train), augment=names, names=tuple(train),
-        train_names=np.array(sets[0].names, object),
+        train_names=np.array(sets[0].names, object), saved=_saved,
     )  # fmt: skip
 
 

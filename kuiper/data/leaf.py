@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
@@ -16,6 +16,7 @@ from kuiper.data._scale import Standardizer, check_float32
 from kuiper.data.arrays import ArraySource, assemble, parsed, to_float32, to_int64
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset
+from kuiper.data.preprocessing import saved_scaler, scaling_of, vocabulary_of
 from kuiper.data.progress import Progress
 from kuiper.data.tokens import SPECIAL, UNKNOWN, Vocabulary, padded
 from kuiper.errors import SpecError
@@ -31,7 +32,14 @@ Encoder = tuple[Callable[[list[Any]], np.ndarray], int]
 
 
 def leaf(
-    seed: int, root: str, name: str = "femnist", length: int = 25, words: int = 10_000, *, storage: str = "memory"
+    seed: int,
+    root: str,
+    name: str = "femnist",
+    length: int = 25,
+    words: int = 10_000,
+    *,
+    storage: str = "memory",
+    _saved: Mapping[str, Any] | None = None,
 ) -> Dataset:
     """Users and their samples from `root/{train,test}/*.json`, as LEAF's preprocessing writes them; users are clients.
 
@@ -46,6 +54,7 @@ def leaf(
         length: tokens of a tweet, of which longer ones are cut.
         words: of the vocabulary of tweets, the most frequent ones of the training set.
         storage: auto, memory or mmap; see docs/data.md.
+        _saved: the preprocessing of the model that the job starts from; its vocabulary or scaling is used.
 
     Raises:
         SpecError: a file is missing, damaged, or of another data set; an unknown name; `root` is relative.
@@ -54,22 +63,27 @@ def leaf(
         raise SpecError(f"dataset.name: {name!r} is not known", f"choose from {', '.join(_READERS)}")
     folder = in_full("root", root)
     files = {part: _json_files(folder / part) for part in ("train", "test")}
-    parse = partial(_parse, files, name, length, words)
+    saved = _saved or {}
+    wanted = saved.get("vocabulary", words)
+    parse = partial(_parse, files, name, length, wanted)
     try:
-        entry = parsed(files["train"] + files["test"], (folder, name, length, words, "vocabulary"), storage, parse)
+        entry = parsed(files["train"] + files["test"], (folder, name, length, wanted), storage, parse)
     except (ValueError, TypeError, LookupError, AttributeError) as error:
         raise SpecError(
             f"dataset.root: {folder} holds no samples of {name}: {error}", f"choose another name: {', '.join(_READERS)}"
         ) from error
     tokens = entry.values["tokens"]
-    convert = Standardizer.load(entry) if name == "femnist" else to_int64 if tokens else to_float32
+    convert = saved_scaler(saved, Standardizer.load(entry)) if name == "femnist" else to_int64 if tokens else to_float32
     train, test = (
         ArraySource(entry[part], to_int64(entry[f"{part}_y"]), convert, entry.digest(part)) for part in files
     )
     classes = max(_READERS[name][1], int(train.targets.max()) + 1, int(test.targets.max()) + 1)
     clients = {f"{part}_clients": to_int64(entry[f"{part}_clients"]) for part in files}
-    encode = _Tweets(Vocabulary(entry.values["words"]), length).texts if name == "sent140" else None
-    return assemble(train, test, storage, classes, tokens=tokens, encode=encode, **clients)
+    encode, fitted = None, scaling_of(convert)
+    if name == "sent140":
+        vocabulary = Vocabulary(entry.values["words"])
+        encode, fitted = _Tweets(vocabulary, length).texts, vocabulary_of(vocabulary)
+    return assemble(train, test, storage, classes, tokens=tokens, encode=encode, _preprocessing=fitted, **clients)
 
 
 def _json_files(folder: Path) -> list[Path]:
@@ -79,7 +93,7 @@ def _json_files(folder: Path) -> list[Path]:
     return files
 
 
-def _parse(files: dict[str, list[Path]], name: str, length: int, words: int, entry: Entry) -> None:
+def _parse(files: dict[str, list[Path]], name: str, length: int, words: int | list[str], entry: Entry) -> None:
     """Store the samples, labels and users of both sets, with one file in memory at a time."""
     training = (sample for _, x, _ in _users(files["train"], name, warns=False) for sample in x)
     encode, entry.values["tokens"] = _READERS[name][0](training, length, words)
@@ -157,9 +171,9 @@ def _letters(train: Iterator[Any], length: int, words: int) -> Encoder:
     return encode, SPECIAL + len(LETTERS)
 
 
-def _tweets(train: Iterator[Any], length: int, words: int) -> Encoder:
-    """A sample is a tweet's id, date, query, user and text."""
-    vocabulary = Vocabulary.of((sample[4] for sample in train), words)
+def _tweets(train: Iterator[Any], length: int, words: int | list[str]) -> Encoder:
+    """A sample is a tweet's id, date, query, user and text. `words` are the words themselves, or their number."""
+    vocabulary = Vocabulary(words) if isinstance(words, list) else Vocabulary.of((one[4] for one in train), words)
     return _Tweets(vocabulary, length), vocabulary.size
 
 
@@ -176,7 +190,7 @@ class _Tweets:
 
 
 # name -> (function of the training samples, length and words; classes that there are at least)
-_READERS: dict[str, tuple[Callable[[Iterator[Any], int, int], Encoder], int]] = {
+_READERS: dict[str, tuple[Callable[[Iterator[Any], int, Any], Encoder], int]] = {
     "femnist": (_images, 62),
     "shakespeare": (_letters, len(LETTERS)),
     "sent140": (_tweets, 2),

@@ -20,6 +20,7 @@ from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
+from kuiper.data.preprocessing import scaling_of
 from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import data_folder
@@ -114,7 +115,9 @@ def _load(
         )
         return Dataset.from_sources(first, second, 10, augment=augment)
     train, test = (_read(folder, name, train, mean, deviation) for train in (True, False))
-    return Dataset(*train, *test, classes=10, augment=augment)
+    return Dataset(
+        *train, *test, classes=10, augment=augment, _preprocessing=scaling_of(Normalize([mean], [deviation]))
+    )
 
 
 def _complete(folder: Path, name: str) -> bool:

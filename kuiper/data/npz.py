@@ -17,6 +17,7 @@ from kuiper.data.arrays import ArraySource, held_in_memory, to_float32
 from kuiper.data.cache import Entry, array_digest, cached
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.normalize import Normalize
+from kuiper.data.preprocessing import saved_scaler, scaling_of
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import in_full
 
@@ -34,6 +35,7 @@ def npz(
     *,
     normalize: Mapping[str, Any] | None = None,
     storage: str = "memory",
+    _saved: Mapping[str, Any] | None = None,
 ) -> Dataset:
     """Arrays x_train, y_train, x_test, y_test of a file that `numpy.savez` or `savez_compressed` wrote.
 
@@ -50,6 +52,7 @@ def npz(
         augment: augmentations of each training batch.
         normalize: {mean, std} in the units of x, used instead of the statistics of the training set.
         storage: auto, memory or mmap; see docs/data.md.
+        _saved: the preprocessing of the model that the job starts from; its scaling is used.
 
     Raises:
         SpecError: the file or an array is not there, holds Python objects (they are never unpickled),
@@ -70,6 +73,7 @@ def npz(
         standardise,
         normalize,
         storage,
+        _saved or {},
         classes=classes,
         augment=names,
         names=called,
@@ -85,6 +89,7 @@ def npz_numbers(
     *,
     normalize: Mapping[str, Any] | None = None,
     storage: str = "memory",
+    _saved: Mapping[str, Any] | None = None,
 ) -> Dataset:
     """The same arrays with y of numbers, (N,) or (N, k), for the tasks regression and tagging: float32 (N, k).
 
@@ -109,7 +114,16 @@ def npz_numbers(
             )
         targets.append(torch.from_numpy(y.astype(np.float32)))
     return _dataset(
-        file, state, inputs, targets, standardise, normalize, storage, classes=targets[0].shape[1], augment=names
+        file,
+        state,
+        inputs,
+        targets,
+        standardise,
+        normalize,
+        storage,
+        _saved or {},
+        classes=targets[0].shape[1],
+        augment=names,
     )
 
 
@@ -121,6 +135,7 @@ def _dataset(
     standardise: bool,
     normalize: Mapping[str, Any] | None,
     storage: str,
+    saved: Mapping[str, Any],
     **attributes: Any,
 ) -> Dataset:
     """Check and convert the inputs. For large arrays, the checks and statistics are cached."""
@@ -144,7 +159,8 @@ def _dataset(
         scan(entry)
     elif given is None:
         entry = cached((file, standardise, train.shape[1:], np.argsort(train.strides)), state, scan)
-    convert = given or (Standardizer.load(entry) if standardise else to_float32)
+    convert = given or (saved_scaler(saved, Standardizer.load(entry)) if standardise else to_float32)
+    attributes["_preprocessing"] = scaling_of(convert)
     if small:
         return Dataset(convert(train), targets[0], convert(test), targets[1], **attributes)
     for name, x, y in zip(("y_train", "y_test"), inputs, targets, strict=True):

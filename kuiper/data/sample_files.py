@@ -6,7 +6,7 @@ import math
 import unicodedata
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -18,11 +18,12 @@ import torch
 from torch import Tensor
 
 from kuiper.data._blank import blank_pictures, warn_of_blank_pictures
-from kuiper.data._scale import Standardizer, standardise
+from kuiper.data._scale import Standardizer
 from kuiper.data.arrays import ArraySource, held_in_memory
 from kuiper.data.cache import Entry, cached, file_state
 from kuiper.data.dataset import Dataset
 from kuiper.data.prefetch import usable_cores
+from kuiper.data.preprocessing import saved_scaler, scaling_of
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
 
@@ -96,12 +97,14 @@ def file_dataset(
     decoder: Decoder,
     convert: Callable[[np.ndarray], Tensor] | None,
     storage: str,
+    saved: Mapping[str, Any] | None = None,
     **attributes: Any,
 ) -> Dataset:
     """Return the dataset of a training and a test set. Its samples do not depend on `storage`.
 
     Args:
         convert: turns decoded samples into inputs; None standardizes each channel over the training set.
+        saved: the preprocessing of the model that the job starts from; its scaling replaces the fitted one.
         attributes: further arguments of `Dataset`.
     """
     train, test = sets
@@ -110,8 +113,10 @@ def file_dataset(
     if held_in_memory(storage, 4 * total):
         decoded = np.concatenate(list(decoder.whole_pass([*train.files, *test.files])))
         parts = decoded[: len(train.files)], decoded[len(train.files) :]
-        train_x, test_x = map(convert, parts) if convert else standardise(*parts, (train.title, test.title))
-        return Dataset(train_x, train.labels, test_x, test.labels, **attributes)
+        titles = train.title, test.title
+        convert = convert or saved_scaler(saved or {}, Standardizer.checked(*parts, titles))
+        train_x, test_x = map(convert, parts)
+        return Dataset(train_x, train.labels, test_x, test.labels, _preprocessing=scaling_of(convert), **attributes)
     # The pass for the statistics decodes everything anyway, so small samples are kept.
     small = convert is None and values <= _MAPPED_SAMPLE and total <= _MAPPED_TOTAL
     mapped = storage == "mmap" or (storage == "auto" and small)
@@ -124,13 +129,15 @@ def file_dataset(
         ArraySource(
             entry[part] if mapped else DecodedFiles(each.files, decoder),
             each.labels,
-            convert or Standardizer.load(entry),
+            convert or saved_scaler(saved or {}, Standardizer.load(entry)),
             entry.digest(part) if mapped else digest_of(unicodedata.normalize("NFC", "\n".join(each.names)), size),
             threaded=not mapped,
         )
         for part, each, size in zip(_PARTS, sets, sizes, strict=True)
     )
-    return Dataset.from_sources(train_source, test_source, **attributes)
+    return Dataset.from_sources(
+        train_source, test_source, _preprocessing=scaling_of(train_source.convert), **attributes
+    )
 
 
 def _scan(sets: Sequence[FileSet], decoder: Decoder, keep: bool, statistics: bool, entry: Entry) -> None:

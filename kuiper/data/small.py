@@ -34,8 +34,7 @@ def iris(seed: int, test_samples: int = 30) -> Dataset:
     x, y = table[:, :-1], table[:, -1].long()
     train, test = _split(seed, "iris", len(x), test_samples)
     deviation = x[train].std(0, correction=min(1, len(train) - 1))  # may be zero over few samples
-    x = (x - x[train].mean(0)) / torch.where(deviation > 0, deviation, 1.0)
-    return _dataset(x, y, train, test, classes=3)
+    return _dataset(x, y, train, test, x[train].mean(0), torch.where(deviation > 0, deviation, 1.0), classes=3)
 
 
 def digits(seed: int, test_samples: int = 297, augment: Sequence[str] = ()) -> Dataset:
@@ -55,8 +54,7 @@ def digits(seed: int, test_samples: int = 297, augment: Sequence[str] = ()) -> D
     table = _table("digits.csv.gz")
     x, y = table[:, :-1].reshape(-1, 1, 8, 8), table[:, -1].long()
     train, test = _split(seed, "digits", len(x), test_samples)
-    x = (x - x[train].mean()) / x[train].std()
-    return _dataset(x, y, train, test, classes=10, augment=as_names(augment))
+    return _dataset(x, y, train, test, x[train].mean(), x[train].std(), classes=10, augment=as_names(augment))
 
 
 @cache
@@ -81,6 +79,15 @@ def _split(seed: int, name: str, size: int, test_samples: int) -> tuple[Tensor, 
     return order[test_samples:], order[:test_samples]
 
 
-def _dataset(x: Tensor, y: Tensor, train: Tensor, test: Tensor, classes: int, augment: tuple[str, ...] = ()) -> Dataset:
-    x = x.float()
-    return Dataset(x[train], y[train], x[test], y[test], classes, augment)
+def _dataset(
+    x: Tensor,
+    y: Tensor,
+    train: Tensor,
+    test: Tensor,
+    mean: Tensor,
+    std: Tensor,
+    classes: int,
+    augment: tuple[str, ...] = (),
+) -> Dataset:
+    x, scaling = ((x - mean) / std).float(), {"mean": mean.flatten().tolist(), "std": std.flatten().tolist()}
+    return Dataset(x[train], y[train], x[test], y[test], classes, augment, _preprocessing=scaling)

@@ -58,6 +58,7 @@ def stackoverflow_tags(
         word_numbers = _vocabulary(lists[0], words, (post[1] for post in _posts(files["train"])))
         tag_numbers = _vocabulary(lists[1], tags, (post[2] for post in _posts(files["train"])))
         entry.values |= {"tokens": SPECIAL + len(word_numbers), "tags": list(tag_numbers)}
+        entry.values["words"] = list(word_numbers)
         for part, file in files.items():
             _encode(_posts(file), word_numbers, tag_numbers, length, part, entry)
 
@@ -68,6 +69,7 @@ def stackoverflow_tags(
     return assemble(
         _Posts(entry, "train", length), _Posts(entry, "test", length), storage, len(names), names=names,
         tokens=entry.values["tokens"], train_clients=to_int64(entry["train_clients"]),
+        _preprocessing={"vocabulary": entry.values["words"]},
     )  # fmt: skip
 
 

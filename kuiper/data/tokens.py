@@ -5,9 +5,12 @@ from __future__ import annotations
 import importlib
 import json
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import cache
 from itertools import chain
+from typing import Any
 
 import numpy as np
 
@@ -20,6 +23,11 @@ UNKNOWN, MASK = 1, 2
 """Behind `PADDING`, 0, the other tokens that every vocabulary begins with: a word that it has not, a hidden word."""
 SPECIAL = 3
 _WORD = re.compile(r"\w+|[^\w\s]")
+# Scripts without spaces between words: Thai, Lao, Myanmar, Khmer, kana and Chinese characters.
+_UNSPACED = (
+    "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3005-\u3007\u3040-\u30ff\u3400-\u4dbf\u4e00-\u9fff"
+    "\uf900-\ufaff\uff66-\uff9f\U00020000-\U0003ffff"
+)
 # A tokenizer.json may ask to truncate or pad every text to one length. Here a text can be a whole file.
 _WHOLE_TEXTS = {"truncation": None, "padding": None}
 
@@ -50,6 +58,9 @@ class Vocabulary:
 class Tokenizer:
     """A `tokenizer.json`, read by Hugging Face's tokenizers library; its tokens are numbered behind the special ones.
 
+    Args:
+        path: of the file, or its parsed content.
+
     Attributes:
         size: number of tokens, the special ones included.
         definition: the tokenizer as JSON.
@@ -58,8 +69,8 @@ class Tokenizer:
         SpecError: the library is not installed, the path is relative, or the file is no tokenizer.
     """
 
-    def __init__(self, path: str) -> None:
-        file = in_full("tokenizer", path)
+    def __init__(self, path: str | dict[str, Any]) -> None:
+        file = "the saved tokenizer" if isinstance(path, dict) else in_full("tokenizer", path)
         try:
             library = importlib.import_module("tokenizers")
         except ImportError as error:
@@ -68,7 +79,7 @@ class Tokenizer:
                 "pip install tokenizers on every host, or leave the tokenizer out for a vocabulary of the data",
             ) from error
         try:
-            self.definition = json.dumps(read_json(file) | _WHOLE_TEXTS)
+            self.definition = json.dumps((path if isinstance(path, dict) else read_json(file)) | _WHOLE_TEXTS)
             tokenizer = library.Tokenizer.from_str(self.definition)
             self._tokenizer = tokenizer.compile() if hasattr(tokenizer, "compile") else tokenizer  # from version 1.0
         except Exception as error:  # the library raises nothing more special
@@ -81,8 +92,20 @@ class Tokenizer:
 
 
 def split(text: str) -> list[str]:
-    """Return the words and punctuation marks of a text, in lower case."""
-    return _WORD.findall(text.lower())
+    """Return the words and punctuation marks of a text, in lower case.
+
+    Combining marks, such as the vowel signs of Hindi, are part of their word. In scripts without spaces, such as
+    Chinese, each character is a word.
+    """
+    return (_WORD if text.isascii() else _unicode_word()).findall(text.lower())
+
+
+@cache
+def _unicode_word() -> re.Pattern[str]:
+    characters = map(chr, chain(range(0x300, 0xFE00), range(0x10000, 0x1F000)))  # without the selectors of emoji
+    marks = "".join(one for one in characters if unicodedata.category(one) in ("Mn", "Mc")) + "\u200c\u200d"
+    letter, mark = rf"[^\W{_UNSPACED}]", rf"(?![\0-\u02ff])[{marks}]"  # the lookahead avoids a slow search
+    return re.compile(rf"{letter}+(?:{mark}{letter}*)*|[{_UNSPACED}](?:{mark})*|\S")
 
 
 def padded(texts: Sequence[Sequence[int] | np.ndarray], length: int) -> np.ndarray:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Any
 
 from kuiper.data.arrays import assemble, parsed
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset
 from kuiper.data.language_targets import LanguageTargets
 from kuiper.data.masking import FixedMasks
+from kuiper.data.preprocessing import saved_vocabulary, vocabulary_of
 from kuiper.data.token_blocks import FramedBlocks, TokenBlocks, store_tokens
 from kuiper.data.tokens import Tokenizer, Vocabulary
 from kuiper.errors import SpecError
@@ -31,6 +33,7 @@ def user_texts(
     storage: str = "memory",
     drop_last: bool = False,
     preprocessor: Preprocessor | None = None,
+    _saved: Mapping[str, Any] | None = None,
 ) -> Dataset:
     """Texts `root/{train,test}/*`, a file for each user, as int64 (N, length) tokens for the task language.
 
@@ -48,6 +51,7 @@ def user_texts(
         storage: auto, memory or mmap; see docs/data.md.
         drop_last: drop the incomplete last block of each file instead of padding it.
         preprocessor: of a pretrained model, whose tokenizer is then used.
+        _saved: the preprocessing of the model that the job starts from, whose vocabulary is then used.
 
     Raises:
         SpecError: a folder has no file, a file is no text, or the tokenizer cannot be used; a path is relative; what to
@@ -57,18 +61,19 @@ def user_texts(
         raise SpecError(f"dataset.predict: {predict!r} is not known", "choose masked or next")
     folder = in_full("root", root)
     files = {part: _files(folder / part) for part in ("train", "test")}
-    given = preprocessor or (None if tokenizer is None else Tokenizer(tokenizer))
+    given = preprocessor or saved_vocabulary(_saved or {}) or (None if tokenizer is None else Tokenizer(tokenizer))
     if preprocessor:
         preprocessor.check_length(length)
 
     def tokenize(entry: Entry) -> None:
         vocabulary = given or Vocabulary.of(_texts(files["train"]), words)
         entry.values["size"] = vocabulary.size
+        entry.values["preprocessing"] = {} if isinstance(vocabulary, Preprocessor) else vocabulary_of(vocabulary)
         for part, paths in files.items():
             store_tokens(entry, part, map(vocabulary.encode, _texts(paths)))
 
-    settings = folder, (given.definition, given.size) if given else words
-    entry = parsed([*files["train"], *files["test"]], settings, storage, tokenize)
+    source = given.words if isinstance(given, Vocabulary) else (given.definition, given.size) if given else words
+    entry = parsed([*files["train"], *files["test"]], (folder, source), storage, tokenize)
     size, shift = entry.values["size"], int(predict == "next")
     masked = 0.0 if shift else masked
     if preprocessor:
@@ -77,7 +82,16 @@ def user_texts(
         return Dataset.from_sources(first, second, size, tokens=size, train_clients=framed[0].owners)
     train, test = (TokenBlocks(entry, part, length, shift, drop_last) for part in files)
     scored = test if shift else FixedMasks(test, masked, size, seed)
-    return assemble(train, scored, storage, size, tokens=size, masked=masked, train_clients=train.owners)
+    return assemble(
+        train,
+        scored,
+        storage,
+        size,
+        tokens=size,
+        masked=masked,
+        train_clients=train.owners,
+        _preprocessing=entry.values["preprocessing"],
+    )
 
 
 def _files(folder: Path) -> list[Path]:

@@ -14,13 +14,15 @@ from kuiper.data.source import Source
 from kuiper.errors import SpecError
 
 
-def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
+def hold_out(data: Dataset, fraction: float, seed: int, client_sizes: tuple[int, int | None] | None = None) -> Dataset:
     """Return the dataset with a part of its training set, drawn by seed, as its validation set.
 
     Both parts hold the classes in the proportion of the whole. The remaining training samples keep their order.
 
     Args:
         fraction: of the training set, rounded to whole samples.
+        client_sizes: the least and the most samples of a client that takes part, if the partition goes by client.
+            No sample is held out that would move its client across these bounds.
 
     Raises:
         SpecError: that is no sample at all, or leaves none to train on.
@@ -33,7 +35,16 @@ def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
             "write 0 for none, or another fraction",
         )
     order = stratified_order(data.labels.numpy(), seed, "validation")
-    held, stays = (np.sort(part) for part in (order[:count], order[count:]))
+    if client_sizes and data.train_clients is not None:
+        order = order[_can_spare(data.train_clients.numpy()[order], *client_sizes)]
+        if len(order) < count:
+            raise SpecError(
+                f"validation: {fraction:g} is {count} samples, but the clients can spare only {len(order)}, because "
+                f"each keeps at least {client_sizes[0]}",
+                "lower `validation` or `partition.min_samples`",
+            )
+    held = np.sort(order[:count])
+    stays = np.delete(np.arange(total), held)
     training = {one.name: getattr(data, one.name) for one in fields(data) if one.name.startswith("train_")}
     validation = data.train.subset(held)
     if data.masked:
@@ -45,6 +56,16 @@ def hold_out(data: Dataset, fraction: float, seed: int) -> Dataset:
         validation_x=x,
         validation_y=y,
     )
+
+
+def _can_spare(clients: np.ndarray, least: int, most: int | None) -> np.ndarray:
+    """Mark all samples but the last ones of each client, which keep it on its side of the bounds."""
+    _, owners, sizes = np.unique(clients, return_inverse=True, return_counts=True)
+    kept = np.where(sizes >= least, least, 0)
+    if most is not None:
+        kept[sizes > most] = most + 1
+    rank = np.argsort(np.argsort(owners, kind="stable")) - (np.cumsum(sizes) - sizes)[owners]
+    return (rank < (sizes - kept)[owners]) | (clients < 0)
 
 
 def _select(values: Any, indices: np.ndarray) -> Any:

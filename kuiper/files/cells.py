@@ -8,12 +8,16 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from numbers import Number
 from pathlib import Path
 from typing import Any
 
 from kuiper.files import numerals
 from kuiper.files.messages import FileError, quote, warn
 
+MISSING = ("", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None", "?")
+"""The ways to write a missing number."""
+BOOLEANS = {"false": 0.0, "true": 1.0}
 _WHOLE_FLOAT = re.compile(r"-?\d+\.0")
 
 
@@ -63,7 +67,7 @@ class Table:
     def error(self, row: int, name: str, cause: str, remedy: str = "correct the value or remove the row") -> FileError:
         """Return an error about one cell: "file:line: NAME is VALUE, CAUSE"."""
         cell = self.columns[name][row]
-        value = "empty" if cell is None or not str(cell).strip() else quote(cell)
+        value = "empty" if cell is None or not str(cell).strip() else "missing" if cell != cell else quote(cell)
         return FileError(self.location(row), f"{name} is {value}, {cause}", remedy)
 
     def texts(self, name: str) -> list[str]:
@@ -86,12 +90,18 @@ class Table:
         cells = self._strings(name)
         cleaned = {cell: label(cell) for cell in set(cells)}
         labels = list(map(cleaned.__getitem__, cells))
+        if all(cleaned.values()):
+            return labels
         if allow_empty:
             return self._report_gap(name, labels, "all rows without one count as having the same")
         return self._filled(name, labels)
 
     def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
-        """Return a column of finite numbers. An empty cell becomes `missing`, or is an error if that is None."""
+        """Return a column of finite numbers.
+
+        True and False are 1 and 0. An empty cell becomes `missing`, or is an error if that is None. If `missing` is
+        NaN, it also stands for NA, ? and the other ways to write a missing number.
+        """
         return self._numbers(name, missing, whole=False)
 
     def _numbers(self, name: str, missing: float | None, whole: bool) -> list[float]:
@@ -124,8 +134,10 @@ class Table:
         cell = self.columns[name][row]
         if not isinstance(cell, str):
             cell, mark = "" if cell is None else str(int(cell) if isinstance(cell, bool) else cell), "."
-        if missing is not None and not cell.strip():
+        if missing is not None and cell.strip() in (MISSING if math.isnan(missing) else ("",)):
             return missing
+        if (value := BOOLEANS.get(cell.strip().lower())) is not None:
+            return value
         value = numerals.parse(cell, mark or ".")
         if value is None and numerals.is_number(cell):
             raise self.error(row, name, f"but other numbers have the decimal mark {mark!r}", "use one decimal mark")
@@ -162,6 +174,13 @@ class Table:
         if not all(values):
             raise self.error(values.index(""), name, "but every row needs one", "fill it in or remove the row")
         return values
+
+
+def is_text(cell: Any) -> bool:
+    """Return True for a cell that is neither a number, a boolean, a list nor missing."""
+    if isinstance(cell, str):
+        return not (cell.strip() in MISSING or cell.strip().lower() in BOOLEANS or numerals.is_number(cell))
+    return not isinstance(cell, Number | list | None)
 
 
 def label(text: str) -> str:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from kuiper.files.messages import FileError, quote, warn
 
 _UNNAMED = re.compile(r"\s*|Unnamed: \d+(\.\d+)?|__index_level_\d+__")
 
 
+@lru_cache(1 << 14)
 def fold(name: str) -> str:
     """Return a name without letter case, spaces and punctuation, so that `Client ID` equals `client_id`."""
     return re.sub(r"[\s_.#'\"\ufeff-]+", "", unicodedata.normalize("NFKC", name).casefold())
@@ -35,6 +37,8 @@ class Columns:
         ignore_rest: if the columns come first in the file, ignore whatever follows them in a row.
         unused: names of columns that are not read, and that must not be taken for another column by position.
         fallbacks: names such as "label" that can mean several columns. They count only where no layout fits.
+        numeric: columns that will only be read as numbers. Unless this is None, a large delimited file is read in
+            large batches, in which these columns may be arrays.
     """
 
     required: Sequence[str] = ()
@@ -45,6 +49,7 @@ class Columns:
     ignore_rest: bool = False
     unused: Sequence[str] = ()
     fallbacks: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    numeric: Collection[str] | None = None
 
     def matches(self, header: Sequence[str]) -> dict[str, list[int]]:
         """Return the positions at which `header` names each column. An exact name wins over other spellings."""
@@ -61,8 +66,10 @@ class Columns:
                     break
         return found
 
-    def locate(self, first_row: Sequence[str], location: object, is_header: bool = True) -> dict[str, int]:
-        """Return the position of each column to read.
+    def locate(
+        self, first_row: Sequence[str], location: object, is_header: bool = True, index: Collection[str] = ()
+    ) -> dict[str, int]:
+        """Return the position of each column to read. Those of the `index` are read only if they are asked for.
 
         Raises:
             FileError: a required column is missing, or a column appears twice.
@@ -71,7 +78,7 @@ class Columns:
         if self.others:
             taken = {at for positions in matches.values() for at in positions}
             for at, cell in enumerate(first_row):
-                if at not in taken and not is_unnamed(cell):
+                if at not in taken and not is_unnamed(cell) and cell not in index:
                     matches.setdefault(cell.strip(), []).append(at)
         for name, positions in matches.items():
             if len(positions) > 1:

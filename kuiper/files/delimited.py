@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import math
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from pathlib import Path
 from typing import TextIO
 
@@ -16,6 +18,7 @@ from kuiper.files.messages import FileError, quote, warn
 from kuiper.files.text import open_text
 
 MAX_BATCH_CELLS = 1 << 19
+_BLOCK = 1 << 22  # characters that are parsed at once; a smaller file is not worth importing pandas
 _UNIT = re.compile(r"\s*(-?|ms|s|kbit/s|\(\D{1,12}\)|\[\D{1,12}\])\s*")
 _TOTAL = re.compile(r"\s*((grand )?totals?|sum):?\s*", re.IGNORECASE)
 
@@ -42,7 +45,26 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
     def batch() -> Table:
         return Table(origin, {name: [row[at] for row in rows] for name, at in positions.items()}, lines)
 
-    for line, cells in dialect.rows(stream, path):
+    remaining: Iterable[str] = stream
+    done = 0
+    has_units = header is None or len(sample) < 2 or all(map(_UNIT.fullmatch, sample[1][1]))
+    is_ambiguous = dialect.separator in (" ", origin.mark) or (dialect.separator == ";" and not origin.mark)
+    if columns.numeric is not None and not has_units and not is_ambiguous:
+        done = sum(1 for _ in islice(stream, sample[1][0] - 1))
+        # A file that is a single batch is read row by row, so that a row of totals can be checked.
+        block, more = "".join(islice(stream, size)), stream.read(_BLOCK)
+        is_large, block = len(more) == _BLOCK, block + more + stream.readline()
+        while is_large and block:
+            from kuiper.files.clean_csv import parse_block
+
+            if not (parsed := parse_block(block, dialect, origin, first, positions, columns.numeric)):
+                break
+            count = len(next(iter(parsed.values())))
+            yield Table(origin, parsed, range(done + 1, done + 1 + count))
+            done, block = done + count, stream.read(_BLOCK) + stream.readline()
+        remaining = chain(io.StringIO(block), stream)
+
+    for line, cells in dialect.rows(remaining, path, skipped=done):
         if line < start + has_header:
             if line < start and not has_header:
                 warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")

@@ -17,6 +17,7 @@ from kuiper.files.numerals import is_number
 
 SEPARATORS = "\t;,| "
 """In order of preference: a comma or a space is more often part of a value than a tab or a semicolon is."""
+_NO_SEPARATOR = "\x1f"  # ASCII's unit separator, which text does not contain
 SAMPLE_ROWS = 60
 MAX_CELL = 1 << 26
 """Characters in one cell. The limit keeps an unclosed quote from loading a whole large file."""
@@ -33,10 +34,15 @@ class Dialect:
     padded: bool = True
     quoted: bool = True
 
-    def rows(self, lines: Iterable[str], path: object, strict: bool = False) -> Iterator[Row]:
-        """Yield the rows that are not blank. Unless `strict`, text may follow a closing quote in a one-line row."""
+    def rows(self, lines: Iterable[str], path: object, strict: bool = False, skipped: int = 0) -> Iterator[Row]:
+        """Yield the rows that are not blank.
+
+        Args:
+            strict: refuse text after a closing quote, even in a one-line row.
+            skipped: the number of lines of the file that precede `lines`.
+        """
         csv.field_size_limit(max(csv.field_size_limit(), MAX_CELL))
-        last, start = "", 1
+        last, start = "", skipped + 1
 
         def remembered() -> Iterator[str]:
             nonlocal last
@@ -55,11 +61,11 @@ class Dialect:
                 for cells in reader:
                     if cells and (cells[0].strip() or "".join(cells).strip()):
                         yield start, cells
-                    start = reader.line_num + 1
+                    start = skipped + reader.line_num + 1
                 return
             except csv.Error as error:
                 cells = ["\n"]
-                if not strict and reader.line_num == start:
+                if not strict and skipped + reader.line_num == start:
                     with suppress(csv.Error):
                         cells = next(csv.reader([last.rstrip("\n") + "\n"], reader.dialect, strict=False))
                 if "\n" in cells[-1]:
@@ -86,9 +92,11 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
         raise FileError(path, "is empty", "give a table with a header and at least one row")
     separator = max(starts, key=lambda one: starts[one][:-1])
     named, rows = starts[separator].names, samples[separator][starts[separator].row :]
+    if named and len(rows[0][1]) == 1:
+        separator = _NO_SEPARATOR
     space_before_quote = any(re.match(f'[^"]*[{separator}] +"', lines[line - 1]) for line, _ in rows)
     dialect = Dialect(separator, separator == " " or f"{separator} " in lines[rows[0][0] - 1] or space_before_quote)
-    if separator == "\t" and _has_literal_quotes(stream, dialect, path):
+    if separator in ("\t", _NO_SEPARATOR) and _has_literal_quotes(stream, dialect, path):
         dialect = replace(dialect, quoted=False)
     stream.seek(0)
     return dialect, rows, bool(named) or not columns.layouts or _is_header([cells for _, cells in rows], columns)

@@ -57,7 +57,8 @@ def parquet_batches(path: str | Path, columns: Columns, size: int) -> Iterator[T
         try:
             file = pyarrow.parquet.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
             header = file.schema_arrow.names
-            names = {name: header[at] for name, at in columns.locate(header, path).items()}
+            positions = columns.locate(header, path, index=index_columns(file.schema_arrow))
+            names = {name: header[at] for name, at in positions.items()}
             size = max(1, min(size, MAX_BATCH_CELLS // max(len(names), 1)))
             for batch in file.iter_batches(size, columns=list(names.values()), use_threads=False):
                 cells = {name: batch.column(stored).to_pylist() for name, stored in names.items()}
@@ -65,6 +66,11 @@ def parquet_batches(path: str | Path, columns: Columns, size: int) -> Iterator[T
                 row += len(batch)
         except (pyarrow.ArrowException, UnicodeDecodeError) as error:
             raise FileError(path, f"is not valid Parquet: {error}", "write the file again") from error
+
+
+def index_columns(schema: Any) -> list[str]:
+    """Return the columns of an Arrow schema in which pandas has stored the index of a frame."""
+    return [name for name in (schema.pandas_metadata or {}).get("index_columns", ()) if isinstance(name, str)]
 
 
 def _as_records(content: Any) -> list[Any]:

@@ -138,6 +138,8 @@ def _utf16(start: bytes) -> str:
 
 
 def _first_invalid_line(stream: BinaryIO, encoding: str) -> int:
+    if encoding == "utf-8" and all(map(bytes.isascii, _chunks(stream))):
+        return 0
     decoder, line = codecs.getincrementaldecoder(encoding)(), 1
     try:
         for chunk in _chunks(stream):

@@ -19,6 +19,7 @@ from safetensors.torch import save_file
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import RecordError
+from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.models.pretrained.export import Exporter
 from kuiper.record.atomic import REMEDY, replacing, write_json
 from kuiper.record.plain import finite, plain
@@ -44,6 +45,7 @@ class ModelWriter:
         about: how the module is built: `model`, `shape`, `classes`, `offered`, and more for people.
         score: the one that leads.
         exporter: of a pretrained model.
+        preprocessing: of the dataset, which is saved beside the model.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class ModelWriter:
         about: Mapping[str, Any] | None = None,
         score: Score = ACCURACY,
         exporter: Exporter | None = None,
+        preprocessing: Mapping[str, Any] | None = None,
     ) -> None:
         self._folder = folder or Path()
         self.keep = keep
@@ -60,6 +63,7 @@ class ModelWriter:
         self._score = score
         self._best: float | None = None
         self._exporter = exporter
+        self._preprocessing = preprocessing
 
     def saves(self, name: str) -> bool:
         """Tell whether a tensor of the state dict is saved."""
@@ -98,6 +102,8 @@ class ModelWriter:
         _write_tensors(self._folder / WEIGHTS, state())
         if self._exporter is not None:
             _export(self._exporter, self._folder / EXPORT)
+        if self._preprocessing:
+            write_json(self._folder / PREPROCESSING, self._preprocessing)
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         write_json(self._folder / ABOUT, finite(plain({"format": FORMAT, **about})))
 

@@ -315,6 +315,8 @@ class _Translator:
                 root = self.ours.get("dataset.root", "")
                 return users_of_texts(root), f"the users in {root}"
         except SpecError as error:
+            if "num_workers" in self.recipe.replaced and not self.theirs.get("malicious_clients"):
+                return 0, ""
             word = next(
                 (name for name in ("data_mapfile", "data_map_file", "data_dir") if name in self.theirs), "data_set"
             )

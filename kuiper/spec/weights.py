@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kuiper.files.preprocessing import PREPROCESSING, preprocessing_file
 from kuiper.files.user_paths import expanded
 
 if TYPE_CHECKING:
@@ -29,27 +30,34 @@ def weights_path(given: str) -> Path:
 def weights_record(given: Any) -> dict[str, str] | None:
     """Return what a resolved configuration says of the file: where it is, and the digest of its content.
 
+    The digest also covers a `preprocessing` file beside it.
     None stands for no file, also where the named one cannot be read.
     """
     if not isinstance(given, str):
         return None
     path = weights_path(given)
     try:
-        status = os.stat(path)
-        return {"file": str(path), "digest": _digest(path, status.st_mtime_ns, status.st_size)}
+        beside = preprocessing_file(path)
+        statuses = {file: os.stat(file) for file in filter(None, (path, beside))}
+        digest = "-".join(_digest(file, status.st_mtime_ns, status.st_size) for file, status in statuses.items())
+        return {"file": str(path), "digest": digest, **({"preprocessing": PREPROCESSING} if beside else {})}
     except OSError:
         return None
 
 
 def staged_name(record: Mapping[str, str]) -> str:
     """Return the name that the file has in a snapshot."""
+    if "preprocessing" in record:
+        return f"{FOLDER}/{record['digest']}/{SAVED.name}"
     return f"{FOLDER}/{record['digest']}{Path(record['file']).suffix}"
 
 
 def staged_weights(specs: Iterable[Spec]) -> dict[str, Path]:
     """Return the files that some jobs start from, by their names in a snapshot."""
     records = [weights_record(spec.job_conf.get("init_from")) for spec in specs]
-    return {staged_name(record): Path(record["file"]) for record in records if record}
+    files = {staged_name(record): Path(record["file"]) for record in records if record}
+    beside = {str(Path(name).with_name(PREPROCESSING)): preprocessing_file(file) for name, file in files.items()}
+    return files | {name: file for name, file in beside.items() if file}
 
 
 @cache

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kuiper.data.dataset import Dataset
-from kuiper.data.table.options import Options
+from kuiper.data.table.options import Options, numeric_columns
 from kuiper.data.table.samples import to_dataset
 from kuiper.data.table.store import Store
-from kuiper.files.messages import for_key, quote, warnings_to
-from kuiper.files.numerals import is_number
+from kuiper.files.messages import for_key, warnings_to
 from kuiper.files.table import Columns, Table, read_batches
 from kuiper.files.user_paths import data_folder, expanded
 from kuiper.models.pretrained.preprocessor import Preprocessor
@@ -27,6 +27,7 @@ def table(
     root: str | None = None,
     preprocessor: Preprocessor | None = None,
     targets: str = "classes",
+    _saved: Mapping[str, Any] | None = None,
     **columns: Any,
 ) -> Dataset:
     """Read texts or numeric features, with their labels and clients, from two tables.
@@ -37,36 +38,29 @@ def table(
         root: absolute or starting with `~`; None is $KUIPER_DATA, or else `~/.cache/kuiper/data`.
         preprocessor: of the job's pretrained model, if it has one.
         targets, columns: see `Options`.
+        _saved: the preprocessing of the model that the job starts from.
 
     Raises:
         SpecError: a file cannot be read, lacks a column or has an invalid cell; the test set has an unknown class.
     """
-    options = Options(targets=targets, **columns)
+    options = Options(targets=targets, **columns)._continuing(_saved or {})
     train_file, test_file = (data_folder(root) / expanded(name) for name in (train, test))
     with for_key("dataset.train"):
         layout = options.layout(partial(_other_columns, train_file))
-        first = Store(read_batches(train_file, layout.columns), layout, [train_file], options.storage)
+        first = Store(read_batches(train_file, layout._to_read), layout, [train_file], options.storage)
     with for_key("dataset.test"):
         if options.client:
             without = layout.without_client()
-            if options.client not in _first_row(test_file, Columns(without.columns, optional=[options.client])):
+            if options.client not in _first_rows(test_file, Columns(without.columns, optional=[options.client])):
                 layout = without
-        second = Store(read_batches(test_file, layout.columns), layout, [test_file], options.storage)
-    return to_dataset(first, second, options, seed, preprocessor)
+        second = Store(read_batches(test_file, layout._to_read), layout, [test_file], options.storage)
+    return to_dataset(first, second, options, seed, preprocessor, _saved)
 
 
-def _first_row(file: Path, columns: Columns) -> Table:
+def _first_rows(file: Path, columns: Columns) -> Table:
     with warnings_to(log.debug):  # reading the whole file reports them
-        return next(read_batches(file, columns, rows=1))
+        return next(read_batches(file, columns, rows=100))
 
 
 def _other_columns(file: Path, known: list[str]) -> list[str]:
-    row = _first_row(file, Columns(known, others=True))
-    others = [name for name in row.columns if name not in known]
-    for name in others:
-        cell = row.columns[name][0]
-        if isinstance(cell, str) and cell.strip() and not is_number(cell):
-            remedy = f"set `text: {name}` if it is the input, or list the numeric columns under `features`"
-            raise row.error(0, name, "but a feature must be a number", remedy)
-    log.info("dataset: %d feature columns: %s", len(others), quote(others, 300))
-    return others
+    return numeric_columns(_first_rows(file, Columns(known, others=True)), known)

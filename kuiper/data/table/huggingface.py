@@ -5,22 +5,24 @@ from __future__ import annotations
 import importlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.table.images import arrow_files, image_column
-from kuiper.data.table.options import Options
+from kuiper.data.table.options import Options, numeric_columns
 from kuiper.data.table.samples import targets_of, to_dataset
 from kuiper.data.table.store import Layout, Store
 from kuiper.errors import SpecError
 from kuiper.files.cells import Origin, Table
 from kuiper.files.columns import is_unnamed
 from kuiper.files.messages import FileError, for_key
+from kuiper.files.records import index_columns
 from kuiper.files.user_paths import in_full, is_path
 from kuiper.models.pretrained.preprocessor import Preprocessor
 
 _ROWS = 1024  # converted at once
-_NUMERIC = ("int", "uint", "float", "bool", "decimal")
+_SAVED = "dataset_dict.json"  # marks a folder that `save_to_disk` wrote
 
 
 def huggingface(
@@ -35,6 +37,7 @@ def huggingface(
     augment: Sequence[str] = (),
     preprocessor: Preprocessor | None = None,
     targets: str = "classes",
+    _saved: Mapping[str, Any] | None = None,
     **columns: Any,
 ) -> Dataset:
     """Read texts, images or numeric features, with their labels and clients.
@@ -47,11 +50,13 @@ def huggingface(
         size, normalize, augment: for images, as in `image_folder`.
         preprocessor: of the job's pretrained model, if it has one.
         targets, columns: see `Options`. A `ClassLabel` column keeps its class numbers.
+        _saved: the preprocessing of the model that the job starts from.
 
     Raises:
         SpecError: the library is missing, the dataset cannot be loaded, or a split, column or cell is invalid.
     """
-    options, splits = Options(targets=targets, **columns), _open(name, subset, revision)
+    saved = _saved or {}
+    options, splits = Options(targets=targets, **columns)._continuing(saved), _open(name, subset, revision)
     if (augment or normalize) and not options.image:
         raise SpecError("dataset.image: is missing, and `augment` and `normalize` are for images", "remove them")
     parts = {"train": train, "test": test}
@@ -59,9 +64,10 @@ def huggingface(
         if split not in splits or not len(splits[split]):
             raise SpecError(f"dataset.{key}: {name} has no rows in a split {split!r}", f"it has {', '.join(splits)}")
     features = splits[train].features
-    if not options.classes:
-        options = replace(options, classes=getattr(features.get(options.label), "names", ()))
-    layout = options.layout(lambda known: _numeric_columns(features, known))
+    names = getattr(features.get(options.label), "names", ())
+    if not options.classes and not set(names) <= set(saved.get("classes", ())):
+        options = replace(options, classes=names)
+    layout = options.layout(partial(_other_columns, splits[train], name, subset, train))
     stores = []
     for key, split in parts.items():
         if key == "test" and options.client not in splits[split].features:
@@ -69,9 +75,9 @@ def huggingface(
         with for_key(f"dataset.{key}"):
             stores.append(_store(splits[split], f"{name} ({split})", layout, options))
     if not options.image:
-        return to_dataset(stores[0], stores[1], options, seed, preprocessor)
-    train_y, test_y, attributes = targets_of(stores[0], stores[1], options)
-    attributes |= {"normalize": normalize, "storage": options.storage, "augment": as_names(augment)}
+        return to_dataset(stores[0], stores[1], options, seed, preprocessor, saved)
+    train_y, test_y, attributes = targets_of(stores[0], stores[1], options, saved)
+    attributes |= {"normalize": normalize, "storage": options.storage, "augment": as_names(augment), "saved": saved}
     both, preprocess = (splits[train], splits[test]), preprocessor.image if preprocessor else None
     identity = f"{name} {subset} {train} {test}"
     return image_column(identity, both, (train_y, test_y), options.image, size, preprocess, **attributes)
@@ -91,7 +97,7 @@ def _open(name: str, subset: str | None, revision: str | None) -> Any:
         raise SpecError(f"dataset.name: {folder} holds only one split", "save the result of `train_test_split()`")
     datasets.disable_progress_bars()
     try:
-        if folder and (folder / "dataset_dict.json").exists():
+        if folder and (folder / _SAVED).exists():
             return datasets.load_from_disk(str(folder))
         return datasets.load_dataset(str(folder or name), subset, revision=revision)
     except Exception as error:  # the Hub client, Arrow and the builders share no base class
@@ -100,15 +106,19 @@ def _open(name: str, subset: str | None, revision: str | None) -> Any:
         raise SpecError(f"dataset.name: cannot load {name!r}: {reason}", remedy) from error
 
 
-def _numeric_columns(features: Any, known: list[str]) -> list[str]:
-    others = [name for name in features if name not in known and not is_unnamed(name)]
-    for name in others:
-        if not getattr(getattr(features[name], "feature", features[name]), "dtype", "").startswith(_NUMERIC):
-            raise SpecError(
-                f"dataset.features: no input column is named, and {name!r} is not numeric",
-                f"set `text`, `image` or `features`; the columns are {', '.join(features)}",
-            )
-    return others
+def _other_columns(split: Any, name: str, subset: str | None, train: str, known: list[str]) -> list[str]:
+    """Return the default features. The library forgets which columns of a Parquet file are an index of pandas."""
+    index: list[str] = []
+    if is_path(name) and split.info.builder_name == "parquet" and not (in_full("name", name) / _SAVED).exists():
+        builder = importlib.import_module("datasets").load_dataset_builder(str(in_full("name", name)), subset)
+        index = index_columns(
+            importlib.import_module("pyarrow.parquet").read_schema(builder.config.data_files[train][0])
+        )
+    rows = split.with_format("arrow")[:100]
+    columns = {one: rows[one].to_pylist() for one in rows.column_names if not is_unnamed(one) and one not in index}
+    with for_key("dataset.features"):
+        origin = Origin(f"{name} ({train})", has_lines=False)
+        return numeric_columns(Table(origin, columns, range(1, len(rows) + 1)), known)
 
 
 def _store(split: Any, location: str, layout: Layout, options: Options) -> Store:
@@ -128,8 +138,9 @@ def _batches(split: Any, location: str, layout: Layout) -> Iterator[Table]:
         for column, feature in named.items():
             if hasattr(feature, "names"):
                 for row, number in enumerate(batch.columns[column]):
-                    if number is None or number < 0:
+                    if (number is None or number < 0) and column not in layout._categorical.values():
                         remedy = "choose a labeled split, such as `test: validation`"
                         raise batch.error(row, column, "which marks an unlabeled row", remedy)
-                batch.columns[column] = [feature.names[number] for number in batch.columns[column]]
+                names = dict(enumerate(feature.names))
+                batch.columns[column] = list(map(names.get, batch.columns[column]))
         yield batch

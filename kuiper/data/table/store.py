@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import numpy as np
@@ -15,7 +17,9 @@ from kuiper.data.cache import Entry
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
 from kuiper.files.messages import FileError
-from kuiper.files.table import Table
+from kuiper.files.table import Columns, Table
+
+_IMPUTE = "set `missing: mean` or `missing: median` to fill in such cells, or remove the row"
 
 
 @dataclass(frozen=True)
@@ -26,17 +30,29 @@ class Layout:
         texts: columns of free text.
         categories: columns of identifiers, stored as codes.
         numbers: groups of columns that are joined into one matrix.
+        allows_missing: store a missing feature as NaN instead of refusing it.
     """
 
     texts: Mapping[str, str]
     categories: Mapping[str, str]
     numbers: Mapping[str, Sequence[str]]
+    allows_missing: bool = False
 
     @property
     def columns(self) -> list[str]:
         """The names of all columns."""
         groups = (self.texts.values(), self.categories.values(), *self.numbers.values())
         return [name for group in groups for name in group]
+
+    @property
+    def _categorical(self) -> dict[str, str]:
+        """The categorical feature columns, by role."""
+        return {role: name for role, name in self.categories.items() if role not in ("label", "client")}
+
+    @property
+    def _to_read(self) -> Columns:
+        numeric = {name for group in self.numbers.values() for name in group}
+        return Columns(self.columns, numeric=numeric - {*self.texts.values(), *self.categories.values()})
 
     def without_client(self) -> Layout:
         """Return the layout for a test set that has no client column."""
@@ -85,12 +101,12 @@ class Store:
         return np.array([number.get(value, -1) for value in self.values(role)], np.int64)[self._entry[role]]
 
     def numbers(self, role: str) -> np.ndarray:
-        """Return a matrix (N, width) of float64."""
-        return self._entry[role]
+        """Return a matrix (N, width) of float64; its width is 0 if no column has this role."""
+        return self._entry[role] if role in self else np.empty((len(self), 0))
 
 
 def _convert(batches: Iterable[Table], layout: Layout, entry: Entry) -> None:
-    codes: dict[str, dict[str, int]] = {role: {} for role in layout.categories}
+    codes = {role: defaultdict[str, int](count().__next__) for role in layout.categories}
     written, widths = dict.fromkeys(layout.texts, 0), dict[str, int]()
     progress = Progress("reading the table")
     for batch in batches:
@@ -101,13 +117,18 @@ def _convert(batches: Iterable[Table], layout: Layout, entry: Entry) -> None:
             entry.append(f"{role}-ends", ends)
             entry.append(role, np.frombuffer(b"".join(encoded), np.uint8))
         for role, column in layout.categories.items():
-            known = codes[role]
-            entry.append(role, np.array([known.setdefault(one, len(known)) for one in batch.labels(column)], np.int32))
+            known, labels = codes[role], batch.labels(column, allow_empty=role in layout._categorical)
+            entry.append(role, np.fromiter(map(known.__getitem__, labels), np.int32, len(labels)))
         for role, columns in layout.numbers.items():
-            entry.append(role, np.hstack([_matrix(batch, column, widths) for column in columns]))
+            matrices = [_matrix(batch, column, widths) for column in columns]
+            for column, matrix in zip(columns, matrices, strict=True):
+                if not (role == "features" and layout.allows_missing) and np.isnan(matrix).any():
+                    remedy = _IMPUTE if role == "features" else "fill it in or remove the row"
+                    raise batch.error(int(np.isnan(matrix).argmax()), column, "but must be a number", remedy)
+            entry.append(role, np.ascontiguousarray(np.vstack([matrix.T for matrix in matrices]).T))
         progress.advance(len(batch))
     for role, column in layout.texts.items():
-        if not written[role]:
+        if not written[role] and progress.done > 1:
             raise FileError(batch.origin.path, f"the column {column!r} is empty in every row", "name another column")
     entry.values |= {"rows": progress.done, "categories": {role: list(known) for role, known in codes.items()}}
 
@@ -117,7 +138,7 @@ def _matrix(batch: Table, column: str, widths: dict[str, int]) -> np.ndarray:
     cells = batch.columns[column]
     width = widths.setdefault(column, len(cells[0]) if isinstance(cells[0], list) else 0)
     if not width:
-        return np.array(batch.numbers(column))[:, None]
+        return np.asarray(cells if isinstance(cells, np.ndarray) else batch.numbers(column, missing=np.nan))[:, None]
     matrix = np.empty((len(cells), width))
     for row, cell in enumerate(cells):
         try:

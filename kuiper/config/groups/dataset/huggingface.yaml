@@ -4,7 +4,7 @@ _source_: Lhoest et al. 2021
 _follows_task_: true
 _raw_: true
 _requires_: {datasets: datasets}
-_choices_: {storage: [auto, memory, mmap], predict: [next, masked], augment: [random_crop, random_flip]}
+_choices_: {storage: [auto, memory, mmap], predict: [next, masked], missing: [refuse, mean, median, zero], augment: [random_crop, random_flip]}
 _types_: {name: str, subset: str, revision: str, normalize: dict, image: str, text: str, text_pair: str, client: str, tokenizer: str}
 _bounds_: {masked: [0.01, 0.99], length: [2, 1048576], words: [1, null], size: [1, 4096]}
 # a repository on the Hub, or the absolute path of a folder
@@ -29,6 +29,10 @@ text: null
 text_pair: null
 # numeric input columns; without any input column, all but the label and the client
 features: []
+# input columns to one-hot encode, with the categories of the training set
+categorical: []
+# value of a missing numeric feature; mean and median are those of the training set
+missing: refuse
 # column of the class, or of the numbers to predict
 label: label
 # column of client ids, for partition natural

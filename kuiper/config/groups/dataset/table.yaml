@@ -3,7 +3,7 @@ _doc_: texts or numeric features in CSV, Parquet or JSON Lines files, with a lab
 _follows_task_: true
 _raw_: true
 _files_: {root: [["{train}", "{test}"]]}
-_choices_: {storage: [auto, memory, mmap], predict: [next, masked]}
+_choices_: {storage: [auto, memory, mmap], predict: [next, masked], missing: [refuse, mean, median, zero]}
 _types_: {train: str, test: str, root: str, text: str, text_pair: str, client: str, tokenizer: str}
 _bounds_: {masked: [0.01, 0.99], length: [2, 1048576], words: [1, null]}
 # the files, absolute or relative to root
@@ -16,6 +16,10 @@ text: null
 text_pair: null
 # numeric input columns; without any input column, all but the label and the client
 features: []
+# input columns to one-hot encode, with the categories of the training set
+categorical: []
+# value of a missing numeric feature; mean and median are those of the training set
+missing: refuse
 # column of the class, or of the numbers to predict
 label: label
 # column of client ids, for partition natural
