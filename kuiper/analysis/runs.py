@@ -122,6 +122,16 @@ class Run:
 
         return load(self.folder if self.folder.is_dir() else self.folder.parent, allow)
 
+    def preprocessing(self) -> Any:
+        """Return the function that turns raw rows of a table into inputs of `model`; its `classes` name the outputs.
+
+        Raises:
+            RecordError: the run has saved none.
+        """
+        from kuiper.analysis.saved_model import load_preprocessing  # which brings torch
+
+        return load_preprocessing(self.folder if self.folder.is_dir() else self.folder.parent)
+
 
 def load_runs(
     folders: Sequence[Path],

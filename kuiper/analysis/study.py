@@ -144,6 +144,12 @@ class Runs(Sequence[Run]):
             raise UsageError(f"these are {len(self)} runs, each with a model of its own", "take one: runs[0].model()")
         return self[0].model(allow)
 
+    def preprocessing(self) -> Any:
+        """Return the preprocessing of the only run, see `Run.preprocessing`."""
+        if len(self) != 1:
+            raise UsageError(f"these are {len(self)} runs, each with its own", "take one: runs[0].preprocessing()")
+        return self[0].preprocessing()
+
     def rows(self) -> list[dict[str, Any]]:
         """Return `summary` as dicts, without pandas."""
         return [self._axes_of(run, _summary(run)) for run in self]

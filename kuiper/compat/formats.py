@@ -23,6 +23,7 @@ VERSIONS = {
     "launchers.json": 1,
     "metrics.jsonl": 1,
     "model.json": 1,
+    "preprocessing.json": 1,
     "registry.json": 1,
     "study.json": 1,
     "training_perf": 2,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any
@@ -49,6 +49,7 @@ class Dataset:
         train_names: (N,) text, names of the training samples, by which a `client_map` finds them; None without names.
         encode: tokenizes a list of texts as inputs of this dataset; None where it has no tokenizer.
         held_out: for each node, indices of the training samples that it holds out (`kuiper.data.client_holdout`).
+        _preprocessing: what turns raw samples into these inputs, as JSON values (`kuiper.data.preprocessing`).
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -71,6 +72,7 @@ class Dataset:
     train_names: np.ndarray | None = None
     encode: Callable[[list[str]], Any] | None = None
     held_out: Sequence[np.ndarray] | None = None
+    _preprocessing: Mapping[str, Any] | None = None
 
     @classmethod
     def from_sources(

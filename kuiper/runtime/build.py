@@ -24,6 +24,7 @@ from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
+from kuiper.data.preprocessing import preprocessing_of
 from kuiper.data.seeding import seed_globals
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
@@ -187,7 +188,7 @@ class Builder(DataBuilder):
         if module is not None and (sources := source_digests(module, conf["model"]["_target_"])):
             about["sources"] = sources
         exporter = Exporter(module, self.preprocessor, data.names) if self.preprocessor and module else None
-        return ModelWriter(folder, keep, about, self.task.leading, exporter)
+        return ModelWriter(folder, keep, about, self.task.leading, exporter, preprocessing_of(data, about["dataset"]))
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.conf.get("clip_grad_norm")

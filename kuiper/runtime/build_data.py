@@ -6,6 +6,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property, partial
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -20,10 +21,13 @@ from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset
 from kuiper.data.prefetch import with_prefetch
+from kuiper.data.preprocessing import compare_with_saved, reusable
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
+from kuiper.files.messages import for_key
+from kuiper.files.preprocessing import read_preprocessing
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
@@ -139,7 +143,13 @@ class DataBuilder:
                     defaults["classes"] = self.preprocessor.size
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
+        weights = self.config["job"].get("weights")
+        with for_key("init_from"):
+            saved = read_preprocessing(Path(weights["file"])) if weights else {}
+        extras["_saved"] = reusable(saved, group["_name_"])
         data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
+        if weights:
+            compare_with_saved(saved, data, self.conf["init_from"])
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data
@@ -151,5 +161,8 @@ class DataBuilder:
 
     def split(self, data: Dataset) -> Dataset:
         """With the validation set held out, where the job has one."""
-        validation = self.conf["validation"]
-        return hold_out(data, validation, self.seed) if validation else data
+        validation, partition = self.conf["validation"], self.conf["partition"]
+        sizes = (
+            (partition.get("min_samples", 1), partition.get("max_samples")) if partition.get("_by_client_") else None
+        )
+        return hold_out(data, validation, self.seed, sizes) if validation else data

@@ -16,6 +16,7 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.staging.recorded_code import record_of
 from kuiper.compat.formats import VERSIONS
 from kuiper.errors import NewerFormat
+from kuiper.files.preprocessing import read_preprocessing
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.data import read_data
 from kuiper.run import read_config
@@ -33,6 +34,7 @@ READERS = {
     "launchers.json": ("state/kuiper", lambda path: choice._known()),
     "metrics.jsonl": ("logs/finished/*/ps", lambda path: kuiper.load("finished").steps()),
     "model.json": ("logs/finished/*/ps", lambda path: kuiper.load("finished").model()),
+    "preprocessing.json": ("logs/finished/*/ps", lambda path: read_preprocessing(path.with_name("model.safetensors"))),
     "registry.json": ("state/kuiper", lambda path: ledger.jobs()),
     "study.json": ("logs/study", lambda path: ledger.find("study")),
     "training_perf": ("logs/finished/*/ps", lambda path: kuiper.load("finished")),

@@ -48,7 +48,7 @@ LAYERS: dict[str, str] = {
     "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks score attacks.adversary attacks.poisoning aggregation.sums",  # and on labels
     "learner.device": "errors identity.gpus",
-    "learner.saved": "errors score models.pretrained record.atomic record.plain",
+    "learner.saved": "errors files.preprocessing score models.pretrained record.atomic record.plain",
     "record": "errors files.phases files.plain_pickle files.wandb_run score",
     "record.inputs": "files.user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
@@ -65,7 +65,7 @@ LAYERS: dict[str, str] = {
     "cluster.remote": "",  # it runs on hosts that have no kuiper
     "cluster": "errors files roles identity registry spec config",
     "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
-    "analysis.saved_model": "errors models.pretrained learner.saved config.targets config.instantiate",
+    "analysis.saved_model": "errors files.preprocessing data.table.predict models.pretrained learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
