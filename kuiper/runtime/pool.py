@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.files.yaml_text import parse
+from kuiper.user_code import details
 
 MEMORIES = 5  # samples, the call, and three matrices of rows
 
@@ -62,7 +63,8 @@ def main() -> None:
         work(parse((Path(run_dir) / "config.yaml").read_text()), int(rank), memories, chunk_pipe, link)
     except Exception as error:
         remedy = getattr(error, "remedy", "") or "see the traceback in the log"
-        said = {"message": f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000], "remedy": remedy}
+        message = f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000] + details(error)
+        said = {"message": message, "remedy": remedy}
         link.sendall(bytes(8) + json.dumps(said).encode() + b"\n")  # see `kuiper.learner.pool._DONE`
         raise
 
@@ -73,13 +75,14 @@ def work(config: dict[str, Any], rank: int, memories: list[int], chunk_pipe: int
 
     from kuiper.learner import pool
     from kuiper.runtime.build import Builder
+    from kuiper.runtime.self_check import checked_learner
 
     logging.getLogger("kuiper").setLevel(logging.ERROR)  # of the samples and the model, the parent has warned
     torch.set_num_threads(config["conf"]["threads"])
     torch.autograd.set_multithreading_enabled(False)  # as in kuiper.runtime.process
     builder = Builder(config)
     device = config["processes"][rank]["device"]  # the CPU: no other has a pool
-    learner = builder.learner(builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
+    learner = checked_learner(builder, builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
     learner.gradients(learner.model.theta.clone(), np.arange(1), 1)  # the first call is slow
     gc.freeze()
     pool.serve(learner, builder.optimizer(learner), memories, chunk_pipe, parent)

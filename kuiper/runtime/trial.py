@@ -14,7 +14,6 @@ import re
 import sys
 import tempfile
 import time
-import traceback
 from collections.abc import Callable, Mapping
 from contextlib import redirect_stdout
 from functools import partial
@@ -25,7 +24,7 @@ import numpy as np
 import torch
 from torch.nn.parameter import is_lazy
 
-from kuiper import registry
+from kuiper import registry, user_code
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.sizes import shape
 from kuiper.data import Dataset
@@ -35,6 +34,7 @@ from kuiper.learner import FlatModel, Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
+from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.torch_objects import is_torch_optimizer
 from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate
@@ -45,7 +45,7 @@ BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS = "model", "steps"
 VALUES = 1 << 22  # of noise for a rule or an attack
 _KEY = re.compile(r"([a-z_]+(?:\.[a-z_]+)?): (.*)", re.DOTALL)
-_VERBS = ("is ", "needs ")  # of messages that continue a sentence which begins with their key
+_VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
 
@@ -116,7 +116,7 @@ class _Trial:
         self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
-        learner = self.attempt("engine", lambda: builder.learner(adversary, "cpu", data))
+        learner = self.attempt("model", lambda: checked_learner(builder, adversary, "cpu", data))
         if learner is None:
             return
         if (optimizer := self.attempt("optimizer", lambda: builder.optimizer(learner))) is not None:
@@ -179,16 +179,16 @@ class _Trial:
             message = error.message
             if found and found[1].split(".")[0] in self.conf:
                 key, message = found[1], found[2]
+            message += user_code.details(error.__cause__) if error.__cause__ else ""
             self.note(key, message if message.startswith(_VERBS) else f"fails: {message}", error.remedy)
         except (Exception, SystemExit) as error:
+            called = user_code.failed_call(error).partition(": ")[0]
+            key = called if called in self.conf else key
             group = self.conf.get(key)
             target = group.get("_target_", key) if isinstance(group, Mapping) else key
             lines = str(error).strip().splitlines() or [""]
-            self.note(
-                key,
-                f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{self.location(error)}",
-                "correct the function, or the parameters that the spec gives it",
-            )
+            message = f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{self.location(error)}"
+            self.note(key, message + user_code.details(error), user_code.REMEDY)
         return None
 
     def note(self, key: str, message: str, remedy: str) -> None:
@@ -198,10 +198,8 @@ class _Trial:
 
     def location(self, error: BaseException) -> str:
         """Return the last line of the user's own code in a traceback; '' without one."""
-        folder = Path(self.config["job"]["spec_folder"])
-        frames = traceback.extract_tb(error.__traceback__)
-        own = [frame for frame in frames if Path(frame.filename).parent == folder]
-        return f" ({Path(own[-1].filename).name}:{own[-1].lineno})" if own else ""
+        own = user_code.own_frames(error)
+        return f" ({own[0].filename}:{own[0].lineno})" if own else ""
 
     def schedule(self, schedule: Callable[[int, int], float]) -> None:
         steps = self.conf["steps"] or self.conf["rounds"] or 100
@@ -239,8 +237,11 @@ class _Trial:
         """Compute one gradient, of an attacker if there is one, and take one step along it."""
         attackers = learner.batches.adversary.byzantine
         nodes = np.array([attackers[0] if len(attackers) else 0])
-        rows, _ = learner.gradients(learner.model.theta.clone(), nodes, batch=1)
+        rows = learner._rehearse(learner.model.theta.clone(), nodes)
         with self.meter.peak("training"):
+            if learner._updates_only:
+                learner._rehearse(learner.model.theta, nodes)
+                return
             learner.stream(learner.model.theta, nodes, 1, lambda _: lambda offset, values: None)
         optimizer = self.builder.optimizer(learner)
 
@@ -320,7 +321,7 @@ def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
     steps: list[float] = []
     while len(steps) < MIN_TIMED or sum(steps) < TIMING:
         before = time.process_time()
-        learner.gradients(learner.model.theta, nodes, batch=1 + len(steps))
+        learner._rehearse(learner.model.theta, nodes, 1 + len(steps))
         steps.append(time.process_time() - before)
     return 1000 * min(steps) / (3 * len(nodes) * learner.batch_size * torch.get_num_threads())
 

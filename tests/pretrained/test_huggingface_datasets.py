@@ -10,7 +10,10 @@ import pytest
 import torch
 
 from kuiper.data.digest import digests
+from kuiper.data.table.files import table
+from kuiper.data.table.huggingface import huggingface
 from kuiper.errors import SpecError
+from tests.pretrained.frames import assert_matches, random_frames
 from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, text_table
 
 pytestmark = pytest.mark.pretrained
@@ -75,3 +78,14 @@ def test_images_equal_those_of_image_folder(datasets, models, tmp_path, embedded
     data = read(tmp_path, model, image="image", storage="mmap" if embedded else "auto")
     torch.testing.assert_close(data.test.take(np.arange(12)), expected.test.take(np.arange(12)))
     assert list(data.names) == CLASSES
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_it_gives_the_dataset_of_the_frame(datasets, tmp_path, seed) -> None:
+    train, test, options = random_frames(seed)
+    (tmp_path / "set").mkdir()
+    train.to_parquet(tmp_path / "set" / "train.parquet")
+    test.to_parquet(tmp_path / "set" / "test.parquet")
+    data = huggingface(1, str(tmp_path / "set"), **options)
+    assert_matches(data, train, test, options)
+    assert digests(data) == digests(table(1, "train.parquet", "test.parquet", str(tmp_path / "set"), **options))

@@ -125,6 +125,16 @@ def test_what_a_file_says_besides(read: Read) -> None:
     assert found["partition"]["alpha"] == 0.3
 
 
+def test_options_that_change_nothing_and_a_client_count_from_the_command_line(read: Read) -> None:
+    more = "num_classes: 62\nexploration_alpha: 0.3\ndata_map_file: /absent/train.csv"
+    spec = read(more, options=("num_workers=500",))
+    assert spec.job_conf["num_workers"] == 500
+    assert all(f"{setting} -> no effect" in "\n".join(spec.notes) for setting in more.splitlines()[:2])
+    for extra, options in (("", ()), ("\nmalicious_clients: 0.1", ("num_workers=500",))):  # a share needs the count
+        with pytest.raises(InvalidSpec, match="write `num_workers"):
+            read(more + extra, options)
+
+
 def test_a_choice_may_be_written_as_ours(read: Read) -> None:
     spec = read("gradient_policy: {fedavg: {weighting: uniform}}")
     assert parameters(conf(spec)["algorithm"], "weighting", "clients_per_round") == ["fedavg", "uniform", 100]

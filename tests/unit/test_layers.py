@@ -26,6 +26,7 @@ LAYERS: dict[str, str] = {
     "roles": "",
     "memory": "",
     "score": "",
+    "user_code": "",
     "identity": "",
     "files": "errors",
     "registry": "errors files.yaml_text",
@@ -47,8 +48,9 @@ LAYERS: dict[str, str] = {
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
     "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks score attacks.adversary attacks.poisoning aggregation.sums",  # and on labels
+    "learner._node_states": "errors record.atomic record.checkpoint",
     "learner.device": "errors identity.gpus",
-    "learner.saved": "errors files.preprocessing score models.pretrained record.atomic record.plain",
+    "learner.saved": "errors files.preprocessing score models.pretrained models.state_file record.atomic record.plain",
     "record": "errors files.phases files.plain_pickle files.wandb_run score",
     "record.inputs": "files.user_paths record.atomic cluster.remote.inputs",  # the standard library only
     "algorithms": f"{_MATHS} registry {_PURE} link learner record",
@@ -57,7 +59,7 @@ LAYERS: dict[str, str] = {
     "config": "errors files roles registry random spec topology privacy.accountant",
     "config.instantiate": "errors registry config.targets models._torchvision",
     # the data plane's way in
-    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes",
+    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets",
     "run": "errors record.atomic record.log runtime.process runtime.pool files.yaml_text",
     "compile_ahead": "aggregation attacks compression cluster.staging.snapshot",
     "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.nvidia",
@@ -65,12 +67,12 @@ LAYERS: dict[str, str] = {
     "cluster.remote": "",  # it runs on hosts that have no kuiper
     "cluster": "errors files roles identity registry spec config",
     "analysis": "errors files registry topology record identity score cluster.runs.ledger cluster.watch",  # names of jobs lead to their runs
-    "analysis.saved_model": "errors files.preprocessing data.table.predict models.pretrained learner.saved config.targets config.instantiate",
+    "analysis.saved_model": "errors files.preprocessing data.table.predict models.pretrained models.state_file learner.saved config.targets config.instantiate",
     "display": "errors files score cluster",
     "api": "errors config cluster analysis display",
     "cli": "errors files score registry spec config cluster analysis display record.perf selection topology data.download",
 }
-EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim")
+EVERYWHERE = ("compat.names", "compat.formats", "compat.configs", "compat.tokenizers_shim", "user_code")
 NEVER = {"cluster": {"config.instantiate"}, "cli": {"config.instantiate"}}
 """Modules of a package that a row may import otherwise: those that bring torch."""
 
@@ -130,7 +132,7 @@ def test_the_packages_of_the_cluster_do_not_import_its_commands(package: str, be
 
 
 def test_few_modules_are_outside_packages() -> None:
-    assert len(list(ROOT.glob("*.py"))) <= 10
+    assert len(list(ROOT.glob("*.py"))) <= 11
 
 
 def test_no_files_import_one_another_in_a_circle() -> None:

@@ -27,12 +27,13 @@ def in_order(values: Sequence[str]) -> list[str]:
 
 def distinct(values: Sequence[str]) -> list[str]:
     """Return the sorted names of a column's values. In a column of whole numbers, +1 and 1.00 are named 1."""
-    numbers = [_meaning(value) for value in values if value]
-    if all(isinstance(one, float) and one.is_integer() for one in numbers) and not any(
-        map(_LEADING_ZERO.match, values)
-    ):
-        return in_order(list({value and str(int(_meaning(value))) for value in values}))
-    if all(one in BOOLEANS for one in numbers):
+    if "" in values:
+        return ["", *distinct([value for value in values if value])]
+    meanings = list(map(_meaning, values))
+    whole = [str(int(one)) for one in meanings if isinstance(one, float) and one.is_integer()]
+    if len(whole) == len(values) and not any(map(_LEADING_ZERO.match, values)):
+        return in_order(list(set(whole)))
+    if all(one in BOOLEANS for one in meanings):
         return sorted({value.lower(): value for value in sorted(values)}.values(), key=str.lower)
     return in_order(values)
 
