@@ -76,6 +76,8 @@ nav:
   - Models and data:
       - extending.md
       - pytorch.md
+      - training-step.md
+      - metrics.md
       - models.md
       - pretrained.md
       - data.md

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kuiper.analysis.labels import differing_keys, show
+from kuiper.analysis.labels import differing_keys, settings_of, show
+from kuiper.compat.keys import comparable
 
 SEED = "seed"
 
@@ -15,6 +16,7 @@ def cells(configs: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
 
     A choice of a group names its parameters only where the same choice was made with others: `ipm eps=10`.
     """
+    configs = [{**config, "conf": comparable(config["conf"])} for config in configs]
     different = differing_keys(configs)
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
     columns = {key: _values([_get(config, key) for config in configs]) for key in keys}
@@ -27,7 +29,7 @@ def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
     below = dict.fromkeys(
         f"{group}.{name}"
         for config in configs
-        for group, value in config["conf"].items()
+        for group, value in settings_of(config).items()
         if isinstance(value, Mapping)
         for name in value
     )
@@ -36,7 +38,7 @@ def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
 
 def _get(config: Mapping[str, Any], key: str) -> Any:
     group, _, parameter = key.partition(".")
-    value = config["conf"].get(group, config["job"].get(group))
+    value = settings_of(config).get(group, config["job"].get(group))
     return value.get(parameter) if parameter and isinstance(value, Mapping) else value
 
 

@@ -1,4 +1,4 @@
-"""What a dataset has fitted on its training set, as the JSON values that are saved beside a model.
+"""Scaling, vocabulary and other values that are fitted on a training set, and saved beside a model as JSON.
 
 docs/models.md lists the keys.
 """

@@ -46,6 +46,7 @@ from kuiper.record.checkpoints import CheckpointManager
 from kuiper.roles import SERVER
 from kuiper.runtime import torch_objects
 from kuiper.runtime.build_data import DataBuilder
+from kuiper.runtime.build_metrics import with_metrics
 from kuiper.score import Score
 from kuiper.selection.forced import Forced
 from kuiper.tasks import Classification, Task, ready_steps
@@ -128,7 +129,10 @@ class Builder(DataBuilder):
 
     @cached_property
     def task(self) -> Task:
-        """The task of the job."""
+        """The task of the job, with the user's metrics."""
+        return with_metrics(self._task(), self.conf, self.config["job"]["allow"])
+
+    def _task(self) -> Task:
         own, conf = self._own, self.conf
         scored = self._task_with_loss() if own is None or conf["loss"] else None
         if own is None:
@@ -404,8 +408,9 @@ class Builder(DataBuilder):
     @cached_property
     def parts(self) -> dict[str, Any]:
         """Objects of the groups that the algorithm uses, by group; its roles in a process share them."""
+        chosen, allow = self.config["conf"], self.config["job"]["allow"]  # `self.conf` hides some of the user's groups
         parts: dict[str, Any] = {
-            group: self.topology() if group == "topology" else self.make(group)
+            group: self.topology() if group == "topology" else factory(chosen[group], allow)()
             for group in registry.groups_passed(self.conf["algorithm"])
         }
         attack = self.conf["attack"]

@@ -14,8 +14,10 @@ import torch
 
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
+from kuiper.compat.keys import without_own_groups
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
+from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
@@ -24,7 +26,7 @@ from kuiper.data.prefetch import with_prefetch
 from kuiper.data.preprocessing import compare_with_saved, reusable
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import SMALL_BYTES, tensors_in
-from kuiper.data.targets import kind_of
+from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key
 from kuiper.files.preprocessing import read_preprocessing
@@ -48,7 +50,7 @@ class DataBuilder:
         self.config = config
         if config["job"]["allow"] and config["job"]["spec_folder"] not in sys.path:
             sys.path.append(config["job"]["spec_folder"])  # modules of the user's own, beside the spec
-        self.conf = config["conf"]
+        self.conf = without_own_groups(config["conf"])
         self.seed: int = self.conf["seed"]
         self.n: int = self.conf["num_workers"]
         declared = self.conf["f"]
@@ -81,6 +83,12 @@ class DataBuilder:
             raise SpecError(
                 f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
                 "choose an attack on gradients, such as sign_flip",
+            )
+        learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
+        if adversary.acts_on in ("labels", "samples") and learns_classes and are_soft_labels(data.example[1]):
+            raise SpecError(
+                f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
+                "return class numbers and mix them in a `train_step`, or choose an attack on gradients",
             )
         if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
@@ -150,6 +158,8 @@ class DataBuilder:
             saved = read_preprocessing(Path(weights["file"])) if weights else {}
         extras["_saved"] = reusable(saved, group["_name_"])
         data = as_dataset(call(group, self.factory("dataset"), {"seed": self.seed}, **extras), **defaults)
+        if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
+            data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights:
             compare_with_saved(saved, data, self.conf["init_from"])
         partition = self.conf["partition"]

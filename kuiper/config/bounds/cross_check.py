@@ -11,6 +11,7 @@ from kuiper.config.bounds import (
     compressor,
     fragments,
     memory,
+    metrics,
     own_step,
     personal,
     poisoning,
@@ -79,6 +80,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *memory.CHECKS,
         *personal.CHECKS,
         *own_step.CHECKS,
+        *metrics.CHECKS,
     ):
         if needed <= good:
             check(conf, spec, simulate, report)
