@@ -74,6 +74,8 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
             continue
         if cells == header and not all(map(numerals.is_number, cells)) and expected > 1:
             continue  # files that were concatenated
+        if cells == ["```"] and start > 1:
+            continue  # the end of a Markdown fence
         if len(cells) != expected:
             if len(cells) == 1 and cells[0].startswith(("# ", "```")):
                 continue

@@ -93,6 +93,14 @@ def test_refusals_name_the_options_that_help(tmp_path) -> None:
     assert read(tmp_path, rows, features=["sex"], categorical=["sex"]).train_x.tolist() == [[1, 0], [0, 1], [1, 0]]
 
 
+def test_doubtful_categories_are_reported(tmp_path, caplog) -> None:
+    rows = "port,name,label\n" + "".join(f"{['South', 'SOUTH'][row % 2]},n{row},{row % 2}\n" for row in range(30))
+    data = read(tmp_path, rows, "port,name,label\nNorth,n0,0\n", categorical=["port", "name"])
+    assert data.test_x[0, :3].tolist() == [0, 0, 1]
+    for warning in ("both 'SOUTH' and 'South'", "name has 30 values in 30 rows", "1 rows have a value of port"):
+        assert warning in caplog.text
+
+
 @pytest.mark.parametrize("row", [0, 70])
 @pytest.mark.parametrize("odd", ["a\tb", "a;b", "a|b", 'a,\t"b"', "a\nb\t"])
 def test_a_single_column_may_hold_any_separator(tmp_path, odd, row) -> None:

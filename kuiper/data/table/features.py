@@ -19,6 +19,7 @@ from kuiper.data.table.categories import codes, distinct
 from kuiper.data.table.options import Options
 from kuiper.data.table.store import Store
 from kuiper.errors import SpecError
+from kuiper.files.cells import warn_of_similar
 from kuiper.files.messages import quote
 
 log = logging.getLogger(__name__)
@@ -104,6 +105,7 @@ def _warn_of_index(names: Sequence[str], numbers: np.ndarray) -> None:
 
 def _categories(train: Store, role: str, column: str) -> list[str]:
     names = distinct(train.values(role))
+    warn_of_similar(names, "dataset.categorical", column)
     if len(names) > max(20, len(train) // 2):
         message = "dataset.categorical: %s has %d values in %d rows, such as %s; leave it out if it is an id"
         log.warning(message, column, len(names), len(train), quote(names[-1]))
