@@ -169,14 +169,13 @@ class Builder(DataBuilder):
         module = self.module(data.shape, data.classes, offered(data))
         ready_steps.check_lightning(module, conf.get(TRAIN_STEP), bool(self._own))
         built_in = self._channels_last
-        probed = np.arange(2 if built_in else conf["batch_size"]) % len(data.train)
         return FlatModel(
             module,
             self.task,
             device,
             buffers=conf["buffers"] != "reestimate",
             precision=precision,
-            example=(*data.train.take(probed), data.classes),
+            example=(*data._first_batch(2 if built_in else conf["batch_size"]), data.classes),
             channels_last=built_in,
             running_buffers=conf.get("running_buffers", ()),
             unused_parameters=conf.get("unused_parameters", "zero"),  # older checkpoints have no room for flags
