@@ -74,7 +74,7 @@ class Standardizer:
         for _, offset_ncp in scale.blocks(train):
             count += offset_ncp.shape[0] * offset_ncp.shape[2]
             total_c = total_c + offset_ncp.sum((0, 2))
-            squares_c = squares_c + np.square(offset_ncp).sum((0, 2))
+            squares_c = squares_c + np.square(offset_ncp, out=offset_ncp).sum((0, 2))
         return cls(scale, *scale.moments(count, total_c, squares_c))
 
     @classmethod
