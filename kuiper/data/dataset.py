@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any
@@ -51,6 +51,7 @@ class Dataset:
         held_out: for each node, indices of the training samples that it holds out (`kuiper.data.client_holdout`).
         train_weights: (N,) float64, in proportion to which a node draws the samples of its shard, with replacement.
             A node whose weights are all NaN goes through its shard in epochs, as all nodes do with None.
+        _preprocessing: what turns raw samples into these inputs, as JSON values (`kuiper.data.preprocessing`).
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -74,6 +75,7 @@ class Dataset:
     encode: Callable[[list[str]], Any] | None = None
     held_out: Sequence[np.ndarray] | None = None
     train_weights: np.ndarray | None = None
+    _preprocessing: Mapping[str, Any] | None = None
 
     @classmethod
     def from_sources(

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import cache, cached_property, partial
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -25,17 +26,20 @@ from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.prefetch import with_prefetch
+from kuiper.data.preprocessing import compare_with_saved, reusable
 from kuiper.data.seeding import seed_globals
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import KuiperError, SpecError
+from kuiper.files.messages import for_key
+from kuiper.files.preprocessing import read_preprocessing
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.spec.hostnames import LOCAL
 
 log = logging.getLogger(__name__)
+_THIS_MACHINE = "localhost"
 
 
 class DataBuilder:
@@ -177,11 +181,17 @@ class DataBuilder:
             defaults["_whole"] = True
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
+        weights = self.config["job"].get("weights")
+        with for_key("init_from"):
+            saved = read_preprocessing(Path(weights["file"])) if weights and not client else {}
+        extras["_saved"] = reusable(saved, group.get("_name_", ""))
         make = self.factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
         data = convert(call(group, make, {"seed": self.seed}, **extras), **defaults)
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
+        if weights and not client:
+            compare_with_saved(saved, data, self.conf["init_from"])
         return data
 
     def _client(self, client: int) -> tuple[Dataset, Report]:
@@ -229,8 +239,8 @@ class DataBuilder:
         if not self.conf.get("client_dataset"):
             return True
         processes = self.config["processes"]
-        here = {node for each in processes if each["host"] == LOCAL for node in each["nodes"] if node < self.n}
-        if self.config["job"]["mode"] == "simulate" and processes[0]["host"] == LOCAL:
+        here = {node for each in processes if each["host"] == _THIS_MACHINE for node in each["nodes"] if node < self.n}
+        if self.config["job"]["mode"] == "simulate" and processes[0]["host"] == _THIS_MACHINE:
             here = set(range(self.n))
         if not here:
             log.warning(
@@ -245,7 +255,7 @@ class DataBuilder:
             )
         load = cache(self._client)
         self._load_client = lambda client: load(client if client in here else min(here))
-        self._loads_test_set = processes[0]["host"] == LOCAL
+        self._loads_test_set = processes[0]["host"] == _THIS_MACHINE
         return bool(here)
 
     def dataset(self) -> Dataset:
@@ -257,5 +267,8 @@ class DataBuilder:
 
     def split(self, data: Dataset) -> Dataset:
         """With the validation set held out, where the job has one."""
-        validation = self.conf["validation"]
-        return hold_out(data, validation, self.seed) if validation else data
+        validation, partition = self.conf["validation"], self.conf["partition"]
+        sizes = (
+            (partition.get("min_samples", 1), partition.get("max_samples")) if partition.get("_by_client_") else None
+        )
+        return hold_out(data, validation, self.seed, sizes) if validation else data

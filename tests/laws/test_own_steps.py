@@ -261,9 +261,10 @@ def test_functions_get_the_batch_of_a_dataloader(kind):
     torch.testing.assert_close(found, expected, rtol=0, atol=0)
 
 
-def test_model_loss_scores_a_causal_model_on_the_next_token(tmp_path):
-    conf = {"model": own("Causal"), "dataset": own("data", kind="tokens"), "task": "language", "train_step": "model_loss"}
-    plain, run_dir = Plain(tmp_path, conf, mine.Causal), run(tmp_path, conf)
+@pytest.mark.parametrize("padding", [-100, 0])
+def test_model_loss_scores_a_causal_model_on_the_next_token(padding, tmp_path):
+    conf = {"model": own("Causal", padding=padding), "dataset": own("data", kind="tokens"), "task": "language", "train_step": "model_loss"}
+    plain, run_dir = Plain(tmp_path, conf, partial(mine.Causal, padding)), run(tmp_path, conf)
     close(weights(run_dir), plain.train(sgd(plain.model), lambda model, batch: model(**batch)["loss"]))
     perplexity = events(run_dir, "evaluation")[-1]["perplexity"]
     assert perplexity == pytest.approx(plain.model(**plain.test_set)["loss"].exp().item(), rel=1e-5) and perplexity > 20
@@ -314,3 +315,10 @@ def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_p
     learner = builder.learner(builder.adversary(), "cpu")
     _, columns = learner.updates(learner.model.theta.clone(), np.arange(4), 1, 1, builder.optimizer(learner), 1.0, utility=True)
     assert columns["utility"] == pytest.approx(15 * columns["loss"])
+
+
+def test_round_robin_needs_no_loss(tmp_path, caplog):
+    conf = job("fedavg") | {"selector": "round_robin", "local_update": own("by_hand")}
+    assert len(events(run(tmp_path, conf), "step")) == conf["rounds"]
+    run(tmp_path, conf | {"local_update": own("update")})
+    assert "batch loss" not in caplog.text
