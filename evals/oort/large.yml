@@ -13,7 +13,7 @@ job_conf:
   algorithm: {fedavg: {overcommit: 1.3, local_steps: 20}}
   num_workers: 14000
   dataset: {synthetic: {samples: 700000, test_samples: 5000, features: 64, classes: 20, noise: 2.5}}
-  partition: {dirichlet: {alpha: 0.3}}
+  partition: {dirichlet: {alpha: 0.3, rounding: up}}
   model: softmax
   optimizer: {sgd: {lr: 0.002, momentum: 0.9, weight_decay: 0.0005}}
   schedule: {step: {every: 5, factor: 0.95}}

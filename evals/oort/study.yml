@@ -10,7 +10,7 @@ job_conf:
   algorithm: {fedavg: {clients_per_round: 50, overcommit: 1.3, local_steps: 20}}
   num_workers: 2000
   dataset: {synthetic: {samples: 100000, test_samples: 5000, features: 64, classes: 20, noise: 2.5}}
-  partition: {dirichlet: {alpha: 0.3}}
+  partition: {dirichlet: {alpha: 0.3, rounding: up}}
   model: softmax
   optimizer: {sgd: {lr: 0.002, momentum: 0.9, weight_decay: 0.0005}}
   schedule: {step: {every: 5, factor: 0.95}}

@@ -4,7 +4,7 @@ mode: simulate
 study:
   grid:
     optimizer.sgd.lr: [0.1, 0.03]
-    partition: [{dirichlet: {alpha: 1.0}}, {dirichlet: {alpha: 0.1}}]
+    partition: [{dirichlet: {alpha: 1.0, rounding: up}}, {dirichlet: {alpha: 0.1, rounding: up}}]
     seed: [1, 2, 3]
   together:
     - algorithm: [all_reduce, d_psgd, d_psgd, quasi_global, gradient_tracking, exact_diffusion, relay_sgd]

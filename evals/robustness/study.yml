@@ -12,7 +12,7 @@ job_conf:
   num_workers: 20
   num_byzantine: 4
   dataset: mnist
-  partition: {dirichlet: {alpha: 1}}
+  partition: {dirichlet: {alpha: 1, rounding: up}}
   worker_momentum: {damped: {beta: 0.9}}
   model: {mlp: {hidden: [32]}}
   optimizer: {sgd: {lr: 0.1}}

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.keys import as_stored
 from kuiper.compat.names import current_target
 
 OLD_METADATA = ("_family_", "_peers_", "_rule_")
@@ -65,6 +66,6 @@ def upgraded_config(config: Mapping[str, Any]) -> dict[str, Any]:
 def _upgraded_choice(group: str, value: Any) -> Any:
     if not isinstance(value, dict) or "_name_" not in value:
         return value
-    choice = upgraded_group(value)
+    choice = as_stored(upgraded_group(value))
     built_in = registry.table(group).get(value["_name_"], {})
     return built_in | choice if built_in.get("_target_") == choice.get("_target_") else choice

@@ -25,6 +25,16 @@ RESERVED_KEYS = frozenset({
     "transport", "unused_parameters", "validation", "worker_momentum",
 })  # fmt: skip
 """The keys of job_conf in 0.3.0. Any other name may be a user's folder or group already. Do not add names here."""
+EARLIER_BEHAVIOUR = {
+    f"kuiper.data.partition.{name}": {"rounding": "up"} for name in ("dirichlet", "class_ratios", "long_tail")
+}
+"""By target, the parameters whose default corrects a result, with the value that repeats the earlier one."""
+
+
+def as_stored(choice: Any) -> Any:
+    """Return a choice of a resolved configuration with the values that it means by lacking a newer parameter."""
+    earlier = EARLIER_BEHAVIOUR.get(str(choice.get("_target_")), {}) if isinstance(choice, Mapping) else {}
+    return {**choice, **{key: value for key, value in earlier.items() if key not in choice}} if earlier else choice
 
 
 def added_values() -> dict[str, Any]:
@@ -41,7 +51,7 @@ def without_own_groups(conf: Mapping[str, Any]) -> dict[str, Any]:
 def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved `conf` in a form that is equal for equal settings, whichever release composed it."""
     missing = {key: default for key, default in added_values().items() if key not in conf}
-    return {key: _comparable_choice(key, value) for key, value in conf.items()} | missing
+    return {key: _comparable_choice(key, as_stored(value)) for key, value in conf.items()} | missing
 
 
 def _is_group_file(value: Any) -> bool:

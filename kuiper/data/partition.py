@@ -29,7 +29,13 @@ def iid(labels: np.ndarray, nodes: int, rng: np.random.Generator) -> list[np.nda
 
 
 def dirichlet(
-    labels: np.ndarray, nodes: int, rng: np.random.Generator, *, alpha: float = 0.5, min_samples: int = 1
+    labels: np.ndarray,
+    nodes: int,
+    rng: np.random.Generator,
+    *,
+    alpha: float = 0.5,
+    min_samples: int = 1,
+    rounding: str = "unbiased",
 ) -> list[np.ndarray]:
     """Skew by label: class c is shared out in proportions drawn from Dirichlet(alpha, ..., alpha).
 
@@ -44,6 +50,9 @@ def dirichlet(
         rng: keyed by the job's seed.
         alpha: concentration, above 0.
         min_samples: that every node holds, at least 1.
+        rounding: "unbiased" rounds a node's share of a class up or down at random, so that its expected size is
+            exact. "up" rounds every boundary between nodes up, as releases up to 0.3.0 did. That gives node 0
+            a sample of every class.
 
     Returns:
         per node its sample indices, int64, ascending.
@@ -54,10 +63,12 @@ def dirichlet(
     """
     if not alpha > 0:
         raise SpecError(f"partition.alpha: {alpha} is not above 0", "0.1 is strong skew, 100 hardly any")
-    return _share_out(labels, nodes, rng, min_samples, lambda _: rng.dirichlet(np.full(nodes, alpha)))
+    return _share_out(labels, nodes, rng, min_samples, rounding, lambda _: rng.dirichlet(np.full(nodes, alpha)))
 
 
-def class_ratios(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, min_samples: int = 1) -> list[np.ndarray]:
+def class_ratios(
+    labels: np.ndarray, nodes: int, rng: np.random.Generator, *, min_samples: int = 1, rounding: str = "unbiased"
+) -> list[np.ndarray]:
     """Skew by label and size: class c is shared out in proportion to one uniform draw in (0, 1] per node.
 
     The random ratios of Oort (Lai et al. 2021): a mild skew, of the variance that `dirichlet` has at
@@ -68,6 +79,7 @@ def class_ratios(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, mi
         nodes: how many parts.
         rng: keyed by the job's seed.
         min_samples: that every node holds, at least 1, filled as in `dirichlet`.
+        rounding: as in `dirichlet`.
 
     Returns:
         per node its sample indices, int64, ascending.
@@ -80,11 +92,17 @@ def class_ratios(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, mi
         ratios_n = 1 - rng.random(nodes)
         return ratios_n / ratios_n.sum()
 
-    return _share_out(labels, nodes, rng, min_samples, shares)
+    return _share_out(labels, nodes, rng, min_samples, rounding, shares)
 
 
 def long_tail(
-    labels: np.ndarray, nodes: int, rng: np.random.Generator, *, imbalance: float = 10.0, min_samples: int = 1
+    labels: np.ndarray,
+    nodes: int,
+    rng: np.random.Generator,
+    *,
+    imbalance: float = 10.0,
+    min_samples: int = 1,
+    rounding: str = "unbiased",
 ) -> list[np.ndarray]:
     """Long-tailed classes on every node: imbalance^(-r / (C - 1)) of the r-th for one of the first, r < C.
 
@@ -100,6 +118,7 @@ def long_tail(
         rng: keyed by the job's seed.
         imbalance: how many times as often the first class is held as the last, at least 1.
         min_samples: that every node holds, at least 1, filled as in `dirichlet`.
+        rounding: as in `dirichlet`.
 
     Returns:
         per node its sample indices, int64, ascending.
@@ -118,7 +137,7 @@ def long_tail(
         asked_n = float(imbalance) ** (-rank_n / max(classes - 1, 1))
         return asked_n / asked_n.sum()
 
-    return _share_out(labels, nodes, rng, min_samples, shares)
+    return _share_out(labels, nodes, rng, min_samples, rounding, shares)
 
 
 def shards(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, shards_per_node: int = 2) -> list[np.ndarray]:
@@ -243,6 +262,7 @@ def _share_out(
     nodes: int,
     rng: np.random.Generator,
     min_samples: int,
+    rounding: str,
     shares: Callable[[int], np.ndarray],
 ) -> list[np.ndarray]:
     """Cut every class between the nodes.
@@ -251,12 +271,18 @@ def _share_out(
         shares: of the c-th class that occurs, (nodes,), summing to 1.
     """
     _check(len(labels), nodes, min_samples)
-    owner = np.empty(len(labels), np.int64)
+    if rounding not in ("unbiased", "up"):
+        raise SpecError(f"partition.rounding: {rounding!r} is unknown", "choose unbiased or up")
+    cuts = []
     for index, label in enumerate(np.unique(labels)):
         members = rng.permutation(np.flatnonzero(labels == label))
-        bounds = np.cumsum(shares(index))[:-1] * len(members)
-        owner[members] = np.searchsorted(bounds, np.arange(len(members)), side="right")
+        cuts.append((members, np.cumsum(shares(index))[:-1] * len(members)))
     shuffled = rng.permutation(len(labels))
+    owner = np.empty(len(labels), np.int64)
+    for members, bounds in cuts:
+        # Systematic sampling. The offsets are drawn last, so that a seed gives both roundings the same proportions.
+        offset = rng.random() if rounding == "unbiased" else 0
+        owner[members] = np.searchsorted(bounds, np.arange(len(members)) + offset, side="right")
     grouped = shuffled[np.argsort(owner[shuffled], kind="stable")]
     parts = np.split(grouped, np.cumsum(np.bincount(owner, minlength=nodes))[:-1])
     return [np.sort(part) for part in _fill(parts, min_samples)]

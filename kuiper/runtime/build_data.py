@@ -13,7 +13,7 @@ import torch
 
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
-from kuiper.compat.keys import without_own_groups
+from kuiper.compat.keys import as_stored, without_own_groups
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
 from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
@@ -59,7 +59,7 @@ class DataBuilder:
         return self.factory(group)(*args)
 
     def factory(self, group: str) -> partial[Any]:
-        return factory(self.conf[group], self.config["job"]["allow"])
+        return factory(as_stored(self.conf[group]), self.config["job"]["allow"])
 
     def byzantine(self) -> np.ndarray:
         """Node ids of the Byzantine workers, ascending."""
