@@ -1,11 +1,13 @@
-# study.yml with 10% and 25% corrupted clients, and the blacklist that Oort's authors give for their Figure 15.
-# See docs/reproductions.md.
+# study.yml with 0%, 10% and 25% corrupted clients. Oort's authors give a blacklist of 50 rounds for their Figure 15,
+# and Plato's default is 10. See docs/reproductions.md.
 job_name: oort-blacklist
 mode: simulate
 study:
+  together:
+    - num_byzantine: [0, 200, 500]
+      attack: [none, label_flip, label_flip]
   grid:
-    num_byzantine: [200, 500]
-    selector: [random, {oort: {blacklist_rounds: 50}}]
+    selector: [random, {oort: {blacklist_rounds: 50}}, {oort: {blacklist_rounds: 10}}]
     seed: [1, 2, 3]
 job_conf:
   algorithm: {fedavg: {clients_per_round: 50, overcommit: 1.3, local_steps: 20}}
@@ -20,5 +22,4 @@ job_conf:
   batch_size: 30
   rounds: 150
   eval_interval: 2
-  attack: label_flip
   checkpoint_interval: 50
