@@ -36,7 +36,7 @@ STUDIES: dict[str, tuple[str, list[str]]] = {
     "4 of 20 ipm 10, multi_krum": (KRUM, IPM),
     "4 of 20 ipm 10, average": (KRUM, [*IPM, "aggregator=average"]),
     "elastic gossip, 4 peers": ("mnist_elastic_gossip", []),
-    "fedavg, Dirichlet .3": ("mnist_fedavg_dirichlet", []),
+    "fedavg, Dirichlet .3": ("mnist_fedavg_dirichlet", ["partition.rounding=up"]),
 }
 
 

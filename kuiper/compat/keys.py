@@ -25,16 +25,23 @@ RESERVED_KEYS = frozenset({
     "transport", "unused_parameters", "validation", "worker_momentum",
 })  # fmt: skip
 """The keys of job_conf in 0.3.0. Any other name may be a user's folder or group already. Do not add names here."""
-EARLIER_BEHAVIOUR = {
-    f"kuiper.data.partition.{name}": {"rounding": "up"} for name in ("dirichlet", "class_ratios", "long_tail")
-}
-"""By target, the parameters whose default corrects a result, with the value that repeats the earlier one."""
+ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "class_ratios", "long_tail"))
+"""The targets that have the parameter `rounding`. Its default corrects what they did up to 0.3.0."""
 
 
 def as_stored(choice: Any) -> Any:
-    """Return a choice of a resolved configuration with the values that it means by lacking a newer parameter."""
-    earlier = EARLIER_BEHAVIOUR.get(str(choice.get("_target_")), {}) if isinstance(choice, Mapping) else {}
-    return {**choice, **{key: value for key, value in earlier.items() if key not in choice}} if earlier else choice
+    """Return a choice of a resolved configuration, in which a missing `rounding` means that of earlier releases."""
+    rounds = isinstance(choice, Mapping) and choice.get("_target_") in ROUNDING
+    return {**choice, "rounding": choice.get("rounding", "up")} if rounds else choice
+
+
+def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
+    """Return a user's group file with today's `rounding`, or without it if the user's own target only inherits it."""
+    if choice.get("_target_") in ROUNDING:
+        return {**choice, "rounding": choice.get("rounding", "unbiased")}
+    if choice.get("rounding") == "unbiased" and choice.get("_choices_") == {"rounding": ["unbiased", "up"]}:
+        return {key: value for key, value in choice.items() if key not in ("rounding", "_choices_")}
+    return choice
 
 
 def added_values() -> dict[str, Any]:

@@ -15,6 +15,7 @@ from omegaconf.errors import OmegaConfBaseException
 
 from kuiper import registry
 from kuiper.compat.configs import upgraded_group
+from kuiper.compat.keys import as_composed
 from kuiper.config.reserved import is_built_in, is_reserved
 from kuiper.files.yaml_text import parse
 from kuiper.spec import repository, source
@@ -52,7 +53,8 @@ class _Composition:
         if self.cached is None or any(_content(path) != content for path, content in self.cached[1].items()):
             seen: dict[Path, bytes | None] = {}
             tree = repository.compose(lambda name: self.read(name, seen), self.name, self.overrides)
-            self.cached = {key: upgraded_group(v) if isinstance(v, dict) else v for key, v in tree.items()}, seen
+            tree = {key: as_composed(upgraded_group(v)) if isinstance(v, dict) else v for key, v in tree.items()}
+            self.cached = tree, seen
         return dict(_copied(self.cached[0]))
 
     def read(self, name: str, seen: dict[Path, bytes | None]) -> tuple[Any, str] | None:
