@@ -18,7 +18,7 @@ JOBS: dict[str, dict[str, Any]] = {
     "Median under label flipping": SERVER | {"aggregator": "median", "attack": "label_flip", "num_byzantine": 2},
     "Augmentation and validation": SERVER
     | {"dataset": {"digits": {"augment": ["random_crop"]}}, "validation": 0.1, "steps": 150},
-    "FedAvg, sequential engine": FEDAVG | {"engine": "sequential", "partition": "dirichlet"},
+    "FedAvg, sequential engine": FEDAVG | {"engine": "sequential", "partition": "shards"},
     "FedAvg, batched engine": FEDAVG | {"engine": "batched", "rounds": 100},
     "D-PSGD": {"algorithm": "d_psgd", "steps": 300},
     "Language model": SERVER | {"dataset": "synthetic_text", "model": "bigram", "steps": 200},
