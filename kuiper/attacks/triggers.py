@@ -78,6 +78,8 @@ def word_trigger(words: str, data: Dataset) -> Trigger:
             "use texts of the datasets table, huggingface or leaf (sent140); for images, leave out words",
         )
     probes = data.encode(["", words, "a " * _LONG])
+    left = isinstance(probes, Mapping) and not probes["attention_mask"][0, 0]
+    probes = _rotated(probes, -1) if left else probes
     ids = probes["input_ids"] if isinstance(probes, Mapping) else probes
     special, with_words, limit = _lengths(probes).tolist()
     added = with_words - special
@@ -112,7 +114,15 @@ def word_trigger(words: str, data: Dataset) -> Trigger:
 
         return tree_map(gathered, texts, probes)
 
-    return insert
+    return (lambda texts, count: _rotated(insert(_rotated(texts, -1), count), 1)) if left else insert
+
+
+def _rotated(texts: Any, direction: int) -> Any:
+    """Move the padding of each text from the left to the right (-1), or back (1)."""
+    mask_bl = texts["attention_mask"]
+    width = mask_bl.shape[1]
+    index_bl = (torch.arange(width, device=mask_bl.device) + direction * mask_bl.sum(1, keepdim=True)) % width
+    return tree_map(lambda tokens_bl: tokens_bl.gather(1, index_bl), texts)
 
 
 def _lengths(texts: Any) -> Tensor:

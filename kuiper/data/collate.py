@@ -34,6 +34,7 @@ class Collator:
         target: key or position of the target, or a list of them; None for the last item or one of `TARGET_KEYS`.
         pad_value: fills up shorter inputs. Integer targets are padded with `IGNORED`, and masks with 0.
         _whole: True if the user's functions get the batches, see `kuiper.data.whole_batch`. They need no targets.
+        _pads_left: True to pad before the values, as the tokenizers of some pretrained models do.
     """
 
     collate_fn: Callable[[list[Any]], Any] | None = None
@@ -41,17 +42,19 @@ class Collator:
     target: Keys = None
     pad_value: float = 0
     _whole: bool = False
+    _pads_left: bool = False
 
     def __call__(self, samples: list[Any]) -> Batch:
         given = samples[0] if self.collate_fn is None else self.collate_fn(samples)
         if self._whole and not self._has_target(given):
-            batch = stack(samples, self.pad_value) if self.collate_fn is None else given
+            batch = stack(samples, self.pad_value, self._pads_left) if self.collate_fn is None else given
             return without_targets(dict(batch) if isinstance(batch, Mapping) else batch, len(samples))
         if self.collate_fn is not None:
             inputs, targets = self._split(given)
         else:
             each_input, each_target = zip(*map(self._split, samples), strict=True)
-            inputs, targets = stack(each_input, self.pad_value), stack(each_target, None)
+            inputs = stack(each_input, self.pad_value, self._pads_left)
+            targets = stack(each_target, None, self._pads_left)
         if not tensors_in(targets):
             raise SpecError(
                 f"dataset: the targets are not numbers: {targets!r:.80}",
@@ -76,7 +79,7 @@ class Collator:
         return bool(targets) and len(sample) > 1 and not _is_text(targets[0])
 
     def _item(self, samples: list[Any], key: Any) -> Any:
-        return stack([sample[key] for sample in samples], self.pad_value)
+        return stack([sample[key] for sample in samples], self.pad_value, self._pads_left)
 
     def _split(self, sample: Any) -> Batch:
         """Return the inputs and the targets of a sample or of a collated batch."""
@@ -108,11 +111,12 @@ class Collator:
         return _unwrapped(inputs, self.inputs), _unwrapped(target, self.target)
 
 
-def stack(values: Sequence[Any], pad_value: float | None) -> Any:
+def stack(values: Sequence[Any], pad_value: float | None, _left: bool = False) -> Any:
     """Stack one value per sample along a new first axis, keeping tuples and dicts.
 
     Args:
         pad_value: appended along the one axis on which the shapes differ; None for targets.
+        _left: prepend it instead.
 
     Raises:
         SpecError: the values cannot be converted to tensors or padded.
@@ -120,9 +124,9 @@ def stack(values: Sequence[Any], pad_value: float | None) -> Any:
     first = values[0]
     if isinstance(first, Mapping):
         masks = () if pad_value is None else [key for key in first if str(key).endswith(("mask", "type_ids"))]
-        return {key: stack([value[key] for value in values], 0 if key in masks else pad_value) for key in first}
+        return {key: stack([value[key] for value in values], 0 if key in masks else pad_value, _left) for key in first}
     if isinstance(first, tuple) or (isinstance(first, list) and first and not isinstance(first[0], Number | list)):
-        return tuple(stack(column, pad_value) for column in zip(*values, strict=True))
+        return tuple(stack(column, pad_value, _left) for column in zip(*values, strict=True))
     if _is_text(first):
         return list(values)
     if all(type(value) in (int, float) for value in values):
@@ -142,7 +146,8 @@ def stack(values: Sequence[Any], pad_value: float | None) -> Any:
     size = (len(tensors), *map(max, zip(*shapes, strict=True)))
     batch = torch.full(size, IGNORED) if pad_value is None else largest.new_full(size, pad_value)
     for row, tensor in zip(batch, tensors, strict=True):
-        row[tuple(map(slice, tensor.shape))] = tensor
+        part = map(slice, np.subtract(row.shape, tensor.shape), row.shape) if _left else map(slice, tensor.shape)
+        row[tuple(part)] = tensor
     return batch
 
 

@@ -60,6 +60,7 @@ def from_torch(
     train_clients: Any = None,
     test_clients: Any = None,
     _whole: bool = False,
+    _pads_left: bool = False,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
 
@@ -78,7 +79,7 @@ def from_torch(
     for name, given in sets.items():
         dataset, own_collate, ids = _unwrap(given, name)
         sources[name] = TorchSource(
-            dataset, Collator(collate_fn or own_collate, inputs, target, pad_value, _whole), name
+            dataset, Collator(collate_fn or own_collate, inputs, target, pad_value, _whole, _pads_left), name
         )
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):
