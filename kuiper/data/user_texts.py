@@ -69,11 +69,13 @@ def user_texts(
         vocabulary = given or Vocabulary.of(_texts(files["train"]), words)
         entry.values["size"] = vocabulary.size
         entry.values["preprocessing"] = {} if isinstance(vocabulary, Preprocessor) else vocabulary_of(vocabulary)
+        encode = preprocessor._document if preprocessor and predict == "next" else vocabulary.encode
         for part, paths in files.items():
-            store_tokens(entry, part, map(vocabulary.encode, _texts(paths)))
+            store_tokens(entry, part, map(encode, _texts(paths)))
 
     source = given.words if isinstance(given, Vocabulary) else (given.definition, given.size) if given else words
-    entry = parsed([*files["train"], *files["test"]], (folder, source), storage, tokenize)
+    ending = (predict, preprocessor.tokenizer.eos_token_id) if preprocessor else ()
+    entry = parsed([*files["train"], *files["test"]], (folder, source, *ending), storage, tokenize)
     size, shift = entry.values["size"], int(predict == "next")
     masked = 0.0 if shift else masked
     if preprocessor:

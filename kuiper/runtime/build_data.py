@@ -137,7 +137,8 @@ class DataBuilder:
         model = self.conf["model"]
         if model["_target_"] != PRETRAINED:
             return None
-        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False))
+        loads_head = model.get("weights", True) and model.get("pooling") != "mean" and not self.conf.get("init_from")
+        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False), loads_head)
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
@@ -149,6 +150,7 @@ class DataBuilder:
                 defaults = {"pad_value": self.preprocessor.tokenizer.pad_token_id, "tokens": self.preprocessor.size}
                 if self.conf["task"]["_targets_"] == "tokens":
                     defaults["classes"] = self.preprocessor.size
+                defaults["_pads_left"] = self.preprocessor.tokenizer.padding_side == "left"
         if any(self.conf.get(key) for key in ("train_step", "local_update", "evaluate")):
             defaults["_whole"] = True
         if group.get("_follows_task_"):
@@ -162,6 +164,8 @@ class DataBuilder:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights:
             compare_with_saved(saved, data, self.conf["init_from"])
+        if self.preprocessor is not None:
+            self.preprocessor._check_classes(data.names, listed=bool(group.get("classes")))
         partition = self.conf["partition"]
         file = partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data

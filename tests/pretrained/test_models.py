@@ -95,7 +95,8 @@ def test_an_image_classifier_scores_the_same_without_kuiper(hf, peft, models, tm
 @pytest.mark.parametrize("options", [{}, LORA, {"freeze": ["lm_head"]}])
 def test_a_causal_model_has_the_loss_of_transformers(hf, peft, models, tmp_path, options) -> None:
     run_dir = simulate(tmp_path, model=model(models / "gpt2", **options), dataset=text_table(tmp_path), task="language")
-    batch = hf.AutoTokenizer.from_pretrained(run_dir / "ps" / "pretrained")(TEXTS, padding=True, return_tensors="pt")
+    ended = [f"{text} <end>" for text in TEXTS]
+    batch = hf.AutoTokenizer.from_pretrained(run_dir / "ps" / "pretrained")(ended, padding=True, return_tensors="pt")
     labels = batch.input_ids.masked_fill(batch.attention_mask == 0, -100)
     for trained in (exported(hf, peft, hf.AutoModelForCausalLM, run_dir), load(run_dir)):
         assert trained(**batch, labels=labels).loss.item() == recorded_loss(run_dir)

@@ -66,7 +66,7 @@ def huggingface(
     features = splits[train].features
     names = getattr(features.get(options.label), "names", ())
     if not options.classes and not set(names) <= set(saved.get("classes", ())):
-        options = replace(options, classes=names)
+        options = replace(options, classes=(preprocessor and preprocessor._in_head_order(names)) or names)
     layout = options.layout(partial(_other_columns, splits[train], name, subset, train))
     stores = []
     for key, split in parts.items():
@@ -76,7 +76,7 @@ def huggingface(
             stores.append(_store(splits[split], f"{name} ({split})", layout, options))
     if not options.image:
         return to_dataset(stores[0], stores[1], options, seed, preprocessor, saved)
-    train_y, test_y, attributes = targets_of(stores[0], stores[1], options, saved)
+    train_y, test_y, attributes = targets_of(stores[0], stores[1], options, saved, preprocessor)
     attributes |= {"normalize": normalize, "storage": options.storage, "augment": as_names(augment), "saved": saved}
     both, preprocess = (splits[train], splits[test]), preprocessor.image if preprocessor else None
     identity = f"{name} {subset} {train} {test}"

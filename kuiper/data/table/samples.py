@@ -74,7 +74,8 @@ def to_dataset(
     fitted = {"text": list(train.layout.texts.values()), "length": options.length}
     if preprocessor is not None:
         preprocessor.check_length(options.length, "pair" in train)
-        encode: Encode = partial(preprocessor.texts, length=options.length)
+        causal = options.targets == "tokens" and options.predict == "next"
+        encode: Encode = partial(preprocessor._documents if causal else preprocessor.texts, length=options.length)
         tokens = preprocessor.size
     else:
         vocabulary = saved_vocabulary(saved) or (
@@ -91,18 +92,24 @@ def to_dataset(
         return Dataset.from_sources(
             first, second, tokens, tokens=tokens, _preprocessing=fitted, **_clients(train, test)
         )
-    train_y, test_y, attributes = targets_of(train, test, options, saved)
+    train_y, test_y, attributes = targets_of(train, test, options, saved, preprocessor)
     attributes["_preprocessing"] = fitted
     sources = TextSource(train, train_y, encode), TextSource(test, test_y, encode)
     return Dataset.from_sources(*sources, tokens=tokens, encode=lambda texts: encode(texts, None), **attributes)
 
 
 def targets_of(
-    train: Store, test: Store, options: Options, saved: Mapping[str, Any] | None = None
+    train: Store,
+    test: Store,
+    options: Options,
+    saved: Mapping[str, Any] | None = None,
+    _preprocessor: Preprocessor | None = None,
 ) -> tuple[Tensor, Tensor, dict[str, Any]]:
     """Return the training targets, the test targets, and the arguments of `Dataset` for classes and clients."""
     if options.targets == "classes":
         names = class_names(train, test, options, (saved or {}).get("classes", ()))
+        if _preprocessor is not None and not options.classes:
+            names = _preprocessor._in_head_order(names) or names
         train_y, test_y = (torch.from_numpy(codes(store, "label", names)) for store in (train, test))
         return train_y, test_y, {"classes": len(names), "names": tuple(names), **_clients(train, test)}
     first, second = matrices(train, test, "label")

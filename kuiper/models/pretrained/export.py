@@ -69,7 +69,9 @@ class Exporter:
             if preprocessor.takes_images:
                 preprocessor.image_processor.save_pretrained(folder)
             else:
-                _without_batch_settings(preprocessor.tokenizer).save_pretrained(folder)
+                tokenizer = _without_batch_settings(preprocessor.tokenizer)
+                tokenizer.padding_side = preprocessor._saved_side
+                tokenizer.save_pretrained(folder)
 
 
 def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool, pooling: str) -> nn.Module:

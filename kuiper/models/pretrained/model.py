@@ -106,8 +106,11 @@ def auto_class_of(settings: Any, per_token: bool, causal: bool, pooling: str) ->
         raise SpecError(f"{about} is an encoder-decoder model", "choose a causal or a masked language model")
     # transformers also builds a "causal" BERT, which attends to the very token that it should predict.
     bidirectional = supports(settings, MASKED) and not getattr(settings, "is_decoder", False)
-    if not bidirectional and not supports(settings, CAUSAL):
-        raise SpecError(f"{about} is not a language model", "choose a causal or a masked language model")
+    # XLNet counts as causal there too, and hides nothing without a permutation mask.
+    if not bidirectional and (not supports(settings, CAUSAL) or getattr(settings, "attn_type", None) == "bi"):
+        raise SpecError(
+            f"{about} is not a language model that kuiper can train", "choose a causal or a masked language model"
+        )
     if causal == bidirectional:
         own, asked = ("masked", "next") if bidirectional else ("next", "masked")
         raise SpecError(
