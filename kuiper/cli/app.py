@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable
 from functools import cache
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -117,11 +118,17 @@ def check(
     verbose: Verbose = False,
     arguments: Arguments = None,
     multirun: Multirun = False,
+    labels: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Draw the labels per node to a .png, .pdf or .svg file. Implies --build."),
+    ] = None,
 ) -> None:
     """Validate a job spec and list every problem in it."""
     from kuiper.cli.check import check as check_spec
 
-    raise typer.Exit(check_spec(path, override, simulate, as_json, servers, workers, build, arguments or (), multirun))
+    raise typer.Exit(
+        check_spec(path, override, simulate, as_json, servers, workers, build, arguments or (), multirun, labels)
+    )
 
 
 def list_jobs(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper import registry
 from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
-from kuiper.errors import KuiperError
+from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ def check(
     build: bool = False,
     arguments: Sequence[str] = (),
     multirun: bool = False,
+    labels: Path | None = None,
 ) -> int:
     """Print "ok: ..." with a summary, or all problems (on stderr); notes on how it was read on stderr.
 
@@ -39,6 +40,7 @@ def check(
         servers, workers: host files.
         build: also build it once on this machine, with torch.
         arguments: overrides in Hydra's syntax. They may be sweeps if `multirun` is set.
+        labels: file for the figure of labels per node; it implies `build`.
 
     Returns:
         Exit code: 0, or that of the error.
@@ -53,7 +55,12 @@ def check(
     from kuiper.config.sizes import warnings
 
     notes: list[str] = []
+    build = build or labels is not None
     try:
+        if labels is not None:
+            from kuiper.analysis.plot import check_output
+
+            check_output(labels)
         with warnings_to(notes.append):
             spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
@@ -68,6 +75,9 @@ def check(
         if build:
             memory = check_memory(spec, configs[:1], capacities, Sizes(**built["sizes"])) or memory
         notes += memory
+        counts = built.pop("labels", None)
+        if labels is not None:
+            notes.append(f"wrote {_draw_labels(counts, labels)}")
         notes += [f"warning: {line}" for line in built.pop("warnings", []) if f"warning: {line}" not in notes]
     except KuiperError as error:
         if isinstance(error, BuildFailed):
@@ -97,6 +107,19 @@ def check(
             more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         print("\n".join(summary(configs[0]) + more))
     return 0
+
+
+def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
+    import matplotlib
+
+    from kuiper.analysis.plot import save
+    from kuiper.analysis.report.partitions import draw
+    from kuiper.analysis.style import SIZES, Width, settings
+
+    if counts is None:
+        raise UsageError("--labels needs a `dataset` whose targets are classes", "use --build without --labels")
+    with matplotlib.rc_context(settings(SIZES[Width.PAGE])):
+        return save(draw(counts, Width.PAGE), output, Width.PAGE)
 
 
 def summary(config: dict[str, Any]) -> list[str]:

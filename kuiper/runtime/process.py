@@ -39,10 +39,12 @@ from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
 from kuiper.record.inputs import recording_inputs
+from kuiper.record.labels import LABELS
 from kuiper.record.metrics import read_metrics
 from kuiper.roles import SERVER, WORKER
 from kuiper.runtime.build import Builder
 from kuiper.runtime.gpu_start import start_on_gpu
+from kuiper.runtime.label_counts import label_counts
 from kuiper.runtime.pool import Pool
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
@@ -162,6 +164,8 @@ class Process:
             adversary = builder.adversary()
             learner = (partial(checked_learner, builder) if self._trains else builder.learner)(adversary, self.device)
             self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
+        if self.rank == 0 and not conf.get("client_dataset") and (counts := label_counts(learner.batches)):
+            write_json(self.folder / LABELS, counts)
         if self.pool:
             pool = self.pool
             optimizer = builder.optimizer(learner)

@@ -35,6 +35,7 @@ from kuiper.learner.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
+from kuiper.runtime.label_counts import label_counts
 from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.torch_objects import is_torch_optimizer
 from kuiper.runtime.trial_memory import MemoryMeter
@@ -140,6 +141,7 @@ class _Trial:
             "classes": data.classes,
             "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
+            "labels": None if conf.get("client_dataset") else label_counts(learner.batches),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())

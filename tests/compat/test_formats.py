@@ -19,6 +19,7 @@ from kuiper.errors import NewerFormat
 from kuiper.files.preprocessing import read_preprocessing
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.data import read_data
+from kuiper.record.labels import read_labels
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
 
@@ -31,6 +32,7 @@ READERS = {
     "data.json": ("logs/finished/*", read_data),
     "environment.json": ("logs/finished/*", lambda path: kuiper.load("finished")),
     "job.json": ("logs/finished/*", lambda path: ledger.find("finished")),
+    "labels.json": ("logs/finished/*/ps", read_labels),
     "launchers.json": ("state/kuiper", lambda path: choice._known()),
     "metrics.jsonl": ("logs/finished/*/ps", lambda path: kuiper.load("finished").steps()),
     "model.json": ("logs/finished/*/ps", lambda path: kuiper.load("finished").model()),

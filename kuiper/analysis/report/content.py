@@ -11,6 +11,7 @@ from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section
 from kuiper.analysis.report.layout import Layout
+from kuiper.analysis.report.partitions import partition_parts
 from kuiper.analysis.report.progress import curve_parts, target_grid, target_of
 from kuiper.analysis.report.provenance import environment_grid, gap_grid, runs_grid, shared_settings, spec_listings
 from kuiper.analysis.report.scores import choice_grid, score_parts
@@ -60,6 +61,7 @@ def compose(
         Section("Progress", curve_parts(begun, layout) if len(begun) else []),
         Section("Time and data to a target", [target_grid(runs, layout, target)] if target is not None else []),
         Section("Nodes", _present(participation_grid(begun), spread_grid(begun))),
+        Section("Labels per node", partition_parts(runs)),
         Section("Failures and gaps", _present(gap_grid(whole)) or ["Every run ended with a result."]),
         Section("Provenance", [*provenance, runs_grid(whole)]),
     ]
