@@ -1,1 +1,1 @@
-"""Run the studies of docs/reproductions.md, keep one line per finished run, and write that page's tables."""
+"""Run the published studies, keep one line per finished run, and write their tables from those lines."""

@@ -2,7 +2,7 @@
 
 python -m evals.reproductions run [STUDY ...]    # run or resume the cells that have no line yet; Ctrl-C stops
 python -m evals.reproductions collect            # add the lines of finished runs, and start nothing
-python -m evals.reproductions page               # write the tables of docs/reproductions.md from the lines
+python -m evals.reproductions page               # write the tables of all pages from the lines
 """
 
 from __future__ import annotations
@@ -14,38 +14,43 @@ import sys
 from pathlib import Path
 
 from evals.reproductions import runner
-from evals.reproductions.results import Study
+from evals.reproductions.results import EVALS, Study
+from evals.reproductions.studies import SUMMARIES
 from evals.reproductions.tables import TABLES
 from kuiper.errors import KuiperError
 
-EVALS = Path(__file__).parents[1]
 PAGE = EVALS.parent / "docs" / "reproductions.md"
+PAGES = (PAGE, *sorted(EVALS.glob("*/README.md")))
+SPECS = {name: (table.spec,) for name, table in TABLES.items()} | {name: one.specs for name, one in SUMMARIES.items()}
 
 
-def page() -> str:
-    """Return the page with current tables."""
+def page(path: Path = PAGE) -> str:
+    """Return a page with current tables."""
 
     def filled(found: re.Match[str]) -> str:
-        table = TABLES[found[2]]
-        return f"{found[1]}\n\n{table.text(Study(EVALS / table.spec))}\n\n<!-- end -->"
+        table = TABLES.get(found[2])
+        text = table.text(Study(EVALS / table.spec)) if table else SUMMARIES[found[2]].text()
+        return f"{found[1]}\n\n{text}\n\n<!-- end -->"
 
-    return re.sub(r"(<!-- table (\w+) -->).*?<!-- end -->", filled, PAGE.read_text(), flags=re.DOTALL)
+    return re.sub(r"(<!-- table (\w+) -->).*?<!-- end -->", filled, path.read_text(), flags=re.DOTALL)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("action", choices=["run", "collect", "page"])
-    parser.add_argument("studies", nargs="*", metavar="STUDY", help=f"{', '.join(TABLES)}; default: all")
+    parser.add_argument("studies", nargs="*", metavar="STUDY", help=f"{', '.join(SPECS)}; default: all")
     parser.add_argument("--logs", type=Path, default=Path("logs/reproductions"), help="folder of the runs")
     parser.add_argument("--parallel", type=int, default=2, help="jobs at a time")
     arguments = parser.parse_args()
-    if unknown := [name for name in arguments.studies if name not in TABLES]:
-        parser.error(f"there is no study {unknown[0]!r}; choose from {', '.join(TABLES)}")
+    if unknown := [name for name in arguments.studies if name not in SPECS]:
+        parser.error(f"there is no study {unknown[0]!r}; choose from {', '.join(SPECS)}")
     if arguments.parallel < 1:
         parser.error("--parallel must be at least 1")
-    studies = [Study(EVALS / TABLES[name].spec) for name in dict.fromkeys(arguments.studies or TABLES)]
+    specs = dict.fromkeys(spec for name in arguments.studies or SPECS for spec in SPECS[name])
+    studies = [Study(EVALS / spec) for spec in specs]
     if arguments.action == "page":
-        PAGE.write_text(page())
+        for path in PAGES:
+            path.write_text(page(path))
     elif arguments.action == "collect":
         print(f"{len(runner.collect(studies, arguments.logs.absolute()))} runs remain")
     else:

@@ -3,19 +3,30 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import yaml
 
+from kuiper import registry
+from kuiper.analysis.runs import load_runs, traffic
 from kuiper.cluster.runs import ledger
+from kuiper.compat.keys import as_stored
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.record.metrics import read_metrics
 from kuiper.spec.job import Spec
 
+EVALS = Path(__file__).parents[1]
 Line = dict[str, Any]
+LAST = (
+    "attack_success_rate", "nodes_mean", "nodes_weighted_mean", "nodes_worst_decile", "noise_multiplier",
+    "validation_top_1", "validation_perplexity",
+)  # fmt: skip
+"""The values of a run's last evaluation that tables need besides its primary metric."""
 
 
 class Study:
@@ -39,11 +50,13 @@ class Study:
         events = read_metrics(run_dir / "ps" / "metrics.jsonl")
         evaluations = [event for event in events if event["event"] == "evaluation"]
         environment = json.loads((run_dir / "environment.json").read_text())
-        metric = evaluations[-1]["score"]["name"]
+        metric, git = evaluations[-1]["score"]["name"], environment.get("git") or {}
+        [run] = load_runs([run_dir])
         line = {
             "job": cell.job_name,
             "settings": settings(cell),
-            "code": environment["code"],
+            "code": json.loads((run_dir / "code.json").read_text())["digest"],
+            "commit": None if git.get("modified") else git.get("commit"),
             "torch": environment["packages"]["torch"],
             "cpu": environment["cpu"],
             "cpu_seconds": round(sum(event.get("cpu", 0) for event in events), 1),
@@ -52,9 +65,24 @@ class Study:
             "clock": [round(event["clock"], 2) for event in evaluations],
             "scores": [event[metric] and round(event[metric], 4) for event in evaluations],
             "average_model": evaluations[-1].get("average_model"),
+            "last": {name: _rounded(run.evaluations[-1][name]) for name in LAST if name in run.evaluations[-1]},
+            "diverged": run.diverged,
+            "parameters": events[0]["parameters"],
+            "bytes": run.bytes,
+            "step_bytes": _most_per_step(events, run.config["conf"]),
         }
         with self.file.open("a") as file:
             file.write(json.dumps(line) + "\n")
+
+
+def _rounded(value: float) -> float | None:
+    return round(value, 4) if math.isfinite(value) else None
+
+
+def _most_per_step(events: Sequence[Mapping[str, Any]], conf: Mapping[str, Any]) -> int:
+    """Return the most bytes that one step moved."""
+    moved = [0, *traffic(events, registry.has_server(conf["algorithm"])).values()]
+    return int(max(after - before for before, after in pairwise(moved)))
 
 
 def settings(cell: Spec) -> dict[str, Any]:
@@ -89,6 +117,6 @@ def _flat(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
         yield path, value
         return
     yield path, value.get("_name_")
-    for key, item in value.items():
+    for key, item in as_stored(value).items():
         if key != "checkpoint_interval" and not key.startswith("_"):
             yield from _flat(item, f"{path}.{key}")

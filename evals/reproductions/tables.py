@@ -25,12 +25,18 @@ NAMES = {
     "bucketing.2": "buckets of 2",
     "clipped_gossip.1": "clipped gossip",
     "trimmed_mean": "trimmed mean",
-    "oort.50": "Oort",
+    "oort.50": "Oort, `blacklist_rounds: 50`",
+    "oort.10": "Oort, `blacklist_rounds: 10`",
     "oort": "Oort",
     "oort.pacer_delta.0": "Oort without pacer",
     "oort.alpha.0": "Oort without system term",
 }
 """Readable names for the labels of cells."""
+
+
+def markdown(headings: Sequence[str], *rows: Sequence[str]) -> str:
+    """Return a Markdown table."""
+    return "\n".join(f"| {' | '.join(row)} |" for row in (headings, ["---"] * len(headings), *rows))
 
 
 def scores(line: Line) -> list[float]:
@@ -60,7 +66,7 @@ def average_model(lines: Sequence[Line]) -> list[float]:
 
 
 def best_under_worst_attack(lines: Sequence[Line]) -> list[float]:
-    """Return ByzFL's score: the peak of the curve averaged over seeds, under the attack with the lowest peak."""
+    """Return the peak of the test curve averaged over seeds, under the attack with the lowest peak."""
     curves: dict[str, list[list[float]]] = {}
     for line in lines:
         curves.setdefault(str(line["settings"]["attack"]), []).append(scores(line))
@@ -92,7 +98,7 @@ class Table:
                 (cell.job_conf["seed"], line)
             )
         headings = [*self.keys.values(), *self.headings(), "Seeds", "Runs done", "CPU minutes"]
-        rows = [headings, ["---"] * len(headings)]
+        rows = []
         for labels, runs in groups.items():
             done = [line for _, line in runs if line]
             rows.append([
@@ -102,7 +108,7 @@ class Table:
                 f"{len(done)} of {len(runs)}",
                 f"{sum(line['cpu_seconds'] for line in done) / 60:.1f}" if done else "",
             ])  # fmt: skip
-        return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+        return markdown(headings, *rows)
 
     def headings(self) -> list[str]:
         """Return the headings of the result columns."""
@@ -187,7 +193,7 @@ TABLES = {
         "robust_gossip/paper.yml",
         {"aggregator": "Aggregator"},
         average_model,
-        {("clipped_gossip.1",): (93.77, 3), ("trimmed_mean",): (86.90, 3)},
+        {("clipped_gossip.1",): (93.77, None), ("trimmed_mean",): (86.90, None)},
     ),
 }
 """In the order in which the studies run."""

@@ -129,8 +129,9 @@ def test_the_cliques_share_no_digit() -> None:
     assert len(set(np.concatenate(parts))) == 160
 
 
-def test_the_page_shows_the_committed_lines() -> None:
-    assert reproductions.PAGE.read_text() == reproductions.page(), "run `python -m evals.reproductions page`"
+@pytest.mark.parametrize("page", reproductions.PAGES, ids=lambda page: page.parent.name)
+def test_the_page_shows_the_committed_lines(page: Path) -> None:
+    assert page.read_text() == reproductions.page(page), "run `python -m evals.reproductions page`"
 
 
 def study_with(folder: Path, selectors: dict[str, list[float]], seconds: dict[str, float]) -> reproductions.Study:
