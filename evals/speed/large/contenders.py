@@ -88,9 +88,9 @@ def job(folder: Path, name: str, conf: Mapping[str, Any], processes: int, checko
     """Submit a job with the kuiper of a checkout; a simulation if `processes` is 1."""
     with _gate(folder, name) as (path, listener):
         hosts = {"ps_ip": "localhost", "worker_ips": [f"localhost:{processes}"]}
-        spec = {"job_name": name, "log_path": str(folder / "logs"), "allow": ["gate", "noise"]}
+        spec = {"job_name": name, "log_path": str(folder / "logs"), "allow": ["gate", "noise", "user_steps"]}
         spec |= hosts if processes > 1 else {"mode": "simulate"}
-        for each in ("gate.py", "noise.py", "groups"):
+        for each in ("gate.py", "noise.py", "user_steps.py", "groups"):
             with suppress(FileExistsError):
                 (folder / each).symlink_to(HERE / each)
         file = folder / f"{name}.yml"
