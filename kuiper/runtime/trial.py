@@ -143,7 +143,7 @@ class _Trial:
             "classes": data.classes,
             "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
-            "labels": None if conf.get("client_dataset") else label_counts(learner.batches),
+            "labels": None if builder.conf.get("client_dataset") else label_counts(learner.batches),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())

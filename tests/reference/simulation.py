@@ -16,7 +16,7 @@ N, FEATURES, CLASSES, BATCH, STEPS, LR, DECAY, SEED = 7, 4, 3, 4, 6, 0.3, 0.8, 3
 BASE = {
     "num_workers": N, "model": "softmax", "batch_size": BATCH, "seed": SEED, "eval_interval": 1, "engine": "sequential",
     "dataset": {"synthetic": {"samples": 140, "test_samples": 60, "features": FEATURES, "classes": CLASSES, "noise": 2.0}},
-    "partition": {"dirichlet": {"alpha": 1.0}}, "optimizer": {"sgd": {"lr": LR}},
+    "partition": {"dirichlet": {"alpha": 1.0, "rounding": "up"}}, "optimizer": {"sgd": {"lr": LR}},
     "schedule": {"exponential": {"factor": DECAY}}, "save_model": "none",
 }
 """Non-IID shards of unequal sizes, and a learning rate that changes at every step."""
