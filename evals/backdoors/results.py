@@ -1,4 +1,4 @@
-"""Print the table of the backdoor study, and draw its figure: `python evals/backdoors/results.py`."""
+"""Draw the figure of the backdoor study from its records: `python -m evals.backdoors.results`."""
 
 from __future__ import annotations
 
@@ -7,27 +7,20 @@ from pathlib import Path
 import numpy as np
 from matplotlib.figure import Figure
 
-from kuiper.analysis.study import load
+from evals.reproductions.studies import SUMMARIES, last
 
 SCORES = {"top_1": ("clean accuracy", "#0072b2"), "attack_success_rate": ("attack success rate", "#d55e00")}
 
 
 def main() -> None:
-    runs = load("backdoors")
-    attacks, aggregators = runs.axes["attack"], runs.axes["aggregator"]
-    cells = runs.summary().groupby(["attack", "aggregator"])[list(SCORES)]
-    mean, low, high = cells.mean(), cells.min(), cells.max()
-
-    print(f"| aggregator | {' | '.join(attacks)} |\n|---|{'---:|' * len(attacks)}")
-    for aggregator in aggregators:
-        values = (mean.loc[attack, aggregator] for attack in attacks)
-        print(f"| {aggregator} | {' | '.join(f'{clean:.1f} / {success:.1f}' for clean, success in values)} |")
-
+    groups = SUMMARIES["backdoors"].groups()
+    attacks, aggregators = (list(dict.fromkeys(axis)) for axis in zip(*groups, strict=True))
     figure = Figure(figsize=(2.2 * len(attacks) + 1, 3.4), layout="constrained")
     places = np.arange(len(aggregators))
     for axes, attack in zip(figure.subplots(1, len(attacks), sharey=True), attacks, strict=True):
         for offset, (name, (label, color)) in zip((-0.2, 0.2), SCORES.items(), strict=True):
-            middle, least, most = (each.loc[attack][name][aggregators] for each in (mean, low, high))
+            values = np.array([last(groups[attack, aggregator], name) for aggregator in aggregators])
+            middle, least, most = values.mean(1), values.min(1), values.max(1)
             spread = np.abs([middle - least, most - middle])
             axes.barh(places + offset, middle, 0.38, xerr=spread, color=color, label=label, error_kw={"lw": 0.8})
         axes.set(title=attack, xlim=(0, 100), xlabel="%", yticks=places, yticklabels=aggregators)

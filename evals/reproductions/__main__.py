@@ -17,10 +17,12 @@ from evals.reproductions import runner
 from evals.reproductions.results import EVALS, Study
 from evals.reproductions.studies import SUMMARIES
 from evals.reproductions.tables import TABLES
-from kuiper.errors import KuiperError
+from kuiper.errors import KuiperError, RecordError
 
 PAGE = EVALS.parent / "docs" / "reproductions.md"
 PAGES = (PAGE, *sorted(EVALS.glob("*/README.md")))
+UNRECORDED = "This table is not computed from committed records."
+"""A table that says this stays as it is until all its runs have a line."""
 SPECS = {name: (table.spec,) for name, table in TABLES.items()} | {name: one.specs for name, one in SUMMARIES.items()}
 
 
@@ -29,7 +31,12 @@ def page(path: Path = PAGE) -> str:
 
     def filled(found: re.Match[str]) -> str:
         table = TABLES.get(found[2])
-        text = table.text(Study(EVALS / table.spec)) if table else SUMMARIES[found[2]].text()
+        try:
+            text = table.text(Study(EVALS / table.spec)) if table else SUMMARIES[found[2]].text()
+        except RecordError:
+            if UNRECORDED not in found[0]:
+                raise
+            return found[0]
         return f"{found[1]}\n\n{text}\n\n<!-- end -->"
 
     return re.sub(r"(<!-- table (\w+) -->).*?<!-- end -->", filled, path.read_text(), flags=re.DOTALL)

@@ -24,9 +24,9 @@ EVALS = Path(__file__).parents[1]
 Line = dict[str, Any]
 LAST = (
     "attack_success_rate", "nodes_mean", "nodes_weighted_mean", "nodes_worst_decile", "noise_multiplier",
-    "validation_top_1", "validation_perplexity",
+    "top_1", "validation_top_1", "validation_perplexity",
 )  # fmt: skip
-"""The values of a run's last evaluation that tables need besides its primary metric."""
+"""The values of a run's last evaluation that tables and figures need."""
 
 
 class Study:

@@ -96,7 +96,7 @@ def diloco(groups: Groups) -> Rows:
 
 
 def diloco_attacked(groups: Groups) -> Rows:
-    yield ["Aggregator", "Test perplexity"]
+    yield ["Aggregator", "Test perplexity under attack"]
     for (aggregator,), lines in groups.items():
         steps = [line["diverged"] for line in lines if line["diverged"] is not None]
         result = f"diverged with {len(steps)} of {len(lines)} seeds, by step {max(steps)}" if steps else ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,9 @@ def test_a_cell_is_computed_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert runner.run([study], logs, 2)
     [line], [perf] = study.lines(), logs.glob("*/*/*/ps/training_perf")
     assert line["steps"] == [0, 2, 4] and line["cpu_seconds"] >= 0
+    assert line["code"] == json.loads((perf.parents[1] / "environment.json").read_text())["code"]
+    assert line["last"] == {"top_1": line["scores"][-1]} and line["diverged"] is None
+    assert line["bytes"] == 4 * line["step_bytes"] == pytest.approx(4 * 3 * 2 * 4 * line["parameters"], rel=0.2)
     assert line["scores"] == pytest.approx([one["top_1: "] for one in load_perf(perf)["perf"].values()], abs=1e-3)
 
     assert runner.run([study], elsewhere, 2) and not elsewhere.exists()  # the line is enough

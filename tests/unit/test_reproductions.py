@@ -15,9 +15,10 @@ from torch.nn import functional as F
 
 from evals.byzfl import byzfl_split
 from evals.reproductions import __main__ as reproductions
-from evals.reproductions import tables
+from evals.reproductions import studies, tables
 from evals.robust_gossip.cliques import cliques
 from kuiper import aggregation, attacks, registry
+from kuiper.errors import RecordError
 from kuiper.models.bucketing_cnn import bucketing_cnn
 from tests.reference.simulation import STEPS, N, Simulation, lr
 
@@ -163,3 +164,38 @@ def test_the_target_is_what_every_selector_reaches(tmp_path: Path) -> None:
 def test_byzfls_score_averages_seeds_before_it_takes_the_peak() -> None:
     curves = [("a", [90, 10]), ("a", [10, 80]), ("b", [60, 60]), ("b", [50, 70])]
     assert tables.best_under_worst_attack([{"settings": {"attack": a}, "scores": s} for a, s in curves]) == [50]
+
+
+def test_a_table_without_all_its_records_must_say_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    study_with(tmp_path, {"random": [9, 9, 9]}, {"random": 1})
+    monkeypatch.setitem(studies.SUMMARIES, "s", studies.Summary((str(tmp_path / "s.yml"),), ("selector",), studies.diloco))
+    (page := tmp_path / "README.md").write_text(f"<!-- table s -->\n| 1 |\n{reproductions.UNRECORDED}\n<!-- end -->")
+    assert reproductions.page(page) == page.read_text()
+    page.write_text("<!-- table s -->\n| 1 |\n<!-- end -->")
+    with pytest.raises(RecordError, match="selector=oort.* has no record"):
+        reproductions.page(page)
+
+
+@pytest.mark.parametrize("name, row", [
+    ("backdoors", "| `rlr`, threshold 4 | 82.0 / 2.0 | 82.0 / 2.0 | 82.0 / 2.0 | 82.0 / 2.0 | 82.0 / 2.0 |"),
+    ("diloco", "| DiLoCo, H = 20 | 82.0 ± 2.5 | 4 MB | 0.5 MB | 7.0 s |"),
+    ("diloco_attacked", "| `average` | diverged with 3 of 3 seeds, by step 60 |\n| `multi_krum` | 82.0 ± 2.5 |"),
+    ("diloco_tuning", "| DiLoCo, outer momentum 0.6 | not run | 50.0 |"),
+    ("lora", "| FedIT | 1,234 | 4.0 MB | 82.0 ± 2.5 | 2.0 ± 2.5 |"),
+    ("personalization", "| `fedbn`, MLP with BatchNorm | 2.0 ± 2.5 | 2.0 ± 2.5 | 2.0 ± 2.5 | +0.0 ± 0.0 |"),
+    ("privacy", "| 0.5 | 1.5 | 0.3 | 82.00 ± 2.48 |"),
+])
+def test_the_tables_of_our_own_studies(name: str, row: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Seeds 1, 2 and 3 as values have the half-width t(2) / sqrt(3) = 4.303 / 1.732 = 2.48."""
+
+    def line(conf: dict) -> dict:
+        seed = conf["seed"]
+        last = dict.fromkeys(("attack_success_rate", "nodes_mean", "nodes_weighted_mean", "nodes_worst_decile"), seed)
+        last |= {"validation_perplexity": 50, "validation_top_1": conf.get("central_dp.clip") == 0.3, "noise_multiplier": 1.5}
+        return {"settings": conf, "scores": [10, 80 + seed], "clock": [0, 7], "last": last, "parameters": 1234, "bytes": 4e6,
+                "step_bytes": 5e5, "diverged": 20 * seed if conf.get("aggregator") == "average" else None,
+                "commit": "0123456789", "cpu": "a CPU", "torch": "2", "cpu_seconds": 60}
+
+    monkeypatch.setattr(reproductions.Study, "lines", lambda study: [line(cell.job_conf) for cell in study.cells])
+    text = studies.SUMMARIES[name].text()
+    assert row in text and re.search(r"From (\d+) recorded runs of code 01234567: \1.0 CPU minutes", text)
