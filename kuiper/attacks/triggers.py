@@ -81,7 +81,7 @@ def word_trigger(words: str, data: Dataset) -> Trigger:
             "use texts of the datasets table, huggingface or leaf (sent140); for images, leave out words",
         )
     probes = data.encode(["", words, "a " * _LONG])
-    left = isinstance(probes, Mapping) and not probes["attention_mask"][0, 0]
+    left = isinstance(probes, Mapping) and not probes["attention_mask"][1, 0]
     probes = _rotated(probes, -1) if left else probes
     ids = probes["input_ids"] if isinstance(probes, Mapping) else probes
     special, with_words, limit = _lengths(probes).tolist()
