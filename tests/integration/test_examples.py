@@ -284,4 +284,6 @@ LEARNED = {
 @pytest.mark.parametrize("name", LEARNED)
 def test_the_whole_spec_learns(name, tmp_path):
     metric, low, high = LEARNED[name]
-    assert low <= Job(name, tmp_path).scores[metric] <= high
+    # These two bounds belong to one partition: scores at alpha 0.1 differ by over 10 points between partitions.
+    overrides = ["partition.rounding=up"] if name in ("fedrep", "fedlc") else []
+    assert low <= Job(name, tmp_path, overrides).scores[metric] <= high
