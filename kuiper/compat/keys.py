@@ -25,6 +25,23 @@ RESERVED_KEYS = frozenset({
     "transport", "unused_parameters", "validation", "worker_momentum",
 })  # fmt: skip
 """The keys of job_conf in 0.3.0. Any other name may be a user's folder or group already. Do not add names here."""
+ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "class_ratios", "long_tail"))
+"""The targets that have the parameter `rounding`. Its default corrects what they did up to 0.3.0."""
+
+
+def as_stored(choice: Any) -> Any:
+    """Return a choice of a resolved configuration, in which a missing `rounding` means that of earlier releases."""
+    rounds = isinstance(choice, Mapping) and choice.get("_target_") in ROUNDING
+    return {**choice, "rounding": choice.get("rounding", "up")} if rounds else choice
+
+
+def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
+    """Return a user's group file with today's `rounding`, or without it if the user's own target only inherits it."""
+    if choice.get("_target_") in ROUNDING:
+        return {**choice, "rounding": choice.get("rounding", "unbiased")}
+    if choice.get("rounding") == "unbiased" and choice.get("_choices_") == {"rounding": ["unbiased", "up"]}:
+        return {key: value for key, value in choice.items() if key not in ("rounding", "_choices_")}
+    return choice
 
 
 def added_values() -> dict[str, Any]:
@@ -41,7 +58,7 @@ def without_own_groups(conf: Mapping[str, Any]) -> dict[str, Any]:
 def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved `conf` in a form that is equal for equal settings, whichever release composed it."""
     missing = {key: default for key, default in added_values().items() if key not in conf}
-    return {key: _comparable_choice(key, value) for key, value in conf.items()} | missing
+    return {key: _comparable_choice(key, as_stored(value)) for key, value in conf.items()} | missing
 
 
 def _is_group_file(value: Any) -> bool:

@@ -91,6 +91,7 @@ def from_torch(
     train_clients: Any = None,
     test_clients: Any = None,
     _whole: bool = False,
+    _pads_left: bool = False,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
 
@@ -109,7 +110,8 @@ def from_torch(
     for name, given in sets.items():
         is_train = given is train
         dataset, own_collate, ids = _unwrap(given, "train" if is_train else name)
-        source = TorchSource(dataset, Collator(collate_fn or own_collate, inputs, target, pad_value, _whole), name)
+        collator = Collator(collate_fn or own_collate, inputs, target, pad_value, _whole, _pads_left)
+        source = TorchSource(dataset, collator, name)
         sources[name] = sources.get("train", source) if is_train else source
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):

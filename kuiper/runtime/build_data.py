@@ -16,7 +16,7 @@ import torch
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
-from kuiper.compat.keys import without_own_groups
+from kuiper.compat.keys import as_stored, without_own_groups
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
@@ -75,7 +75,7 @@ class DataBuilder:
         return self.factory(group)(*args)
 
     def factory(self, group: str) -> partial[Any]:
-        return factory(self.conf[group], self.config["job"]["allow"])
+        return factory(as_stored(self.conf[group]), self.config["job"]["allow"])
 
     def byzantine(self) -> np.ndarray:
         """Node ids of the Byzantine workers, ascending."""
@@ -157,7 +157,8 @@ class DataBuilder:
         model = self.conf["model"]
         if model["_target_"] != PRETRAINED:
             return None
-        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False))
+        loads_head = model.get("weights", True) and model.get("pooling") != "mean" and not self.conf.get("init_from")
+        return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False), loads_head)
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
@@ -177,6 +178,7 @@ class DataBuilder:
                 defaults = {"pad_value": self.preprocessor.tokenizer.pad_token_id, "tokens": self.preprocessor.size}
                 if self.conf["task"]["_targets_"] == "tokens":
                     defaults["classes"] = self.preprocessor.size
+                defaults["_pads_left"] = self.preprocessor.tokenizer.padding_side == "left"
         if any(self.conf.get(key) for key in ("train_step", "local_update", "evaluate")):
             defaults["_whole"] = True
         if group.get("_follows_task_"):
@@ -192,6 +194,8 @@ class DataBuilder:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:
             compare_with_saved(saved, data, self.conf["init_from"])
+        if self.preprocessor is not None:
+            self.preprocessor._check_classes(data.names, listed=bool(group.get("classes")))
         return data
 
     def _client(self, client: int) -> tuple[Dataset, Report]:
