@@ -13,7 +13,7 @@ job_conf:
   num_workers: 40
   num_byzantine: 4
   dataset: mnist
-  partition: {dirichlet: {alpha: 0.9}}
+  partition: {dirichlet: {alpha: 0.9, rounding: up}}
   model: {convnet: {dropout: 0}}
   optimizer: {sgd: {lr: 0.1}}
   batch_size: 16
