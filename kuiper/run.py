@@ -14,6 +14,7 @@ import os
 import signal
 import socket
 import sys
+from bdb import BdbQuit
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -52,11 +53,13 @@ def report_error(error: BaseException, folder: Path, name: str) -> int:
     known = error if isinstance(error, KuiperError) else None
     cause = known.__cause__ if known else error
     details = user_code.details(cause) if cause else ""
-    remedy = user_code.REMEDY if details else "see the traceback in the log"
+    remedy = known.remedy if known else user_code.REMEDY if details else "see the traceback in the log"
+    if isinstance(cause, BdbQuit):
+        remedy = "a submitted job has no terminal: remove the `breakpoint()`, or debug with `kuiper run SPEC`"
     report = {
         "type": type(error).__name__,
         "message": (known.message if known else str(error)) + details,
-        "remedy": known.remedy if known else remedy,
+        "remedy": remedy,
         "node": name,
     }
     text = f"{report['type']}: {report['message']}\n  -> {report['remedy']}"

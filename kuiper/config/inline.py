@@ -35,6 +35,9 @@ _OFFERED = {
     "train_step": ("node", "step", "state", "global_model", "label_counts"),
     "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer"),
 }
+_WITHHELD = {
+    "train_step": {"optimizer": "a train_step only returns the loss; name a function that steps under `local_update`"},
+}
 _POSITIONAL = {
     "optimizer": ("params",),
     "train_step": ("model", "batch"),
@@ -71,6 +74,7 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
         list(registry.target_parameters(conf)),
         _OFFERED.get(group, ()),
         only_keywords=group == "loss",
+        _withheld=_WITHHELD.get(group, {}),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from kuiper import registry
@@ -45,12 +45,14 @@ class Call:
         keywords: passed by name.
         offered: passed by name to a function that has a parameter of that name.
         only_keywords: True if the positional arguments are not known, so that only keywords are checked.
+        _withheld: the remedy for each parameter that kuiper passes under another key only.
     """
 
     positional: Sequence[str] = ()
     keywords: Sequence[str] = ()
     offered: Sequence[str] = ()
     only_keywords: bool = False
+    _withheld: Mapping[str, str] = field(default_factory=dict, compare=False)
 
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
@@ -94,10 +96,8 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
     optional |= {one.arg for one, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if value}
     for name in [*by_place[passed:], *(one.arg for one in arguments.kwonlyargs)]:
         if name not in optional and name not in call.keywords and name not in call.offered:
-            return (
-                f"which needs a parameter {name!r} that nothing gives",
-                f"add `{name}: ...` to its yaml, or give it a default in the function",
-            )
+            remedy = f"add `{name}: ...` to its yaml, or give it a default in the function"
+            return f"which needs a parameter {name!r} that nothing gives", call._withheld.get(name, remedy)
     return "", ""
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import namedtuple
 from collections.abc import Mapping
 from typing import Any
@@ -38,9 +37,18 @@ def layout_of(value: Any) -> Any:
     return "" if isinstance(value, str) else None
 
 
-def without_sizes(layout: Any) -> str:
-    """Return a layout as text, with a question mark for each size."""
-    return re.sub(r" \d+", " ?", str(layout))
+def described(layout: Any, sizes: bool = True) -> str:
+    """Return a layout as text such as '(float32 [2, 30], int64 [2])'. Without `sizes`, each size is a question mark."""
+    if isinstance(layout, dict):
+        [(kind, items)] = layout.items()
+        if kind == "dict":
+            return "{" + ", ".join(f"{key}: {described(each, sizes)}" for key, each in items) + "}"
+        parts = [each for each in items[:2] if each is not None] if kind == "whole batch" else items
+        return "(" + ", ".join(described(each, sizes) for each in parts) + ")"
+    if not (isinstance(layout, str) and layout):
+        return type(layout).__name__
+    dtype, *shape = layout.removeprefix("torch.").split()
+    return f"{dtype} [{', '.join(size if sizes else '?' for size in shape)}]"
 
 
 def stand_in(layout: Any) -> Batch:

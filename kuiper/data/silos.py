@@ -17,7 +17,7 @@ import torch
 from torch import Tensor
 
 from kuiper.data.dataset import Dataset
-from kuiper.data.layout import layout_of, stand_in, without_sizes
+from kuiper.data.layout import described, layout_of, stand_in
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.errors import DifferentData, JobFailed, SpecError
 
@@ -178,9 +178,8 @@ def require_unchanged(owner: str, first: Report, now: Report) -> None:
 
 
 def _require_one_layout(named: Mapping[str, Report]) -> None:
-    layouts = {owner: report["layouts"]["2"] for owner, report in named.items()}
-    if any(report["shapes_vary"] for report in named.values()):
-        layouts = {owner: without_sizes(layout) for owner, layout in layouts.items()}
+    sizes = not any(report["shapes_vary"] for report in named.values())
+    layouts = {owner: described(report["layouts"]["2"], sizes) for owner, report in named.items()}
     for owner, layout in layouts.items():
         if layout != layouts["client 0"]:
             raise SpecError(

@@ -107,7 +107,6 @@ def _folder(job: Job) -> Path:
 def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
     folder, config = _folder(job), read_config(job.run_dir)
     config["job"]["spec_folder"] = str(spec_folder)
-    config["conf"]["loader_workers"] = 0  # so that a breakpoint in a Dataset is hit; a pool is left out likewise
     plan = folders.plan_of(str(folder))
     variables = {name: plan["env"][name] for name in AT_IMPORT if name in plan["env"] and name not in os.environ}
     handlers = [bunyan_handler(folder.name, log), *([] if quiet else [_Console(job)])]
@@ -127,6 +126,7 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
             stack.callback(logging.getLogger("kuiper").removeHandler, handler)
         process = _process(config, job.run_dir)
         process.recorder.log.handlers = handlers
+        process.builder.conf["loader_workers"] = 0  # so that a breakpoint in a Dataset is hit
         with process.recorder:
             process.run()
 

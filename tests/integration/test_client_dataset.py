@@ -226,7 +226,7 @@ def test_a_missing_file_fails_the_job_and_names_the_client(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(("fault", "message"), [
-    ("width", "torch.float32 2 5.* at client 0, and .*torch.float32 2 6.* at client 2"),
+    ("width", r"\(float32 \[2, 5\], int64 \[2\]\) at client 0, and \(float32 \[2, 6\], .* at client 2"),
     ("names", "class 1 is 'bee' at client 0, and 'cat' at client 2"),
     ("missing", "loading client 2 raised FileNotFoundError"),
     ("stream", "client 2: the train set is a Stream, not a map-style"),

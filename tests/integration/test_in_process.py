@@ -9,6 +9,7 @@ import io
 import json
 import logging
 import os
+import pickle
 import pstats
 import random
 import signal
@@ -117,6 +118,18 @@ def test_quitting_at_a_breakpoint_stops_the_run_and_resume_finishes_it(command: 
     assert '"event": "resumed"' in (resumed.folder / "ps/metrics.jsonl").read_text()
     [whole] = kuiper.simulate("conf.yml", in_process=True)
     assert resumed.loss == pytest.approx(whole.loss, rel=1e-6) and len(whole.loss) == 4
+
+
+def test_a_breakpoint_in_a_submitted_job_points_to_run(command: Any, monkeypatch: Any) -> None:
+    monkeypatch.setenv("ACTION", "breakpoint")
+    said = command("submit conf.yml --simulate --follow", 100) + command.stderr
+    assert "remove the `breakpoint()`, or debug with `kuiper run SPEC`" in said
+
+
+def test_a_run_records_the_settings_of_its_spec(command: Any) -> None:
+    command("run conf.yml -o loader_workers=2")
+    [loaded] = kuiper.load("job")
+    assert pickle.loads(next(loaded.folder.rglob("training_perf")).read_bytes())["config"]["loader_workers"] == 2
 
 
 def test_stop_ends_a_run_that_waits_at_a_prompt(command: Any) -> None:

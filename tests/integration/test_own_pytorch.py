@@ -70,6 +70,11 @@ def test_a_run_does_not_resume_with_other_frozen_weights(tmp_path):
         simulate(path, tmp_path / "run", resume=True)
 
 
+def test_check_names_a_metric_that_raises(tmp_path):
+    done = manager("check", str(spec(tmp_path, 1, metrics={"mine": {"_target_": "torch.nn.functional.mse_loss"}})), "--build")
+    assert done.returncode and "job_conf.metrics" in done.stdout + done.stderr and "Traceback" not in done.stderr
+
+
 def test_check_shows_the_kind_of_each_tensor(tmp_path):
     done = manager("check", str(spec(tmp_path, 1, **COMMON)), "--build")
     lines = {line.split()[0]: line for line in done.stdout.splitlines()}

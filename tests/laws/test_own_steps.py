@@ -113,7 +113,7 @@ def test_a_train_step_supports_what_local_update_cannot(conf, tmp_path):
     (STEP | {"loss": "nll"}, "train_step computes the loss itself"),
     (STEP | {"engine": "batched"}, "one node at a time"),
     (STEP | {"pool": 2}, "runs in one process"),
-    ({"train_step": own("update")}, "needs a parameter 'optimizer'"),
+    ({"train_step": own("update")}, "(?s)needs a parameter 'optimizer'.*under `local_update`"),
     ({"train_step": "lighting"}, "lightning"),
     (job("fedavg") | {"local_update": {"epochs": 2}}, "names no _target_"),
 ])

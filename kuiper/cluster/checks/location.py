@@ -13,7 +13,7 @@ def location_of(spec: Spec, config: Mapping[str, Any], key: str) -> str:
     """Return the line of "seed", "model" or "model.name" in the spec."""
     group, _, parameter = key.partition(".")
     conf = config["conf"][group]
-    name = conf["_name_"] if isinstance(conf, Mapping) else ""
+    name = conf.get("_name_", "") if isinstance(conf, Mapping) else ""
     paths = [("job_conf", key), ("job_conf", group, name, parameter), ("job_conf", group, parameter)]
     known = [path for path in paths if path in spec.document.locations]
     return spec.location(*known[0]) if known else spec.location("job_conf", group)

@@ -49,7 +49,7 @@ def unknown_metric(conf: Mapping[str, Any], name: str) -> str:
     is_open = conf.get("evaluate") or conf.get("train_step") or not conf["task"]["_target_"].startswith("kuiper.")
     if is_open or name in BUILT_IN or any(is_from(name, entry) for entry in entries):
         return ""
-    return "write top_1" if name in ("accuracy", "acc") else nearest(name, [*entries, *BUILT_IN])
+    return "write top_1" if name in ("accuracy", "acc") else nearest(name, list(dict.fromkeys([*entries, *BUILT_IN])))
 
 
 def entries(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
