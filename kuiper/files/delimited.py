@@ -6,6 +6,7 @@ import io
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from importlib.util import find_spec
 from itertools import chain, islice
 from pathlib import Path
 from typing import TextIO
@@ -54,7 +55,7 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         # A file that is a single batch is read row by row, so that a row of totals can be checked.
         block, more = "".join(islice(stream, size)), stream.read(_BLOCK)
         is_large, block = len(more) == _BLOCK, block + more + stream.readline()
-        while is_large and block:
+        while is_large and block and find_spec("pandas"):  # Hosts need not have pandas.
             from kuiper.files.clean_csv import parse_block
 
             if not (parsed := parse_block(block, dialect, origin, first, positions, columns.numeric)):

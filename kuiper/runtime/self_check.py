@@ -74,10 +74,12 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
     Raises:
         SpecError: the job would not train as a plain loop does.
     """
-    batches, conf = builder._batches(adversary, device, data or builder.dataset()), builder.conf
-    targets = [target for key in _OBJECTS for target in mentioned(conf.get(key))]
+    targets = [target for key in _OBJECTS for target in mentioned(builder.conf.get(key))]
     has_own_objects = builder._own or not all(each.startswith("kuiper.") for each in targets)
-    if conf.get("self_check") and has_own_objects and len(batches._hosted):
+    if not (builder.conf.get("self_check") and has_own_objects):
+        return builder.learner(adversary, device, data)
+    batches = builder._batches(adversary, device, data or builder.dataset())
+    if len(batches._hosted):
         builder._shortcuts = _once_per_study(builder, batches)
     return builder._learner(batches, device)
 

@@ -33,6 +33,8 @@ def test_a_users_copy_of_released_group_files_trains_alike(version: str, name: s
         (folder := home / "specs" / "groups" / group).mkdir()
         shutil.copy(home / "checkout/kuiper/config/groups" / group / f"{chosen}.yaml", folder / "mine.yaml")
         spec["job_conf"][group] = {"mine": parameters}
+    if spec["job_conf"].get("partition") == "dirichlet":
+        spec["job_conf"]["partition"] = {"dirichlet": {"rounding": "up"}}  # Up to 0.3.0, this biased rounding was the default.
     path.write_text(yaml.safe_dump(spec))
     [config] = kuiper.check(path, simulate=True)
     (home / "run" / "ps").mkdir(parents=True)

@@ -30,6 +30,7 @@ JOBS: dict[str, tuple[dict[str, Any], str, float, str, str]] = {
         "perplexity", 7.5, "Test perplexity", "nlp"),
     "regression": ({"dataset": "synthetic_regression", "optimizer": {"sgd": {"lr": 0.1}}}, "rmse", 0.2, "Test RMSE", "nlp"),
     "tagging": ({"dataset": "synthetic_tags", "optimizer": {"sgd": {"lr": 5.0}}}, "top_1", 80, "Test accuracy", "cv"),
+    "binary": ({"dataset": {"synthetic": {"classes": 2}}, "task": "binary", **LINEAR}, "top_1", 95, "Test accuracy", "speech"),
     "custom": ({"dataset": "synthetic_regression", "task": "custom", "loss": {"_target_": "torch.nn.HuberLoss"}, **LINEAR}, "loss", 0.1, "Test loss", "nlp"),
     "segmentation": (
         {"dataset": {"_target_": "plain_pytorch.data", "kind": "masks"}, "task": "segmentation",

@@ -76,7 +76,7 @@ def block(recorder: Recorder, learner: object = None) -> Block:
 def test_a_peer_without_a_gradient_stays_where_it_is(tmp_path: Path) -> None:
     """Node 0 steps by 2 + 1 + 0.5 * 4, node 1 keeps its model and its momentum."""
     rows = torch.tensor([[2.0], [NAN], [0.0]])
-    learner = SimpleNamespace(gradients=lambda x, nodes, batch: (rows, np.zeros(3)), batch_size=1)
+    learner = SimpleNamespace(gradients=lambda x, nodes, batch: (rows, np.zeros(3)), batch_size=1, _updates_only=False)
     with Recorder(tmp_path, "ps") as recorder:
         peers = block(recorder, learner)
         moved = peers.descended(torch.tensor([[1.0], [7.0], [0.0]]))

@@ -55,7 +55,8 @@ class Toy:
     size = parameters = 2
     batch_size = 1
     chunk_size = 100
-    model = SimpleNamespace(task=Classification(), statistics=())
+    model = SimpleNamespace(task=Classification(), statistics=(), _own=None)
+    _updates_only = False
 
     def __init__(self, rows: Tensor) -> None:
         self.rows = rows

@@ -41,15 +41,14 @@ class Simulation:
         (folder / "ps").mkdir(parents=True, exist_ok=resume)
         (folder / "config.yaml").write_text(dump(config))
         process = Process(config, folder, 0, resume=resume)
-        self.folder, self.evaluated, build = folder, [], process.builder.learner
+        self.folder, self.evaluated, build = folder, [], process.builder.job
 
-        def watched(*arguments: Any, **options: Any) -> Any:
-            self.learner = build(*arguments, **options)
-            evaluate = self.learner.evaluate
+        def watched(adversary: Any, learner: Any, *others: Any) -> Any:
+            self.learner, evaluate = learner, learner.evaluate
             self.learner.evaluate = lambda theta: self.evaluated.append(theta.double().numpy()) or evaluate(theta)
-            return self.learner
+            return build(adversary, learner, *others)
 
-        process.builder.learner = watched
+        process.builder.job = watched
         with process.recorder:
             process.run()
         self.ms_per_sample = process.builder.clock().profiles.ms_per_sample

@@ -119,7 +119,7 @@ def test_the_table_of_libraries_has_all_that_the_data_plane_imports() -> None:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 names = [node.module or ""] if isinstance(node, ast.ImportFrom) else [one.name for one in node.names]
                 imported |= {one.partition(".")[0] for one in names}
-    by_choice = {"wandb", "tensorboard", "pyarrow", "transformers", "peft", "timm", "datasets", "dp_accounting"}
+    by_choice = {"wandb", "tensorboard", "pyarrow", "transformers", "peft", "timm", "datasets", "dp_accounting", "pandas"}
     assert imported - sys.stdlib_module_names - by_choice - {"kuiper"} <= LIBRARIES.keys()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from kuiper.data.table.files import table
 from kuiper.data.tokens import split
 from kuiper.errors import SpecError
 from kuiper.files import clean_csv, delimited
-from kuiper.files.table import read_table
+from kuiper.files.table import Columns, read_batches, read_table
 from tests.pretrained.frames import WRITERS, assert_matches, random_frames
 from tests.pretrained.jobs import builder
 
@@ -166,3 +167,12 @@ def test_the_fast_path_agrees_with_reading_row_by_row(tmp_path, monkeypatch, odd
     monkeypatch.setattr(delimited, "_BLOCK", 600)
     monkeypatch.setattr(delimited, "MAX_BATCH_CELLS", 40)
     assert outcome() == expected and parsed[0]
+
+
+def test_a_large_file_is_read_on_a_host_without_pandas(tmp_path, monkeypatch):
+    (path := tmp_path / "large.csv").write_text("a,b\n" + "".join(f"{row},{row / 2}\n" for row in range(2000)))
+    monkeypatch.setattr(delimited, "_BLOCK", 600)
+    monkeypatch.setitem(sys.modules, "pandas", None)
+    monkeypatch.setitem(sys.modules, "kuiper.files.clean_csv", None)
+    batches = read_batches(path, Columns(["a", "b"], numeric=["a", "b"]), 100)
+    assert [value for batch in batches for value in batch.numbers("b")] == [row / 2 for row in range(2000)]

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 LIGHTNING_OPTIMIZER = "kuiper.tasks.ready_steps.lightning_optimizer"
+_FEDDYN = "kuiper.algorithms.federated.FedDyn"
 _KEYS = ("train_step", "local_update")
 _USE_A_STEP = "write the method as a `train_step`"
 
@@ -77,7 +78,7 @@ def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _needing_optimizer(conf: Mapping[str, Any]) -> Iterator[str]:
     algorithm = conf["algorithm"]
-    if algorithm.get("proximal_mu") or algorithm["_name_"] == "feddyn":
+    if algorithm.get("proximal_mu") or algorithm["_target_"] == _FEDDYN:
         yield f"the terms of {algorithm['_name_']}"
     if not is_constant(conf["schedule"]):
         yield "schedule"
