@@ -28,7 +28,7 @@ from kuiper.memory.buffers import empty_like
 from kuiper.memory.pieces import Sink, into, is_large
 from kuiper.optim import SplitOptimizer
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise, step_in_place
-from kuiper.optim.layout import to_flat
+from kuiper.optim.layout import _copy_to_flat, to_flat
 from kuiper.tasks.chain import has_gradient_hook
 from kuiper.tasks.task import Gradients
 
@@ -156,7 +156,11 @@ def _first_pass(batches: Batches, nodes: np.ndarray, numbers: range) -> np.ndarr
 
 def _join(gradients: Gradients, row: torch.Tensor) -> None:
     """Write the gradients of all parts to row (d,)."""
-    torch.cat([to_flat(gradient, 0) for gradient in gradients], out=row)
+    if not is_large(len(row)):
+        torch.cat([to_flat(gradient, 0) for gradient in gradients], out=row)
+        return
+    for gradient, part in zip(gradients, row.split([each.numel() for each in gradients]), strict=True):
+        _copy_to_flat(gradient, part)
 
 
 def _numbers(losses: list[torch.Tensor]) -> np.ndarray:

@@ -27,6 +27,11 @@ def to_flat(parameter: Tensor, lead: int) -> Tensor:
     return (parameter.movedim(lead + 1, -1) if parameter.dim() == lead + 4 else parameter).flatten(lead)
 
 
+def _copy_to_flat(tensor: Tensor, part: Tensor) -> None:
+    """Write a tensor to its part (numel,) of a flat vector. Unlike `to_flat`, this makes no temporary copy."""
+    _from_flat(part, tensor.shape).copy_(tensor)
+
+
 def _from_flat(part: Tensor, shape: torch.Size) -> Tensor:
     lead = part.shape[:-1]
     if len(shape) != 4:
