@@ -17,9 +17,9 @@ from tests.cluster import namespaces, slurm_lab
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm, Ssh
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration import fork_server, jobs
-from tests.integration.jobs import manager
-from tests.integration.test_faults import wait_for
+from tests.support import fork_server, jobs
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
 
 HOSTS = 4
 SAID = 30

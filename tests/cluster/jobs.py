@@ -13,9 +13,9 @@ from kuiper.cluster.remote import marker
 from kuiper.record.metrics import read_metrics
 from tests.cluster.lab import Lab
 from tests.cluster.sshd import LabHost
-from tests.integration import fork_server
-from tests.integration.jobs import manager, only, own_choice
-from tests.integration.test_faults import wait_for
+from tests.support import fork_server
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, only, own_choice
 
 PACED = """
 import time

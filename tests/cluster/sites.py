@@ -15,8 +15,8 @@ from kuiper.record.metrics import read_metrics
 from tests.cluster import jobs
 from tests.cluster.lab import Lab
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration.jobs import write_spec
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import write_spec
 
 
 class Site:

@@ -21,7 +21,7 @@ from kuiper.cluster.doctor import HERE
 from kuiper.cluster.remote import marker
 from tests.cluster.jobs import few, idle
 from tests.cluster.lab import Lab, LabHost
-from tests.integration.jobs import manager, only
+from tests.support.jobs import manager, only
 
 pytestmark = pytest.mark.cluster
 CONF = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "num_workers": 4, "steps": 1_000_000}

@@ -18,8 +18,8 @@ from kuiper.record.perf import load_perf, scores_by_name
 from tests.cluster.conftest import share_kernels
 from tests.cluster.jobs import cmdline
 from tests.cluster.lab import SSHD, Lab
-from tests.integration.jobs import PYTHON, manager, only
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import PYTHON, manager, only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(SSHD is None, reason="needs sshd")]
 SETTINGS = pip_settings()

@@ -16,7 +16,7 @@ import yaml
 
 from tests.cluster.jobs import SHORT, few, submit
 from tests.cluster.lab import Lab
-from tests.integration.jobs import manager, wait_over
+from tests.support.jobs import manager, wait_over
 
 pytestmark = pytest.mark.cluster
 HOSTS = 2

@@ -11,8 +11,8 @@ import pytest
 from kuiper.cluster.remote.log import rotate
 from tests.cluster.jobs import LONG, begin, few, idle, nothing_left, spec, status, submit, there
 from tests.cluster.lab import Lab
-from tests.integration.jobs import manager
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
 
 pytestmark = pytest.mark.cluster
 

@@ -10,7 +10,6 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path, PurePath
 
 import paramiko
@@ -27,20 +26,14 @@ from kuiper.cluster.runs.paths import known_hosts
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, Unreachable
-from kuiper.spec.address import Address
 from tests.cluster.jobs import few
-from tests.cluster.lab import Lab, LabHost, keygen, listed
+from tests.cluster.lab import Lab, keygen, listed
 from tests.cluster.sshd import signalled
-from tests.integration.jobs import manager
-from tests.integration.test_faults import wait_for
+from tests.support.addresses import HOSTILE, address
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
 
 pytestmark = pytest.mark.cluster
-HOSTILE = ["a b", "'", '"', "; touch hacked", "$(touch hacked)", "`touch hacked`", "line\nline", "*", "~", "\\", "-n",
-           "ü", "", "!x", "#", "&", "| cat", "> hacked", "%s", "{a,b}"]
-
-
-def address(lab: Lab, host: LabHost, **other: str) -> Address:
-    return replace(Address(host.address, sys.executable, host.home, lab.user, host.port, str(lab.key)), **other)
 
 
 @pytest.fixture(params=["local", "ssh", "master"])

@@ -11,8 +11,8 @@ import pytest
 from tests.cluster.jobs import LONG, few, spec, status, step, submit, there, trains
 from tests.cluster.lab import Lab
 from tests.cluster.namespaces import NamespaceHost
-from tests.integration.jobs import manager
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "num_workers": 4, "checkpoint_interval": 5, "silence": 5}

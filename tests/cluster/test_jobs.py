@@ -37,11 +37,11 @@ from tests.cluster.jobs import (
     trains,
 )
 from tests.cluster.lab import Lab
-from tests.integration import forked
-from tests.integration.jobs import events, manager, trajectory, wait_over, write_spec
-from tests.integration.test_faults import wait_for
-from tests.integration.test_parity import COMMON, FAMILIES
-from tests.integration.test_virtual import ATTACKED, QUORUMS
+from tests.support import forked
+from tests.support.families import COMMON, FAMILIES
+from tests.support.faults import wait_for
+from tests.support.jobs import events, manager, trajectory, wait_over, write_spec
+from tests.support.virtual import ATTACKED, QUORUMS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 COMPARED = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 5, "batch_size": 2}

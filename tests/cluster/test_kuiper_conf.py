@@ -13,10 +13,10 @@ import yaml
 from kuiper.data.make import make
 from tests.cluster.jobs import few, nothing_left, step
 from tests.cluster.lab import Lab
-from tests.integration import forked
-from tests.integration.jobs import manager, only, trajectory
-from tests.integration.test_faults import wait_for
-from tests.integration.test_virtual import course
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, only, trajectory
+from tests.support.virtual import course
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 JOB_CONF = """

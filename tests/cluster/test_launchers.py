@@ -12,9 +12,9 @@ import pytest
 from kuiper.cluster.remote import marker
 from tests.cluster.jobs import nothing_left, status, submit
 from tests.cluster.sites import Site
-from tests.integration import forked
-from tests.integration.jobs import manager, own_choice, trajectory, wait_over, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, own_choice, trajectory, wait_over, write_spec
 
 MARKS = {"processes": pytest.mark.cluster, "ssh": pytest.mark.cluster, "slurm": pytest.mark.slurm}
 CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "digits", "num_workers": 4,

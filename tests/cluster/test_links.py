@@ -13,9 +13,9 @@ from kuiper.cluster.remote import marker
 from tests.cluster.jobs import LONG, begin, few, held, recorded, spec, status, step, submit, trains
 from tests.cluster.lab import Lab
 from tests.cluster.namespaces import NamespaceHost
-from tests.integration import forked
-from tests.integration.jobs import events, manager, trajectory, wait_over, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import events, manager, trajectory, wait_over, write_spec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 ROBUST = {**LONG, "aggregator": "multi_krum", "num_workers": 8, "num_byzantine": 2, "attack": "alie", "steps": 30,

@@ -17,7 +17,7 @@ from kuiper.cluster.runs.paths import known_hosts
 from kuiper.cluster.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
-from tests.cluster.test_hosts import address
+from tests.support.addresses import address
 
 pytestmark = pytest.mark.cluster
 HOSTS, CONNECTIONS = 8, 6

@@ -12,7 +12,7 @@ import pytest
 from kuiper.cluster.remote import marker
 from tests.cluster.jobs import SHORT, begin, spec, status
 from tests.cluster.lab import Lab
-from tests.integration.jobs import manager, trajectory, wait_over
+from tests.support.jobs import manager, trajectory, wait_over
 
 pytestmark = pytest.mark.cluster
 

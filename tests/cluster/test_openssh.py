@@ -25,9 +25,9 @@ from tests.cluster.jobs import LONG, SHORT, idle, nothing_left, spec, submit
 from tests.cluster.lab import Lab
 from tests.cluster.masters import open_master, ssh
 from tests.cluster.sshd import LabHost, keygen, signalled
-from tests.integration.jobs import follow, manager, only
-from tests.integration.test_faults import wait_for
-from tests.integration.test_other_systems import on_mac
+from tests.support.faults import wait_for
+from tests.support.jobs import follow, manager, only
+from tests.support.macos import on_mac
 
 pytestmark = pytest.mark.cluster
 FDPASS = """

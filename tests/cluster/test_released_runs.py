@@ -13,9 +13,9 @@ import yaml
 
 from tests.cluster.lab import Lab
 from tests.compat import stored
-from tests.compat.test_stored_runs import assert_released_result
-from tests.integration.jobs import manager, wait_over
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, wait_over
+from tests.support.releases import assert_released_result
 
 pytestmark = pytest.mark.cluster
 

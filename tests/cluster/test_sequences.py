@@ -22,7 +22,7 @@ from kuiper.cluster.remote import marker
 from tests.cluster.jobs import LONG, cmdline, few, idle, spec
 from tests.cluster.lab import Lab
 from tests.cluster.sshd import descendants, signalled
-from tests.integration.jobs import ROOT, manager
+from tests.support.jobs import ROOT, manager
 
 pytestmark = pytest.mark.cluster
 SEED, _, SECONDS = os.environ.get("KUIPER_SEQUENCE", "1,30").partition(",")

@@ -25,8 +25,8 @@ from tests.cluster.lab import SSHD, Lab
 from tests.cluster.slurm_lab import SlurmLab
 from tests.cluster.sshd import LabHost, signalled
 from tests.cluster.wheelhouse import TORCH, UV, Index, only_this, publish, publish_libraries, served
-from tests.integration.jobs import PYTHON, ROOT, follow, manager
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import PYTHON, ROOT, follow, manager
 
 pytestmark = pytest.mark.skipif(UV is None or SSHD is None, reason="needs uv and sshd")
 cluster = pytest.mark.cluster

@@ -22,7 +22,7 @@ from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from tests.cluster.lab import Lab, LabHost
 from tests.cluster.sshd import descendants, signalled
-from tests.cluster.test_hosts import HOSTILE
+from tests.support.addresses import HOSTILE
 
 pytestmark = pytest.mark.cluster
 FISH = ".config/fish/config.fish"

@@ -20,9 +20,9 @@ from tests.cluster.jobs import LONG, SHORT, asleep, cmdline, nothing_left, statu
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration import forked
-from tests.integration.jobs import manager, trajectory, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, trajectory, write_spec
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, "silence": 5}

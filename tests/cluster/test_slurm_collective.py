@@ -13,10 +13,10 @@ from tests.cluster.conftest import slurm_lab_or_skip
 from tests.cluster.jobs import SHORT, held, nothing_left, status, submit
 from tests.cluster.sites import Slurm
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration import forked
-from tests.integration.jobs import events, manager, trajectory, write_spec
-from tests.integration.test_faults import wait_for
-from tests.unit.test_trackers import event_files
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import events, manager, trajectory, write_spec
+from tests.support.trackers import event_files
 
 pytestmark = pytest.mark.slurm
 CONF = {**SHORT, "dataset": "iris", "num_workers": 4, "f": 0, "steps": 30, "eval_interval": 5, "checkpoint_interval": 10,

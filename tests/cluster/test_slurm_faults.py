@@ -15,8 +15,8 @@ from kuiper.cluster.runs import ledger
 from tests.cluster.jobs import LONG, nothing_left, status, submit
 from tests.cluster.sites import Slurm
 from tests.cluster.slurm_lab import SECONDS, SlurmLab
-from tests.integration.jobs import manager
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10}

@@ -25,8 +25,8 @@ from kuiper.cluster.runs.states import State
 from tests.cluster.jobs import cmdline, status
 from tests.cluster.sites import Slurm
 from tests.cluster.slurm_lab import SlurmLab
-from tests.integration import fork_server, forked
-from tests.integration.jobs import ROOT, manager, only, own_choice, trajectory, write_spec
+from tests.support import fork_server, forked
+from tests.support.jobs import ROOT, manager, only, own_choice, trajectory, write_spec
 
 pytestmark = pytest.mark.slow
 FIRST, LAST = map(int, os.environ.get("KUIPER_SEQUENCES", "1-8").split("-"))

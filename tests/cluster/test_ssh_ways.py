@@ -25,7 +25,7 @@ from kuiper.spec.address import Address
 from tests.cluster.jobs import LONG, SHORT, few, idle, spec, submit
 from tests.cluster.lab import Lab, keygen
 from tests.cluster.sshd import LabHost
-from tests.integration.jobs import follow, manager
+from tests.support.jobs import follow, manager
 
 pytestmark = [pytest.mark.cluster,
               pytest.mark.skipif(shutil.which("ssh") is None, reason="there is no ssh: install openssh-client")]

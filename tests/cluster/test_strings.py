@@ -14,7 +14,7 @@ import yaml
 from tests.cluster.jobs import LONG, SHORT, few, idle, submit, there
 from tests.cluster.jobs import spec as lab_spec
 from tests.cluster.lab import Lab
-from tests.integration.jobs import events, manager, wait_over
+from tests.support.jobs import events, manager, wait_over
 
 pytestmark = pytest.mark.cluster
 NASTY = "it's; touch hacked $(touch hacked) `touch hacked` \"x\" & | > hacked #ü\\"

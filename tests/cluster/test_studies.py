@@ -10,11 +10,11 @@ import pytest
 from kuiper.spec.address import Address
 from tests.cluster.jobs import few, spec, submit, there
 from tests.cluster.lab import Lab
-from tests.integration import forked
-from tests.integration.jobs import manager, trajectory, wait_over, write_spec
-from tests.integration.test_balance import prepared, share_out
-from tests.integration.test_changed_inputs import CONF, needs, write_data
-from tests.integration.test_parity import COMMON, FAMILIES
+from tests.support import forked
+from tests.support.balance import prepared, share_out
+from tests.support.families import COMMON, FAMILIES
+from tests.support.inputs import CONF, needs, write_data
+from tests.support.jobs import manager, trajectory, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 

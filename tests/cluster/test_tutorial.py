@@ -11,8 +11,8 @@ import yaml
 
 from kuiper.record import load_perf
 from tests.cluster.lab import Lab
-from tests.integration.jobs import manager
-from tests.integration.test_readme import SPEC_NAME, split_at_hosts
+from tests.support.jobs import manager
+from tests.support.pages import SPEC_NAME, split_at_hosts
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 

@@ -18,8 +18,8 @@ import pytest
 from kuiper.cluster.remote import processes
 from tests.cluster.jobs import LONG, SHORT, asleep, few, idle, nothing_left, spec, status, submit, there
 from tests.cluster.lab import Lab
-from tests.integration.jobs import ROOT, manager, trajectory, wait_over
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import ROOT, manager, trajectory, wait_over
 
 pytestmark = pytest.mark.cluster
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.cluster.jobs import SHORT, few, spec, status
 from tests.cluster.lab import Lab
-from tests.integration.jobs import manager
+from tests.support.jobs import manager
 from tests.wandb_server import KEY, WandbServer, serve  # noqa: F401 - the fixture `server`
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]

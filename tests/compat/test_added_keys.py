@@ -23,7 +23,7 @@ from kuiper.config.load import load
 from kuiper.record import load_perf
 from kuiper.runtime.process import Process
 from kuiper.spec import schema
-from tests.compat.test_surface import released
+from tests.support.releases import released
 
 VALUES = {name.removeprefix("key values.") for name in released("0.3.0", "key") if name.startswith("key values.")}
 ADDED = sorted(schema.VALUES.keys() - VALUES)

@@ -16,7 +16,7 @@ from kuiper.algorithms.federated import summable
 from kuiper.record.metrics import read_metrics
 from kuiper.selection import Random
 from tests.compat.stored import RELEASES
-from tests.laws.test_algorithms import LR, Stage
+from tests.support.stage import LR, Stage
 
 
 class Median(FedProx):

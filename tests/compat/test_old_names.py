@@ -13,7 +13,7 @@ import kuiper
 from kuiper.runtime.process import Process
 from tests.compat import program_0_1
 from tests.compat.stored import RELEASES
-from tests.compat.test_stored_runs import SIMULATED, assert_released_result
+from tests.support.releases import SIMULATED, assert_released_result
 
 pytestmark = pytest.mark.parametrize("version", ["0.1.0"])
 

@@ -12,22 +12,13 @@ import torch
 import kuiper
 from kuiper.compat.configs import upgraded_config
 from kuiper.data.synthetic import synthetic
-from kuiper.record import load_perf
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
 from tests.compat.make_runs import SINCE
 from tests.compat.stored import QUERIES, VERSIONS, expected, key_paths
+from tests.support.releases import SIMULATED, assert_released_result
 
 each_release = pytest.mark.parametrize("version", VERSIONS)
-SIMULATED = ["byzantine", "synchronous", "federated"]
-
-
-def assert_released_result(version: str, run_dir: Path) -> None:
-    """Compare with a tolerance, as the fixtures may come from another kind of processor."""
-    perf = load_perf(run_dir / "ps" / "training_perf")
-    released = expected(version)["evaluations"][perf["job_name"]]
-    for key in ("round", "loss", "top_1: "):
-        assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
 
 
 def lost_keys(version: str, name: str, answer: Any) -> set[str]:

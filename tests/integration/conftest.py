@@ -13,8 +13,9 @@ import pytest
 
 from kuiper.cluster.remote import marker, processes
 from kuiper.link.transport.mesh.peers import Mesh
-from tests.integration import fork_server, jobs
 from tests.integration.meshes import CHANNELS, NAMES, PLACEMENT, RUN, Recorder, write
+from tests.support import fork_server, jobs
+from tests.support.disks import disk  # noqa: F401 - a fixture
 
 ENDING = 30.0
 """Seconds that an agent has for its own end, once it has written exit.json."""

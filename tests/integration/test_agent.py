@@ -10,78 +10,22 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from kuiper.cluster import carried
 from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.remote import files, marker, names, processes, setup
+from tests.support.agents import AGENT, LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until
 
 pytestmark = pytest.mark.cluster
-
-AGENT = [sys.executable, "-I", str(carried.FOLDER)]
-"""The folder remote/, as a program."""
-SLEEP = ["sleep", "600"]
-LONG = f"987.{os.getpid()}"
-"""Seconds that only processes of these tests sleep for."""
-RUN_ID = f"20260101-000000-{os.getpid()}"  # others may run these tests on this machine, too
-
-
-class Case:
-    """One process's folder, as the launcher would make it."""
-
-    def __init__(self, folder: Path, run_id: str = RUN_ID, program: list[str] = AGENT) -> None:
-        self.folder, self.run_id, self.program = folder, run_id, program
-        folder.mkdir(parents=True)
-
-    def start(self, argv: list[str], **plan: Any) -> str:
-        order = {"run_id": self.run_id, "process": self.folder.name, "argv": argv, "grace": 5, **plan}
-        (self.folder / "agent.json").write_text(json.dumps(order))
-        return self.agent("start", str(self.folder)).stdout.strip()
-
-    def agent(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([*self.program, *arguments], capture_output=True, text=True, timeout=60)
-
-    def stop(self, grace: float = 5) -> subprocess.CompletedProcess[str]:
-        return self.agent("stop", self.run_id, str(grace), str(self.folder))
-
-    def look(self) -> dict[str, Any]:
-        report = json.loads(self.agent("look", str(self.folder)).stdout)
-        facts: dict[str, Any] = report["folders"][str(self.folder)]
-        return facts
-
-    def json(self, name: str) -> dict[str, Any]:
-        value = files.read(str(self.folder / name))
-        assert value is not None, f"no {name}"
-        return value
-
-    def ended(self) -> dict[str, Any]:
-        until(lambda: (self.folder / "exit.json").exists() and not processes.alive(self.json("agent.lock")))
-        return self.json("exit.json")
-
-    @property
-    def log(self) -> str:
-        return (self.folder / "log").read_text()
-
-
-def until(true: Callable[[], object], seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not true():
-        assert time.monotonic() < deadline, "waited in vain"
-        time.sleep(0.02)
 
 
 @pytest.fixture
 def case(tmp_path: Path) -> Case:
     return Case(tmp_path / "run $(touch hacked); 'a b'" / "ps")
-
-
-def sh(script: str) -> list[str]:
-    return ["sh", "-c", script]
 
 
 def test_a_run_that_succeeds_outlives_its_starter_and_is_started_once(case: Case) -> None:
@@ -247,14 +191,6 @@ def test_duration(case: Case) -> None:
     ended = case.ended()
     assert (ended["reason"], ended["signal"]) == ("duration", 9)
     assert "0.5 s" in ended["first_error"]
-
-
-def series_of(last: Case, *before: Case | Path) -> dict[str, Any]:
-    """What agent.json says of a run that takes turns with those before it."""
-    runs = [one.folder.parent if isinstance(one, Case) else one for one in (*before, last)]
-    file = last.folder.parent / "series.json"
-    file.write_text(json.dumps({"at_once": 1, "runs": list(map(str, runs))}))
-    return {"file": str(file), "position": len(before)}
 
 
 def behind(case: Case, name: str, *before: Case, **plan: Any) -> Case:
@@ -503,17 +439,3 @@ def test_what_both_supervisors_of_a_trial_leave_is_ended_later(later: list[str])
                 os.kill(pid, number)
     subprocess.run([*AGENT, *later], check=True)
     assert not sleepers()
-
-
-def sleepers() -> list[dict[str, Any]]:
-    """Processes that sleep for LONG."""
-    words = f"sleep\0{LONG}\0".encode()
-    found = (pid for pid in marker.pids() if Path(f"/proc/{pid}/cmdline").exists())
-    return [who for pid in found if _cmdline(pid) == words and (who := processes.identity(pid))]
-
-
-def _cmdline(pid: int) -> bytes:
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return b""

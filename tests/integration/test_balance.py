@@ -6,12 +6,9 @@ Both hosts are this machine, each with a folder of its own; the agents and their
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -21,28 +18,17 @@ from kuiper.cluster.hosts import ssh
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Result
 from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.launch import new_run_ids, start_jobs
-from kuiper.cluster.progress import silent
 from kuiper.cluster.resume import resume
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.staging.prepared_hosts import PreparedHost
-from kuiper.cluster.staging.run_files import process_files, run_files, series_files
-from kuiper.cluster.staging.snapshot import ENTRY
 from kuiper.cluster.stop import stop_all
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
-from kuiper.spec.placement import PlacedProcess
-from tests.integration.test_agent import until as wait_until
+from tests.support.balance import CELLS, prepared, ran, share_out, submitted, until
 
 pytestmark = pytest.mark.cluster
-
-WORK = 'echo "$1" >> "$0"; while test -e "${1%/runs/*}/shut"; do sleep 0.02; done'
-"""Says which run directory it was started for, and ends where there is no file `shut`."""
-CELLS = 6
-until = partial(wait_until, seconds=300)
 
 
 class Reachable(LocalHost):
@@ -68,73 +54,8 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str,
     connect.cache_clear()
 
 
-def prepared(folder: Path, slow: Address, quick: Address) -> dict[str, PreparedHost]:
-    """Two hosts that have the code of a study; the first job of the slow one does not end."""
-    for address in (slow, quick):
-        entry = Path(address.base, "code", "abc", ENTRY)
-        entry.parent.mkdir(parents=True)
-        entry.touch()
-    Path(slow.base, "shut").touch()
-    return {address.host: PreparedHost.at(address, "abc", str(folder / "logs")) for address in (slow, quick)}
-
-
-def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
-    """A study whose cells are dealt to two hosts in turn, and run there one at a time."""
-    each = list(hosts.values())
-    jobs: list[Job] = []
-    for number, run_id in enumerate(new_run_ids(CELLS)):
-        host = each[number % 2]
-        run_dir = folder / "logs" / "study" / f"seed={number}" / run_id
-        jobs.append(Job(
-            run_dir, f"study/seed={number}", run_dir.name, "simulate", time.time(), 1.0,
-            [PlacedProcess("ps", host.address.host)], [HostRun(host.address, host.run_dir(run_dir))], "study", number, at_once=1,
-        ))  # fmt: skip
-    configs: list[dict[str, Any]] = [
-        {"job": {"mode": "simulate", "allow": []}, "conf": {"ports": None}, "processes": [job.processes[0].record()]} for job in jobs
-    ]
-    series = {job.processes[0].host: f"{job.host_runs[0].run_dir}/series.json" for job in reversed(jobs)}
-
-    def files() -> list[Any]:
-        made = series_files(jobs, series)
-        for job, config in zip(jobs, configs, strict=True):
-            [process], run_dir = job.processes, job.host_runs[0].run_dir
-            code = str(hosts[process.host].code)
-            order = {
-                "run_id": job.run_id, "process": "ps", "argv": ["sh", "-c", WORK, str(folder / "ran"), run_dir],
-                "env": {"PYTHONPATH": code}, "cwd": code, "choose_python": False, "secrets": ["TOKEN"], "grace": 1,
-                "duration": None, "series": {"file": series[process.host], "position": job.position},
-            }  # fmt: skip
-            made += run_files(job, {}, config, {"digest": "abc", "files": {}}, hosts)
-            made += process_files(job, config, {"ps": order}, {"TOKEN": "secret"})
-        return made
-
-    start_jobs(jobs, configs, files, silent)
-    return ledger.find("study")
-
-
-def ran(folder: Path, hosts: dict[str, PreparedHost]) -> list[int]:
-    """How many cells each host has begun; none was begun twice."""
-    lines = (folder / "ran").read_text().splitlines() if (folder / "ran").exists() else []
-    runs = [Path(line) for line in lines]
-    assert len({run.name for run in runs}) == len(runs)
-    return [sum(run.is_relative_to(host.address.base) for run in runs) for host in hosts.values()]
-
-
 def test_a_quick_host_takes_what_waits_at_a_slow_one(tmp_path: Path, hosts: dict[str, PreparedHost]) -> None:
     share_out(tmp_path, hosts)
-
-
-def share_out(folder: Path, hosts: dict[str, PreparedHost]) -> None:
-    """Follow a study until the slow host has the one cell that it has begun, and then to its end."""
-    slow, quick = hosts
-    jobs, balancer = submitted(folder, hosts), Balancer()
-    other = ledger.find("study")  # of a follower that knows of no move
-    until(lambda: [status.state for status in balancer.observe(jobs)].count(State.SUCCEEDED) == CELLS - 1)
-    assert ran(folder, hosts) == [1, CELLS - 1]
-    Path(hosts[slow].address.base, "shut").unlink()
-    until(lambda: all(status.state is State.SUCCEEDED for status in watch.observe(other)))
-    assert [job.processes[0].host for job in other].count(quick) == CELLS - 1
-    assert not [path for host in hosts.values() for path in Path(host.address.base).rglob("secrets.json")]
 
 
 def dies(jobs: list[Job], step: str) -> None:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration import forked
-from tests.integration.jobs import events, own_choice, write_spec
+from tests.support import forked
+from tests.support.jobs import events, own_choice, write_spec
 
 pytestmark = pytest.mark.cluster
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kuiper.privacy.accountant import epsilon_of
-from tests.integration.jobs import events, gate_at, manager, wait_over, write_spec
-from tests.integration.test_faults import at_step, kill, start, wait_for
+from tests.support.faults import at_step, kill, start, wait_for
+from tests.support.jobs import events, gate_at, manager, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,6 @@ import os
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
 
 import kuiper
@@ -14,21 +13,9 @@ from kuiper.cluster.remote import inputs
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.record.inputs import MIXED, recording_inputs
-from tests.integration.jobs import write_spec
-from tests.integration.test_seeds import says
-
-CONF = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 20,
-        "optimizer": {"sgd": {"lr": 1.0}}}
-
-
-def write_data(path: Path, accuracy: int) -> None:
-    """Write two separable classes. For an accuracy of 0, the test labels are swapped."""
-    y = np.arange(40) % 2
-    np.savez(path, x_train=np.eye(2)[y], y_train=y, x_test=np.eye(2)[y], y_test=y if accuracy else 1 - y)
-
-
-def needs(spec: Path, *options: str) -> list[tuple[str, str]]:
-    return [(job["need"], job["because"]) for job in says("plan", str(spec), *options)]
+from tests.support.inputs import CONF, needs, write_data
+from tests.support.jobs import write_spec
+from tests.support.series import says
 
 
 def test_a_study_never_mixes_runs_on_old_and_new_data(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.runs import identity
-from tests.integration import jobs
-from tests.integration.jobs import PACED, own_choice, share_code
+from tests.support import jobs
+from tests.support.jobs import PACED, own_choice, share_code
 
 MANAGER = [sys.executable, str(Path(__file__).resolve().parents[2] / "manager.py")]
 SPEC = """

@@ -23,9 +23,9 @@ from kuiper.errors import DifferentData, SpecError
 from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
 from tests.integration import hospitals
-from tests.integration.jobs import events, follow, manager, only, trajectory, wait_over, write_spec
-from tests.integration.test_faults import at_step, kill, wait_for
-from tests.integration.test_resume import Killed, simulate
+from tests.support.faults import at_step, kill, wait_for
+from tests.support.jobs import events, follow, manager, only, trajectory, wait_over, write_spec
+from tests.support.resuming import Killed, simulate
 
 
 def own(name: str, **arguments: Any) -> dict[str, Any]:

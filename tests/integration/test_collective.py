@@ -9,18 +9,10 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.remote import marker
-from tests.integration import forked
-from tests.integration.jobs import events, trajectory, write_spec
-from tests.integration.test_faults import LONG, await_failure, kill, start, status, wait_for
-
-COMMON = {"dataset": "digits", "model": {"mlp": {"hidden": [32], "dropout": 0.2}}, "batch_size": 16,
-          "steps": 8, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}, "engine": "sequential",
-          "eval_interval": 4}
-ROBUST = {**COMMON, "algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "num_workers": 5,
-          "num_byzantine": 1, "aggregator": "multi_krum", "attack": {"ipm": {"eps": 2.0}},
-          "row_dtype": "bfloat16"}
-ALL_REDUCE = {**COMMON, "algorithm": "all_reduce", "num_workers": 3, "num_byzantine": 1,
-              "attack": "sign_flip"}
+from tests.support import forked
+from tests.support.collective import ALL_REDUCE, COMMON, ROBUST
+from tests.support.faults import LONG, await_failure, kill, start, status, wait_for
+from tests.support.jobs import events, trajectory, write_spec
 
 
 def both(folder: Path, conf: dict[str, Any]) -> list[Path]:

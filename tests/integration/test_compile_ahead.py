@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.jobs import ROOT
+from tests.support.jobs import ROOT
 
 
 @pytest.mark.slow

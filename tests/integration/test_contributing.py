@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.copies import copy_repository
-from tests.integration.jobs import ROOT, write_spec
+from tests.support.copies import copy_repository
+from tests.support.jobs import ROOT, write_spec
 
 PAGE = (ROOT / "CONTRIBUTING.md").read_text()
 STEP = re.compile(r"^\d\. (?P<words>.*?)(?:\n\n(?P<block> +```\w+\n.*?^ +```)|\n$|\Z)", re.M | re.S)

@@ -13,10 +13,10 @@ import pytest
 
 from tests.cluster.jobs import SHORT, held
 from tests.cluster.sites import Site
-from tests.integration import fork_server, forked
-from tests.integration.jobs import PYTHON, events, manager, only, trajectory, write_spec
-from tests.integration.test_faults import kill, wait_for
-from tests.unit.test_trackers import CONFIG, event_files, losses, record, records
+from tests.support import fork_server, forked
+from tests.support.faults import kill, wait_for
+from tests.support.jobs import PYTHON, events, manager, only, trajectory, write_spec
+from tests.support.trackers import CONFIG, event_files, losses, record, records
 from tests.wandb_server import KEY, WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
 pytestmark = pytest.mark.cluster

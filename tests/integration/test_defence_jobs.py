@@ -22,10 +22,10 @@ from kuiper.link import Gathered
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
-from tests.integration.jobs import write_spec
-from tests.integration.test_resume import simulate
 from tests.reference import defences
 from tests.reference.simulation import BASE, N, Simulation, lr
+from tests.support.jobs import write_spec
+from tests.support.resuming import simulate
 
 ROOT_SAMPLES, LOCAL_STEPS, MU, BETA = 30, 2, 0.5, 0.6
 SPECS = {

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import kuiper
-from tests.integration.jobs import events, follow, gate_at, manager, only, own_choice, trajectory, wait_over, write_spec
-from tests.integration.test_faults import at_step, kill, status, wait_for
+from tests.support.faults import at_step, kill, status, wait_for
+from tests.support.jobs import events, follow, gate_at, manager, only, own_choice, trajectory, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 

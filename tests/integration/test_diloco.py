@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration import forked
-from tests.integration.jobs import events, follow, own_choice, trajectory, write_spec
-from tests.integration.test_parity import COMMON, NORMALISED
-from tests.integration.test_rollback import FAULTY
+from tests.support import forked
+from tests.support.families import COMMON, FAULTY, NORMALISED
+from tests.support.jobs import events, follow, own_choice, trajectory, write_spec
 
 STREAMING = {**COMMON, "algorithm": {"diloco": {"local_steps": 6, "fragments": 2, "delay": 2, "mixing": 0.5}},
              "steps": 14, "num_workers": 4, "num_byzantine": 1, "aggregator": "median", "clip_grad_norm": 1.0}

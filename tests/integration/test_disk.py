@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
-import os
-import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,8 +15,9 @@ from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf
 from kuiper.record.checkpoint import load
 from kuiper.record.metrics import read_metrics
-from tests.integration.jobs import manager, only, own_choice, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support.disks import PAGE, Disk
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, only, own_choice, write_spec
 
 pytestmark = pytest.mark.cluster
 
@@ -35,39 +33,6 @@ def gated(step, steps):
         time.sleep(0.02)
     return 1.0
 """
-PAGE = 4096
-
-
-class Disk:
-    """A small file system of its own."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.ballast = folder / "ballast"
-        folder.mkdir()
-
-    def mount(self, options: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(self.folder)],
-                              capture_output=True, text=True)
-
-    def fill(self, leaving: int) -> None:
-        with open(self.ballast, "ab", buffering=0) as file, contextlib.suppress(OSError):
-            while self.free > leaving:
-                file.write(b"x" * PAGE)
-
-    @property
-    def free(self) -> int:
-        return os.statvfs(self.folder).f_bavail * PAGE
-
-
-@pytest.fixture
-def disk(tmp_path: Path) -> Iterator[Disk]:
-    disk = Disk(tmp_path / "disk")
-    mounted = disk.mount("size=32m")  # it also holds the copy of the code, with its bytecode
-    if mounted.returncode:
-        pytest.skip(f"needs root, who may mount a tmpfs: {mounted.stderr.strip()}")
-    yield disk
-    subprocess.run(["umount", "--lazy", str(disk.folder)], check=True)
 
 
 def spec_on(disk: Disk, tmp_path: Path, processes: int) -> Path:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.integration.jobs import events, manager, write_spec
+from tests.support.jobs import events, manager, write_spec
 
 CONF = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 2}}, "rounds": 6,
         "num_workers": 4, "model": {"mlp": {"hidden": [16, 16]}}, "dataset": "digits", "optimizer": {"sgd": {"lr": 100.0}},

@@ -14,8 +14,8 @@ from kuiper.cluster.remote import folders, marker, processes, supervise
 from kuiper.cluster.runs import identity
 from kuiper.cluster.runs.ledger import load
 from kuiper.errors import KuiperError
-from tests.integration.jobs import manager, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, write_spec
 
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 1_000_000,
         "eval_interval": 1000, "checkpoint_interval": 1000, "schedule": "paced"}

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +15,11 @@ from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
 from kuiper.runtime.build import Builder
 from tests.emulated_gpu import DeviceError, emulated_gpu
-from tests.integration import forked, test_collective, test_tasks, test_virtual
-from tests.integration.jobs import events, write_spec
-from tests.integration.test_parity import COMMON, FAMILIES, NORMALISED
-from tests.integration.test_resume import simulate
+from tests.support import collective, forked, tasks, virtual
+from tests.support.families import FAMILIES, NORMALISED
+from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, losses, slow_but, spec_of
+from tests.support.resuming import simulate
 
-Conf = dict[str, Any]
-SERVER = {"algorithm": "parameter_server", "num_workers": 3, "steps": 3}
-ATTACKED = {**SERVER, "num_workers": 7, "num_byzantine": 1, "attack": "ipm", "aggregator": "median"}
 GOSSIP = {**ATTACKED, "algorithm": "robust_gossip", "topology": "complete"}
 FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "num_workers": 6, "rounds": 3,
              "clock": "virtual"}
@@ -39,7 +35,7 @@ GROUPS = {
     "federated": (FEDERATED, "compressor optimizer selector server_optimizer local_dp"),
 }
 """A job, and the groups of which it takes each choice in turn."""
-VIRTUAL = {f"virtual-{name}": conf | {"clock": "virtual"} for name, conf in (test_virtual.STARS | test_virtual.QUORUMS).items()}
+VIRTUAL = {f"virtual-{name}": conf | {"clock": "virtual"} for name, conf in (virtual.STARS | virtual.QUORUMS).items()}
 
 
 def jobs() -> Iterator[tuple[str, Conf]]:
@@ -59,7 +55,7 @@ def jobs() -> Iterator[tuple[str, Conf]]:
         yield f"tags-{model}", TAGGED | {"model": model}
         yield f"next-{model}", SERVER | {"model": model, "dataset": {"synthetic_text": {"test_samples": 20}}}
     for engine in ("sequential", "batched"):
-        for task, (conf, *_) in test_tasks.JOBS.items():
+        for task, (conf, *_) in tasks.JOBS.items():
             yield f"{engine}-{task}", {**FEDERATED, "engine": engine, "selector": "oort", "model": "softmax", **conf}
         for buffers in ("reestimate", "aggregate", "local"):
             yield f"{engine}-{buffers}", {**GOSSIP, **NORMALISED, "engine": engine, "buffers": buffers}
@@ -71,8 +67,8 @@ JOBS = dict(jobs())
 QUICK = ["parameter_server_top_k", "relay_sgd", "relay_sgd-alone", "osgp", "ad_psgd", "scaffold", "fedbuff", "learn",
          "batched-augmented"]
 PLACED = FAMILIES | VIRTUAL | {name: conf for name, conf in JOBS.items() if "compressor" in conf} | {
-    "collective-server": test_collective.ROBUST | {"transport": "collective"},
-    "collective-all_reduce": test_collective.ALL_REDUCE | {"transport": "collective"},
+    "collective-server": collective.ROBUST | {"transport": "collective"},
+    "collective-all_reduce": collective.ALL_REDUCE | {"transport": "collective"},
 }
 
 
@@ -88,24 +84,6 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
         "stackoverflow_tags": Dataset(texts, tags, texts, tags, 3, tokens=20),
     }
     monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
-
-
-def slow_but(names: Collection[str], quick: Collection[str]) -> list[Any]:
-    assert set(quick) <= set(names)
-    return [pytest.param(name, marks=() if name in quick else pytest.mark.slow) for name in names]
-
-
-def spec_of(conf: Conf, folder: Path, processes: int = 0) -> Path:
-    """Write the spec of three steps, with a checkpoint after the second."""
-    short = {f"{registry.unit(conf)}s": 3, "checkpoint_interval": 2, "device": "cpu"}
-    servers = [f"localhost:{min(2, conf.get('num_servers', 1))}"]
-    return write_spec(folder, "job", COMMON | conf | short, processes, ps_ip=servers)
-
-
-def losses(run_dir: Path, device: str = "cuda: emulated") -> list[float]:
-    """Return the losses of all steps and evaluations of a run, which must have had this device."""
-    assert json.loads((run_dir / "environment.json").read_text())["device"] == device
-    return [event["loss"] for kind in ("step", "evaluation") for event in events(run_dir, kind)]
 
 
 @pytest.mark.parametrize("job", slow_but(JOBS, QUICK))

@@ -22,7 +22,7 @@ from kuiper.config.load import load
 from kuiper.data.seeding import seed_globals
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
-from tests.integration.jobs import ROOT, events
+from tests.support.jobs import ROOT, events
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted({source.parent.name for source in EXAMPLES.glob("*/*.py")})

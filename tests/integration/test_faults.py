@@ -2,62 +2,18 @@
 
 from __future__ import annotations
 
-import json
-import os
 import re
 import signal
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from kuiper.cluster.remote import marker
-from tests.integration.fork_server import real_pid
-from tests.integration.jobs import events, manager, only, write_spec
+from tests.support.faults import LONG, at_step, await_failure, kill, pid_of, start, status, wait_for
+from tests.support.jobs import events, manager, only, write_spec
 
 pytestmark = pytest.mark.cluster
-
-LONG = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "aggregator": "median",
-        "num_workers": 4, "f": 1, "steps": 100_000, "eval_interval": 1000, "batch_size": 8, "schedule": "paced"}
-
-
-def start(spec: Path) -> dict[str, Any]:
-    """Submit detached, and wait until it trains."""
-    submitted = manager("submit", str(spec), "--json")
-    assert submitted.returncode == 0, submitted.stdout + submitted.stderr
-    job = only(submitted)
-    wait_for(lambda: at_step(job) > 5)
-    return job
-
-
-def at_step(job: dict[str, Any]) -> int:
-    metrics = Path(job["run_dir"]) / "ps" / "metrics.jsonl"
-    return len(events(job["run_dir"], "step")) if metrics.exists() else 0
-
-
-def wait_for(condition: Any, seconds: float = 150) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
-
-
-def kill(job: dict[str, Any], process: str, number: int = signal.SIGKILL) -> None:
-    os.kill(pid_of(job, process), number)
-
-
-def pid_of(job: dict[str, Any], process: str) -> int:
-    """The pid of the process itself, not of what stands for it."""
-    return real_pid(json.loads((Path(job["run_dir"]) / process / "proc.json").read_text())["pid"])
-
-
-def status(job: dict[str, Any]) -> dict[str, Any]:
-    return only(manager("status", job["run_id"], "--json"))
-
-
-def await_failure(job: dict[str, Any]) -> None:
-    assert manager("wait", job["run_id"]).returncode == 100
 
 
 def test_up_to_f_are_survived_and_more_is_a_failure(tmp_path: Path) -> None:
@@ -168,4 +124,3 @@ def test_tolerate_is_stricter_than_the_rule(tmp_path: Path) -> None:
     await_failure(job)
     assert "on_failure tolerates 0" in status(job)["reason"]
     wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
-

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.jobs import manager, write_spec
+from tests.support.jobs import manager, write_spec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("cold")]
 

@@ -22,9 +22,9 @@ from kuiper.learner import FlatModel
 from kuiper.runtime import gpu_start
 from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
-from tests.integration.jobs import events
-from tests.integration.test_emulated_gpu import ATTACKED, SERVER, losses, spec_of
-from tests.integration.test_resume import simulate
+from tests.support.gpu_jobs import ATTACKED, SERVER, losses, spec_of
+from tests.support.jobs import events
+from tests.support.resuming import simulate
 
 
 def start(conf: dict[str, Any], folder: Path, parameters: int = 100) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import torch
 
 from evals.gpu import rows
 from evals.gpu.session import Session
-from tests.integration import fork_server
+from tests.support import fork_server
 
 ROOT = Path(__file__).parents[2]
 

@@ -10,8 +10,8 @@ from kuiper.cluster import launch, watch
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.job import Spec
-from tests.integration import fork_server
-from tests.integration.jobs import events, follow, trajectory, write_spec
+from tests.support import fork_server
+from tests.support.jobs import events, follow, trajectory, write_spec
 
 CONF = {"dataset": "digits", "model": "softmax", "engine": "sequential", "algorithm": "parameter_server",
         "num_workers": 9, "steps": 8, "eval_interval": 2, "batch_size": 8}

@@ -10,7 +10,7 @@ import yaml
 
 from kuiper.data.make import make
 from kuiper.record import load_perf
-from tests.integration.jobs import ROOT, follow, manager, only, write_spec
+from tests.support.jobs import ROOT, follow, manager, only, write_spec
 
 
 def test_a_conf_of_kuipers_runs_as_it_is(tmp_path: Path) -> None:

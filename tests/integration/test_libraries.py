@@ -11,7 +11,7 @@ import pytest
 from PIL import Image
 
 from kuiper.cli.app import VERBS
-from tests.integration.jobs import follow, manager, write_spec
+from tests.support.jobs import follow, manager, write_spec
 
 pytestmark = pytest.mark.slow
 

@@ -38,11 +38,12 @@ from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.roles import OBSERVER, SERVER, WORKER
 from kuiper.runtime.process import Process
 from kuiper.topology import Exchange
-from tests.integration import forked, toy_transport
-from tests.integration.forking import begin
-from tests.integration.jobs import trajectory, write_spec
-from tests.integration.test_parity import COMMON, FAMILIES
+from tests.integration import toy_transport
 from tests.integration.toy_transport import PipeTransport
+from tests.support import forked
+from tests.support.families import COMMON, FAMILIES
+from tests.support.forking import begin
+from tests.support.jobs import trajectory, write_spec
 
 NAMES, WORKERS, SECONDS, TIMEOUT = ["ps", "worker_1", "worker_2"], np.arange(4), np.array([12.0, 3, 9, 6]), 120
 GRADIENT = Channel("gradient", 2, 3, layout=EDGE, columns=("id",), work=1000)

@@ -6,13 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.jobs import ROOT, follow
+from tests.support.jobs import ROOT, follow
 
 
 def study(test):
     """Takes minutes: left out of the default run."""
     return pytest.mark.slow(pytest.mark.timeout(1200)(test))
-
 
 
 @pytest.fixture

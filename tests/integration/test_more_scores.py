@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from kuiper.record.perf import load_perf
-from tests.integration import forked
-from tests.integration.jobs import events, write_spec
+from tests.support import forked
+from tests.support.jobs import events, write_spec
 
 
 @pytest.mark.parametrize("algorithm", ["fedavg", "elastic_gossip"])

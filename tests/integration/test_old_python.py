@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster import carried
-from tests.integration.test_agent import RUN_ID, SLEEP, Case, series_of, sh
+from tests.support.agents import RUN_ID, SLEEP, Case, series_of, sh
 
 VERSION = "3.8"
 

@@ -17,9 +17,10 @@ from kuiper.cluster import carried, macos
 from kuiper.cluster.remote import marker, nvidia, probe, processes
 from kuiper.data import prefetch
 from tests import emulated_macos
-from tests.integration.jobs import ROOT, follow, only, trajectory, write_spec
-from tests.integration.test_agent import LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until
-from tests.unit.test_torch_datasets import wrapped
+from tests.support.agents import LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until
+from tests.support.datasets import wrapped
+from tests.support.jobs import ROOT, follow, only, trajectory, write_spec
+from tests.support.macos import on_mac
 
 CONF = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "aggregator": "median",
         "num_workers": 4, "steps": 6, "eval_interval": 3, "join_timeout": 300}
@@ -46,14 +47,6 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> str:
 @pytest.fixture
 def agent(python: str) -> list[str]:
     return [python, "-I", str(carried.FOLDER)]
-
-
-def on_mac(python: str, *words: object) -> subprocess.CompletedProcess[str]:
-    """Run a subcommand that must succeed."""
-    done = subprocess.run([python, str(ROOT / "manager.py"), *map(str, words)], capture_output=True, text=True,
-                          env={**os.environ, "PATH": str(Path(python).parent)}, timeout=300)
-    assert done.returncode == 0, (words, done.stdout + done.stderr)
-    return done
 
 
 def test_the_interfaces_are_gone(python: str) -> None:

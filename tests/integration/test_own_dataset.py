@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.integration import forked
-from tests.integration.jobs import trajectory, write_spec
+from tests.support import forked
+from tests.support.jobs import trajectory, write_spec
 
 MINE = """
 import random

@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.remote import marker
-from tests.integration import fork_server, toy_scheduler
-from tests.integration.forking import begin
-from tests.integration.jobs import PACED, PYTHON, manager, only, own_choice, share_code
-from tests.integration.test_faults import wait_for
-from tests.integration.test_readme import blocks
+from tests.integration import toy_scheduler
+from tests.support import fork_server
+from tests.support.faults import wait_for
+from tests.support.forking import begin
+from tests.support.jobs import PACED, PYTHON, manager, only, own_choice, share_code
+from tests.support.pages import blocks
 
 pytestmark = pytest.mark.cluster
 

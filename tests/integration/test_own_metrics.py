@@ -32,8 +32,8 @@ from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial import trial
 from kuiper.tasks import Binary, Classification
-from tests.integration.jobs import events, write_spec
 from tests.laws import own_metrics as mine
+from tests.support.jobs import events, write_spec
 
 
 def own(function, **parameters):

@@ -9,13 +9,13 @@ from safetensors.torch import load_file, save_file
 from kuiper import random
 from kuiper.errors import DifferentData
 from tests.emulated_gpu import emulated_gpu
-from tests.integration import forked
-from tests.integration.jobs import events, manager, trajectory
-from tests.integration.test_emulated_gpu import slow_but
-from tests.integration.test_parity import FAMILIES as EVERY_ALGORITHM
-from tests.integration.test_resume import simulate
 from tests.laws import plain_pytorch
-from tests.laws.test_plain_pytorch import of_torch, own, spec
+from tests.support import forked
+from tests.support.families import FAMILIES as EVERY_ALGORITHM
+from tests.support.gpu_jobs import slow_but
+from tests.support.jobs import events, manager, trajectory
+from tests.support.own_pytorch import of_torch, own, spec
+from tests.support.resuming import simulate
 
 COMMON = {"model": own("Everything"), "num_workers": 4, "clip_grad_norm": 1.0, "checkpoint_interval": 6,
           "optimizer": of_torch("optim.RAdam", lr=0.01, weight_decay=0.1),

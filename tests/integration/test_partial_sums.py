@@ -6,9 +6,9 @@ from pathlib import Path
 
 import numpy as np
 
-from tests.integration import forked
-from tests.integration.jobs import events, trajectory, write_spec
-from tests.integration.test_parity import COMMON
+from tests.support import forked
+from tests.support.families import COMMON
+from tests.support.jobs import events, trajectory, write_spec
 
 CLIENTS, PROCESSES = 30, 3
 CONF = {**COMMON, "model": "softmax", "num_workers": CLIENTS, "partition": {"dirichlet": {"alpha": 1.0}}, "rounds": 4,

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration import fork_server
-from tests.integration.copies import copy_repository
-from tests.integration.jobs import manager, only, wait_over, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support import fork_server
+from tests.support.copies import copy_repository
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, only, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 CONF = {"algorithm": "parameter_server", "aggregator": "mine", "model": "softmax", "dataset": "iris", "num_workers": 2,

@@ -15,8 +15,8 @@ from kuiper.cluster.composed import composed
 from kuiper.config.load import load
 from kuiper.runtime import trial_run
 from kuiper.runtime.trial import trial
-from tests.integration.jobs import manager, own_choice, write_spec
-from tests.integration.test_seeds import says
+from tests.support.jobs import manager, own_choice, write_spec
+from tests.support.series import says
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2, "steps": 6}
 RULE = "TABLE = 'table.txt'\ndef mine(rows_nd, f):\n    return rows_nd.mean(0)\n"

@@ -12,10 +12,10 @@ import pytest
 
 from kuiper.cluster.remote import marker
 from kuiper.data.make import make
-from tests.integration import forked
-from tests.integration.jobs import events, manager, only, trajectory, write_spec
-from tests.integration.test_faults import at_step, await_failure, start, status, wait_for
-from tests.integration.test_parity import COMMON, FAMILIES
+from tests.support import forked
+from tests.support.families import COMMON, FAMILIES
+from tests.support.faults import at_step, await_failure, start, status, wait_for
+from tests.support.jobs import events, manager, only, trajectory, write_spec
 
 LONG = {"dataset": "digits", "model": "mlp", "algorithm": "parameter_server", "num_workers": 6, "steps": 100_000,
         "eval_interval": 1000, "batch_size": 8, "pool": 2, "schedule": "paced"}

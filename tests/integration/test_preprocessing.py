@@ -14,9 +14,9 @@ import torch
 import kuiper
 from kuiper.analysis.saved_model import load, load_preprocessing
 from kuiper.errors import NewerFormat, RecordError, SpecError
-from tests.integration.jobs import events
 from tests.pretrained.frames import expected_inputs, random_frames
 from tests.pretrained.jobs import JOB, ROWS, builder, image_folder, simulate, text_table
+from tests.support.jobs import events
 
 FAST = {"optimizer": {"adam": {"lr": 0.2}}, "steps": 30}
 

@@ -16,9 +16,9 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder
-from kuiper.runtime.process import Process
-from tests.integration import forked
-from tests.integration.jobs import events, manager, write_spec
+from tests.support import forked
+from tests.support.jobs import events, manager, write_spec
+from tests.support.private_state import simulate
 
 FEDPER = '''\
 from kuiper.algorithms.federated import FedAvg
@@ -78,14 +78,6 @@ def spec(folder: Path, variant: str = "", options: dict | None = None, keys: dic
     (folder / "groups/algorithm/fedper.yaml").write_text(f'defaults: [fedavg, _self_]\n_target_: {target}\nhead: "3"\n')
     algorithm = {"fedper": {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 3, **(options or {})}}
     return write_spec(folder, "job", {**CONF, "algorithm": algorithm, **conf}, 2, allow=["fedper", "fedper_variants"], **keys or {})
-
-
-def simulate(path: Path, resume: bool = False) -> Path:
-    (path.parent / "run/ps").mkdir(parents=True, exist_ok=resume)
-    process = Process(compose(load(path, simulate=True), True), path.parent / "run", 0, resume=resume)
-    with process.recorder:
-        process.run()
-    return path.parent / "run"
 
 
 def heads(run: Path) -> dict[str, torch.Tensor]:

@@ -17,12 +17,10 @@ import pytest
 from kuiper.cluster import carried
 from kuiper.cluster.remote import entries, marker, processes
 from kuiper.cluster.runs.states import State, process_status
-from tests.integration.test_agent import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
-from tests.integration.test_disk import Disk, disk
+from tests.support.agents import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
+from tests.support.disks import Disk
 
 pytestmark = pytest.mark.cluster
-
-__all__ = ["disk"]
 
 MANY = 500
 SMALL = 40 << 20

@@ -16,18 +16,12 @@ import pytest
 from kuiper.cli.app import VERBS
 from kuiper.registry import table
 from kuiper.spec.schema import FOLDERS
-from tests.integration import fork_server
-from tests.integration.copies import copy_repository
-from tests.integration.jobs import ROOT, events
+from tests.support import fork_server
+from tests.support.copies import copy_repository
+from tests.support.jobs import ROOT, events
+from tests.support.pages import blocks, split_at_hosts
 
-BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
-SPEC_NAME = re.compile(r"# (\w+\.yml)\n")
-
-
-def blocks(page: str) -> list[tuple[str, str]]:
-    """Language and text of each block of a page, in order."""
-    return BLOCK.findall((ROOT / page).read_text())
 
 
 @pytest.fixture(scope="module")
@@ -78,13 +72,6 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
     for name in ("logs/quickstart.png", "demo.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
         assert (clone / name).is_file(), name
-
-
-def split_at_hosts(page: str) -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:
-    """Split a page's blocks at the first that needs SSH hosts; tests/cluster/test_tutorial.py runs the second part."""
-    found = blocks(page)
-    first = next(index for index, (_, text) in enumerate(found) if "manager.py trust" in text)
-    return found[:first], found[first:]
 
 
 def follow(folder: Path, steps: list[tuple[str, str]]) -> str:

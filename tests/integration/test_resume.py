@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 from pathlib import Path
 from typing import Any
 
@@ -12,53 +11,16 @@ import yaml
 
 from kuiper.algorithms.base import Algorithm
 from kuiper.cluster.remote import marker
-from kuiper.config.compose import compose
-from kuiper.config.load import load
 from kuiper.errors import JobFailed
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
-from kuiper.runtime.process import Process
-from tests.integration import forked
-from tests.integration.jobs import events, manager, only, own_choice, trajectory, write_spec
-from tests.integration.test_faults import at_step, kill, start, wait_for
-from tests.integration.test_parity import COMMON, FAMILIES
+from tests.support import forked
+from tests.support.families import COMMON, FAMILIES
+from tests.support.faults import at_step, kill, start, wait_for
+from tests.support.jobs import events, manager, only, trajectory, write_spec
+from tests.support.resuming import Killed, dying_spec, killed_and_resumed, simulate
 
 NOT_OF_THE_MODEL = ("wall", "phases", "clock", "bytes_in", "bytes_out")
-
-# A schedule beside the spec. At the step that a file names, once, it kills whatever runs of the job, itself last.
-DYING = """
-import os, signal
-from pathlib import Path
-from kuiper.cluster.remote import files, marker, processes
-
-def dying(step, steps):
-    when = Path("{folder}/die_at")
-    try:
-        if step + 1 != int(when.read_text()):
-            return 1.0
-        when.unlink()
-    except FileNotFoundError:  # it has happened, or another process is at it
-        return 1.0
-    run, own = os.environ["KUIPER_RUN"], os.environ.get("KUIPER_PROCESS", "none")
-    mine = [os.getpid(), *(who["pid"] for who in marker.marked(KUIPER_RUN=run, KUIPER_PROCESS=own))]
-    others = map(files.read, map(str, Path("{folder}/logs/job", run).glob("*/proc.json")))
-    for who in [*marker.marked(KUIPER_RUN=run), *others]:
-        if who["pid"] not in mine:
-            processes.send(who, signal.SIGKILL)
-    os.kill(os.getpid(), signal.SIGKILL)
-"""
-
-
-class Killed(BaseException):
-    """Stands in for SIGKILL where a test runs the process itself."""
-
-
-def simulate(spec: Path, run_dir: Path, resume: bool = False) -> Path:
-    """Run, or go on with, the simulation of a spec in this process."""
-    config = compose(load(spec, simulate=True), True, "run")
-    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
-    Process(config, run_dir, 0, resume=resume).run()
-    return run_dir
 
 
 def evaluations(run_dir: Path, without: tuple[str, ...] = ("wall", "phases")) -> list[dict[str, Any]]:
@@ -124,14 +86,6 @@ def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.Capt
             (kept / f"{later}.checkpoint").write_bytes(b"")
 
 
-def dying_spec(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:
-    """A spec whose job is killed whole at a step, the first time that it gets there."""
-    own_choice(folder, "schedule", "dying", DYING.replace("{folder}", str(folder)))
-    (folder / "die_at").write_text(str(step))
-    servers = {"ps_ip": ["localhost:2"]} if processes and "num_servers" in conf else {}
-    return write_spec(folder, "job", {**conf, "schedule": "dying"}, processes, allow=["dying"], **servers)
-
-
 def killed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:
     """The run directory of a job that was killed whole at a step."""
     spec = dying_spec(folder, conf, processes, step)
@@ -140,14 +94,6 @@ def killed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Pat
     [run_dir] = (folder / "logs" / "job").iterdir()
     assert not (folder / "die_at").exists() and not marker.marked(KUIPER_RUN=run_dir.name)
     return run_dir
-
-
-def killed_and_resumed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:
-    """The run directory of a job without agents that was killed whole at a step, and then went on to its end."""
-    job = forked.Forked(dying_spec(folder, conf, processes, step))
-    assert set(job.codes) == {-signal.SIGKILL} and not (folder / "die_at").exists(), forked.logs(job.run_dir)
-    job.resume()
-    return job.run_dir
 
 
 @pytest.mark.cluster

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.jobs import events, manager, wait_over, write_spec
-from tests.integration.test_faults import at_step, await_failure, kill, start, status, wait_for
+from tests.support.faults import at_step, await_failure, kill, start, status, wait_for
+from tests.support.jobs import events, manager, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 

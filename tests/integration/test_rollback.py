@@ -8,29 +8,13 @@ from typing import Any
 
 import pytest
 
-from tests.integration.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
+from tests.support.families import FAULTY
+from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
 
 pytestmark = pytest.mark.cluster
 
 CONF = {"dataset": "digits", "model": "softmax", "engine": "sequential", "num_workers": 4, "steps": 40, "batch_size": 8,
         "eval_interval": 10, "checkpoint_interval": 10, "schedule": "faulty"}
-# In its attempt i, process `at` brings about fault i once it has reached that step: an error, or the death of a process.
-FAULTY = """
-import json, os, pathlib, threading
-
-from kuiper.errors import JobFailed
-
-def faulty(step, steps):
-    attempt = int(os.environ.get("KUIPER_ATTEMPT", 0))
-    for when, what in {faults}[attempt : attempt + 1] if os.environ.get("KUIPER_PROCESS") == {at!r} else ():
-        if step >= when:
-            if what in ("error", "failure"):
-                raise (RuntimeError if what == "error" else JobFailed)("of the test")
-            [proc] = pathlib.Path({logs!r}).glob(f"*/{{os.environ['KUIPER_RUN']}}/{{what}}/proc.json")
-            os.kill(json.loads(proc.read_text())["pid"], 9)
-            threading.Event().wait()
-    return 1.0
-"""
 # First ps dies just before it records its end. In the next attempt, ps and a worker die just after that.
 AT_THE_END = """
 import os

@@ -18,10 +18,10 @@ from kuiper.data.npz import npz
 from kuiper.errors import DifferentData
 from kuiper.link.transport.mesh.holding import Holding, difference, pack
 from kuiper.runtime.process import Process
-from tests.integration.jobs import events, follow, manager, only, wait_over, write_spec
 from tests.integration.meshes import Raw, start
-from tests.integration.test_faults import at_step, kill, status, wait_for
-from tests.integration.test_resume import Killed, simulate
+from tests.support.faults import at_step, kill, status, wait_for
+from tests.support.jobs import events, follow, manager, only, wait_over, write_spec
+from tests.support.resuming import Killed, simulate
 
 CONF = {"model": "softmax", "num_workers": 2, "steps": 4, "eval_interval": 2, "batch_size": 8}
 COLLECTIVE = {"algorithm": "parameter_server", "transport": "collective"}

@@ -18,8 +18,8 @@ from kuiper.data.small import digits
 from kuiper.errors import RecordError, SpecError
 from kuiper.learner.saved import ModelWriter
 from kuiper.runtime.build import Builder
-from tests.integration import forked
-from tests.integration.jobs import events, follow, manager, only, trajectory, write_spec
+from tests.support import forked
+from tests.support.jobs import events, follow, manager, only, trajectory, write_spec
 
 COMMON = {"dataset": "digits", "model": {"mlp": {"hidden": [16], "norm": "batch"}}, "batch_size": 16, "seed": 3,
           "engine": "sequential", "eval_interval": 3, "steps": 6, "num_workers": 3, "optimizer": {"sgd": {"lr": 0.1}}}

@@ -9,23 +9,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 import kuiper
-from kuiper.cluster import launch, watch
+from kuiper.cluster import launch
 from kuiper.cluster.resume import resume
 from kuiper.cluster.runs import identity, ledger, studies
-from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.paths import log_path_of
-from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.states import State
 from kuiper.cluster.stop import stop_all
 from kuiper.config.load import load
 from kuiper.errors import ConflictError, HostError
 from kuiper.record import load_perf
-from kuiper.spec.job import Spec
-from kuiper.spec.placement import PlacedProcess, assign_processes
-from tests.integration.jobs import manager, wait_over, write_spec
-from tests.integration.test_faults import wait_for
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, wait_over, write_spec
+from tests.support.series import says, seen, series
 
 pytestmark = pytest.mark.cluster
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2, "steps": 6,
@@ -34,12 +30,6 @@ CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", 
 
 def states(name: str) -> list[str]:
     return [status.state.value for status in seen(ledger.find(name))]
-
-
-def says(*arguments: str, code: int = 0) -> Any:
-    done = manager(*arguments, "--json")
-    assert done.returncode == code, done.stdout + done.stderr
-    return json.loads(done.stdout)
 
 
 def read(run_dir: str, name: str) -> dict[str, Any]:
@@ -85,35 +75,6 @@ def test_three_seeds_in_order_one_stopped_in_the_queue_and_resumed(tmp_path: Pat
     assert row["top_1_ci"] == pytest.approx(half, rel=1e-6)
     assert row["curve"]["clock"][-1] == pytest.approx(statistics.mean(clocks))
     assert row["curve"]["rounds"] == [0, 2, 4, 6] and (tmp_path / "out.png").stat().st_size > 10_000
-
-
-def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> list[Job]:
-    """Jobs whose one process is a line of sh, $0 being the job's name; the agent of `spoil` cannot start."""
-    path = folder / "job.yml"
-    content = {"job_name": "job", "mode": "simulate", "log_path": str(folder / "logs"),
-               "limits": {"grace": "2s"}, "job_conf": {"seed": seeds}}
-    if isinstance(seeds, list):
-        content["study"] = {"parallel": 1}
-    path.write_text(yaml.safe_dump(content))
-
-    def configure(one: Spec, run_id: str) -> dict[str, Any]:
-        return {"job": {"mode": "simulate", "run_id": run_id}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
-                "conf": {"num_workers": 1, "ports": None, "threads": 1, "join_timeout": 60, "seed": one.job_conf["seed"]}}
-
-    def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
-        if job_of(run_dir) == spoil:
-            (run_dir / "ps" / "log").mkdir(parents=True)
-        return ["sh", "-c", does, job_of(run_dir)]
-
-    return launch.launch(load(path), configure, argv=argv)
-
-
-def job_of(run_dir: Path) -> str:
-    return str(run_dir.parent.relative_to(log_path_of(run_dir)))
-
-
-def seen(jobs: list[Job]) -> list[JobStatus]:
-    return watch.observe(jobs, detailed=True)
 
 
 def test_a_seed_that_fails_does_not_stop_the_others_and_a_stop_of_all_starts_none(tmp_path: Path) -> None:

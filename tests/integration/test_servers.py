@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.jobs import events, manager, wait_over, write_spec
-from tests.integration.test_faults import await_failure, kill, start, status, wait_for
+from tests.support.faults import await_failure, kill, start, status, wait_for
+from tests.support.jobs import events, manager, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
 

@@ -16,9 +16,9 @@ from kuiper.cli.app import VERBS, run
 from kuiper.cluster import watch
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.stop import stop_all
-from tests.integration.jobs import ROOT, write_spec
-from tests.integration.test_faults import wait_for
-from tests.integration.test_seeds import series
+from tests.support.faults import wait_for
+from tests.support.jobs import ROOT, write_spec
+from tests.support.series import series
 
 TRACEBACK = """Traceback (most recent call last):
   File "train.py", line 7, in <module>

@@ -14,8 +14,8 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.runtime.trial import trial
 from kuiper.user_code import call_user, failed_call
-from tests.integration import forked
-from tests.integration.jobs import manager, write_spec
+from tests.support import forked
+from tests.support.jobs import manager, write_spec
 
 LAYERS = """from torch import nn
 class Head(nn.Linear):

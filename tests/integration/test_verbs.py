@@ -16,7 +16,7 @@ from kuiper.cluster import logs
 from kuiper.cluster.clean import find_removable, remove
 from kuiper.cluster.remote.log import rotate
 from kuiper.cluster.runs.ledger import find
-from tests.integration.jobs import ROOT, events, follow, manager, trajectory, write_spec
+from tests.support.jobs import ROOT, events, follow, manager, trajectory, write_spec
 
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 6,
         "eval_interval": 2}

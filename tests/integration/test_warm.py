@@ -17,10 +17,10 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.stop import stop_all
 from kuiper.config.load import load
-from tests.integration import forked
-from tests.integration.jobs import gate_at, trajectory, write_spec
-from tests.integration.test_faults import wait_for
-from tests.integration.test_seeds import seen
+from tests.support import forked
+from tests.support.faults import wait_for
+from tests.support.jobs import gate_at, trajectory, write_spec
+from tests.support.series import seen
 
 pytestmark = pytest.mark.cluster
 

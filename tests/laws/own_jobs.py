@@ -14,8 +14,8 @@ from kuiper.config.load import load
 from kuiper.data.seeding import seed_globals
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
-from tests.integration.jobs import write_spec
 from tests.laws import own_steps as mine
+from tests.support.jobs import write_spec
 
 
 def own(name, **parameters):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import math
-from dataclasses import dataclass
 from importlib import import_module
 from typing import Any
 
@@ -44,43 +43,7 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.topology import Exchange, Topology
 from kuiper.topology.graphs import dumbbell
 from kuiper.topology.spectrum import halves
-
-
-@dataclass(frozen=True)
-class Row:
-    """An attack as a spec writes it, and what it acts on."""
-
-    name: str
-    acts_on: str
-    spec: Any = None
-
-    def make(self, n: int, f: int) -> attacks.Attack:
-        return attacks.make(self.spec or self.name, n, f, aggregation.make("trimmed_mean", f=f))
-
-
-ATTACKS = [
-    Row("none", "none"),
-    Row("crash", "nothing_sent"),
-    Row("label_flip", "labels"),
-    Row("label_permutation", "labels"),
-    Row("corrupt_inputs", "inputs"),
-    Row("backdoor", "samples"),
-    *(Row(name, "rows") for name in ("sign_flip", "reverse", "random", "drop", "nan", "inf", "zero")),
-    Row("gaussian", "rows"),
-    *(Row(name, "gather") for name in ("ipm", "empire", "full_gradient_negation", "mimic", "min_max", "min_sum")),
-    Row("alie", "gather", {"alie": {"z": 1.5}}),
-    Row("little", "gather", {"little": {"z": 1.5}}),
-    Row("mimic-warm-up", "gather", {"mimic": {"warm_up": 3}}),
-    Row("min_max-unit", "gather", {"min_max": {"direction": "unit"}}),
-    Row("min_sum-sign", "gather", {"min_sum": {"direction": "sign"}}),
-    Row("optimal_ipm", "gather"),
-    Row("optimal_alie", "gather"),
-    *(Row(name, "gather") for name in ("fang_krum", "fang_trimmed_mean", "small_perturbation")),
-    Row("small_perturbation-all", "gather", {"small_perturbation": {"changed": "all"}}),
-    Row("dissensus", "neighbours"),
-    *(Row(name, "neighbours") for name in ("echo", "cut", "spoof")),
-]
-SENDING = [row for row in ATTACKS if row.acts_on in ("rows", "gather", "neighbours")]
+from tests.support.attacks import ATTACKS, SENDING, Row
 
 
 def normal(seed: int, *shape: int, dtype: torch.dtype = torch.float64) -> torch.Tensor:

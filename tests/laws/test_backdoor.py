@@ -22,9 +22,9 @@ from kuiper.record.perf import load_perf
 from kuiper.record.trackers.points import PointReader
 from kuiper.selection import Random
 from kuiper.selection.forced import Forced
-from tests.integration import test_parity
-from tests.integration.jobs import events
 from tests.pretrained import jobs
+from tests.support import families
+from tests.support.jobs import events
 
 LR, BATCH, TARGET = 0.1, 8, 3
 PATCHES = [[0, 0, 2, 1], [5, 6, 1, 2]]
@@ -186,13 +186,13 @@ def test_the_score_reaches_records_dashboards_status_tables_and_reports(tmp_path
     assert "Test attack success rate (%)" in text.replace("\\", "") and f"{rate:.2f}" in text
 
 
-ALGORITHMS = {registry.split(conf["algorithm"])[0]: conf for conf in reversed(test_parity.FAMILIES.values())}
+ALGORITHMS = {registry.split(conf["algorithm"])[0]: conf for conf in reversed(families.FAMILIES.values())}
 QUICK = ("all_reduce", "ad_psgd", "fedbuff", "scaffold", "diloco", "fedper")
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in ALGORITHMS])
 def test_every_algorithm_trains_its_attackers_on_the_trigger(tmp_path, monkeypatch, name):
-    monkeypatch.setattr(jobs, "JOB", test_parity.COMMON | ALGORITHMS[name] | {"num_byzantine": 1})
+    monkeypatch.setattr(jobs, "JOB", families.COMMON | ALGORITHMS[name] | {"num_byzantine": 1})
     clean, poisoned = (events(jobs.simulate(tmp_path, attack=attack(fraction=fraction)), "evaluation")[-1] for fraction in (0, 1))
     assert "attack_success_rate" in poisoned
     assert (poisoned["digest"] == clean["digest"]) == (name in ("no_comm", "local_only"))

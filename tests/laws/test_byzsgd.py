@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from test_algorithms import SEED, STEPS, Stage
 from torch import Tensor
 
 from kuiper.aggregation import make
@@ -23,6 +22,7 @@ from kuiper.devices.profiles import Profiles, lognormal
 from kuiper.link import Request
 from kuiper.optim import SGD
 from kuiper.record.metrics import read_metrics
+from tests.support.stage import SEED, STEPS, Stage
 
 N, SERVERS = 5, 4
 VARIANTS = ("servers", "median")

@@ -8,7 +8,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from test_algorithms import SEED, STEPS, Stage, close
 from torch import Tensor
 
 from kuiper.aggregation import make
@@ -17,6 +16,7 @@ from kuiper.algorithms.synchronous import AllReduce
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
 from kuiper.optim import SGD
+from tests.support.stage import SEED, STEPS, Stage, close
 
 N = 4
 

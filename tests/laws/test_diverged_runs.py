@@ -22,8 +22,8 @@ from kuiper.optim import SGD
 from kuiper.record import Recorder, load_perf
 from kuiper.record.metrics import read_metrics
 from kuiper.selection import Random
-from tests.laws.test_algorithms import STEPS, Stage, plain
-from tests.unit.test_record import HEADER
+from tests.support.records import HEADER
+from tests.support.stage import STEPS, Stage, plain
 
 FEDAVG = partial(FedAvg, selector=Random(), clients_per_round=4, overcommit=1.0, local_steps=2)
 FAMILIES = {"all_reduce": AllReduce, "parameter_server": ParameterServer, "fedavg": FEDAVG,

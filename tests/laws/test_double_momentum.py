@@ -16,7 +16,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
 from kuiper.optim import SGD, Anytime, Optimizer
 from kuiper.optim.worker_momentum import Mu2, Storm
-from tests.laws.test_algorithms import BATCH, LR, STEPS, Normalised, Stage, close
+from tests.support.stage import BATCH, LR, STEPS, Normalised, Stage, close
 
 
 def test_mu2_is_its_box_and_evaluates_the_query_point(tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -13,24 +12,19 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
 from kuiper import random
 from kuiper.algorithms.federated import FedAvg, FedBuff, FedDyn, FedNova, FedProx, QFedAvg, Scaffold
-from kuiper.data import Dataset
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles
-from kuiper.learner import Batches, FlatModel
 from kuiper.link import Link
 from kuiper.optim import SGD, FedYogi
 from kuiper.optim.local_dp import Gaussian
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.selection import Random, Selector
-from kuiper.tasks import Regression
-from tests.laws.test_algorithms import BATCH, LR, SEED, Stage, Staged, Watched, close
-
-stage = pytest.fixture(lambda tmp_path: partial(Stage, tmp_path))
-
+from tests.support.quadratics import ALL, Quadratics
+from tests.support.stage import BATCH, LR, SEED, Staged, close
 
 # -- selection -----------------------------------------------------------------------------
 
@@ -120,38 +114,6 @@ def test_selector_and_server_optimizer_go_on_from_a_checkpoint(stage: Staged, tm
 
 
 # -- variants ------------------------------------------------------------------------------
-
-class Scored(Watched):
-    """The recorder asks for top_1 and top_5."""
-
-    def evaluate(self, theta: Tensor) -> dict[str, float]:
-        return {"top_1": 0.0, "top_5": 0.0} | super().evaluate(theta)
-
-
-ALL = {"selector": Random(), "clients_per_round": 3, "overcommit": 1.0}
-
-
-@dataclass
-class Quadratics(Stage):
-    """Client k has the loss (x_k w - y_k)^2 in the one parameter w, and as many samples of it as `held` says."""
-
-    n: int = 3
-    xy: tuple[tuple[float, float], ...] = ((1.0, 0.0), (1.0, 0.0), (2.0, 4.0))
-    held: tuple[int, ...] = (BATCH, BATCH, BATCH)
-
-    def __post_init__(self) -> None:
-        super().__post_init__()
-        x, y = (torch.tensor(each).repeat_interleave(torch.tensor(self.held))[:, None] for each in zip(*self.xy))
-        data = Dataset(x, y + 0.0, x, y + 0.0, 1)
-        model = FlatModel(nn.Linear(1, 1, bias=False), Regression())
-        shards = np.split(np.arange(len(x)), np.cumsum(self.held)[:-1])
-        self.learner = Scored(model, data, Batches(data, shards, BATCH, SEED, self.adversary), "sequential")
-        self.job = replace(self.job, **{"learner": self.learner, "theta": torch.zeros(1), "optimizer": SGD(0.02),
-                                        "steps": 60, "eval_interval": 60} | self.changes)
-
-    def optimum(self) -> float:
-        """Of the mean of the losses."""
-        return sum(x * y for x, y in self.xy) / sum(x * x for x, _ in self.xy)
 
 
 @pytest.mark.parametrize(("make", "optimizer", "error"), [

@@ -28,9 +28,8 @@ from kuiper.record.metrics import read_metrics
 from kuiper.topology import Topology
 from kuiper.topology.needs import missing, require
 from kuiper.topology.spectrum import contraction, diameter, facts
-from tests.laws.test_algorithms import SEED, Staged, Watched, close, stage
+from tests.support.stage import SEED, Staged, Watched, close
 
-__all__ = ["stage"]
 SIZES = {"social": 77, "file": 5, "torus": 12}
 
 

@@ -16,13 +16,13 @@ from kuiper.aggregation.kernels.inner_products import WIDE
 from kuiper.compression import QSGD, Compressor, TopK
 from kuiper.link.channel import Channel
 from tests.emulated_gpu import counted, emulated_gpu
-from tests.laws import test_compression, test_wide_rows
 from tests.laws.rules import normal
-from tests.laws.test_compression import NODES, WIDTH
+from tests.support import compressors, wide_rows
+from tests.support.compressors import NODES, WIDTH
 
 N, F, D = 25, 5, WIDE + 3
 ROWS = normal(0, N, D, dtype=torch.float32)
-COMPRESSORS = pytest.mark.parametrize("compressor", [one for one, _ in test_compression.TABLE.values()], ids=test_compression.TABLE)
+COMPRESSORS = pytest.mark.parametrize("compressor", [one for one, _ in compressors.TABLE.values()], ids=compressors.TABLE)
 
 
 def test_the_counter_sees_launches_and_every_way_to_the_host() -> None:
@@ -91,9 +91,9 @@ def test_results_do_not_depend_on_the_blocks(name: str, monkeypatch: pytest.Monk
     torch.testing.assert_close(found, aggregation.make(name, 2)(rows))
 
 
-@pytest.mark.parametrize("case", test_wide_rows.CASES)
+@pytest.mark.parametrize("case", wide_rows.CASES)
 def test_inner_products_keep_their_bound(case: str) -> None:
-    rows, (change, in_float32) = test_wide_rows.drawn(), test_wide_rows.CASES[case]
+    rows, (change, in_float32) = wide_rows.drawn(), wide_rows.CASES[case]
     change(rows)
     points = torch.cat([rows, torch.zeros_like(rows[:1])]).double() - rows.median(0).values
     exact = (points @ points.T).numpy()

@@ -23,7 +23,7 @@ from kuiper.link.clock import WallClock
 from kuiper.optim import SGD
 from kuiper.record import Recorder
 from kuiper.topology import Exchange, Mixing
-from tests.laws.test_recorded_values import of, play
+from tests.support.recorded import of, play
 
 NAN, INF = math.nan, math.inf
 

@@ -17,10 +17,10 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner._node_states import NodeStates
 from kuiper.record.trackers.points import PointReader
 from kuiper.runtime.build import Builder
-from tests.integration import forked
-from tests.integration.jobs import events, trajectory
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, configure, own, run, spec, weights
+from tests.support import forked
+from tests.support.jobs import events, trajectory
 
 close = partial(torch.testing.assert_close, rtol=0, atol=2e-5)
 STEP, UPDATE = {"train_step": own("step"), "task": "classification"}, {"local_update": own("update")}

@@ -14,7 +14,7 @@ from kuiper.aggregation.sums import partial_sum
 from kuiper.algorithms.federated import FedAvg, FedBuff, FedDyn, FedNova, FedProx, QFedAvg, Scaffold
 from kuiper.optim.local_dp import Gaussian
 from kuiper.selection import Random
-from tests.laws.test_algorithms import SEED, Stage, Staged, Watched
+from tests.support.stage import SEED, Stage, Staged, Watched
 
 stage = pytest.fixture(lambda tmp_path: partial(Stage, tmp_path))
 ALL = {"selector": Random(), "clients_per_round": 5, "overcommit": 1.0, "local_steps": 2}

@@ -23,10 +23,10 @@ from kuiper.optim import SGD
 from kuiper.record import checkpoint
 from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
-from tests.integration import forked
-from tests.integration.jobs import events, write_spec
-from tests.integration.test_private_state import simulate
-from tests.laws.test_federated import ALL, Quadratics
+from tests.support import forked
+from tests.support.jobs import events, write_spec
+from tests.support.private_state import simulate
+from tests.support.quadratics import ALL, Quadratics
 
 N, ROUNDS, STEPS, LR = 12, 4, 2, 0.1
 ROUND = {"clients_per_round": 5, "overcommit": 1.0, "local_steps": STEPS}

@@ -1,6 +1,5 @@
 """A job with one worker follows a plain PyTorch loop on the same batches."""
 
-import shutil
 import sys
 from functools import partial
 
@@ -25,25 +24,9 @@ from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial import trial
 from kuiper.tasks import Classification
-from tests.integration.jobs import events, write_spec
 from tests.laws import plain_pytorch as mine
-
-SGD = {"lr": 0.05, "momentum": 0.9, "weight_decay": 0.1}
-
-
-def own(name, **parameters):
-    return {"_target_": f"plain_pytorch.{name}", **parameters}
-
-
-def of_torch(name, **parameters):
-    return {"_target_": f"torch.{name}", **parameters}
-
-
-def spec(folder, processes=0, name="own", **conf):
-    shutil.copy(mine.__file__, folder)
-    common = {"algorithm": "parameter_server", "num_workers": 1, "dataset": own("data"), "model": own("mlp"),
-              "optimizer": {"sgd": SGD}, "buffers": "aggregate", "batch_size": 8, "steps": 10, "eval_interval": 5}
-    return write_spec(folder, name, common | conf, processes, allow=["plain_pytorch"])
+from tests.support.jobs import events
+from tests.support.own_pytorch import SGD, of_torch, own, spec
 
 
 def configure(folder, **conf):

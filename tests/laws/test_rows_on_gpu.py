@@ -10,9 +10,9 @@ from torch import Tensor
 
 from kuiper.errors import JobFailed
 from tests.emulated_gpu import emulated_gpu
-from tests.laws import test_attacks
 from tests.laws.rules import Row, each, normal
-from tests.laws.test_wide_rows import F, N, drawn
+from tests.support import attacks
+from tests.support.wide_rows import F, N, drawn
 
 PLAIN, ATTACKERS = normal(0, N, 5, dtype=torch.float32), torch.tensor([1, 4])
 QUICK = {
@@ -54,8 +54,8 @@ def test_rules(row: Row, case: str) -> None:
     assert_same(lambda rows: row(rows, F), CASES[case])
 
 
-@pytest.mark.parametrize("row", test_attacks.SENDING, ids=lambda row: row.name)
+@pytest.mark.parametrize("row", attacks.SENDING, ids=lambda row: row.name)
 @pytest.mark.parametrize("case", [name for name in CASES if name != "no columns"])
 @pytest.mark.slow
-def test_attacks_that_send(row: test_attacks.Row, case: str) -> None:
+def test_attacks_that_send(row: attacks.Row, case: str) -> None:
     assert_same(lambda rows: row.make(N, F)(rows[:-F], rows[-F:], step=1), CASES[case])

@@ -13,9 +13,9 @@ from kuiper.runtime import self_check
 from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
 from kuiper.tasks.chain import Chain
-from tests.integration.jobs import events, trajectory
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, configure, own, run, weights
+from tests.support.jobs import events, trajectory
 
 close = partial(torch.testing.assert_close, rtol=0, atol=1e-5)
 FLIPPED = {"num_workers": 3, "num_byzantine": 1, "f": 0, "attack": "label_flip"}

@@ -15,8 +15,8 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.attacks.triggers import word_trigger
 from kuiper.errors import SpecError
-from tests.integration.jobs import events
 from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, simulate, text_table
+from tests.support.jobs import events
 
 pytestmark = pytest.mark.pretrained
 HEAD = ["RED", "BLUE", "GREEN"]

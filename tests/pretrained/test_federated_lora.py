@@ -6,9 +6,9 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from tests.integration.jobs import events
 from tests.pretrained.jobs import builder, simulate, text_table
-from tests.pretrained.test_models import LABELS, TEXTS, model
+from tests.support.jobs import events
+from tests.support.pretrained import LABELS, TEXTS, model
 
 pytestmark = pytest.mark.pretrained
 CLIENTS, ROUNDS, LOCAL_STEPS, LR = 4, 3, 2, 0.1

@@ -17,17 +17,12 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.analysis.saved_model import load
 from kuiper.errors import RecordError, SpecError
-from tests.integration.jobs import events
 from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, simulate, text_table
+from tests.support.jobs import events
+from tests.support.pretrained import LABELS, PAIRS, TEXTS, model
 
 pytestmark = pytest.mark.pretrained
-TEXTS, PAIRS = [row["text"] for row in ROWS], [row["other"] for row in ROWS]
-LABELS = torch.tensor([CLASSES.index(row["label"]) for row in ROWS])
 LORA = {"lora": {"r": 2, "alpha": 4}}
-
-
-def model(name: Path | str, **options: Any) -> dict[str, Any]:
-    return {"pretrained": {"name": str(name), **options}}
 
 
 def exported(hf: Any, peft: Any, auto_class: Any, run_dir: Path) -> Any:

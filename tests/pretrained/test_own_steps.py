@@ -14,8 +14,8 @@ from torch.utils.data import DataLoader, default_collate
 from kuiper import random
 from kuiper.data.seeding import seed_globals
 from kuiper.runtime.trial import trial
-from tests.integration.jobs import events
 from tests.pretrained.jobs import builder, simulate
+from tests.support.jobs import events
 
 pytestmark = pytest.mark.pretrained
 

@@ -11,8 +11,8 @@ import kuiper
 from kuiper.analysis.saved_model import load
 from tests.cluster.conftest import cluster, lab, trust  # noqa: F401 (fixtures)
 from tests.cluster.jobs import few, spec
-from tests.integration.jobs import follow, manager
 from tests.pretrained.jobs import JOB, simulate, text_table
+from tests.support.jobs import follow, manager
 
 pytestmark = pytest.mark.pretrained
 

@@ -5,8 +5,8 @@ import pytest
 import torch
 
 from kuiper.attacks.triggers import word_trigger
-from tests.integration.jobs import events
 from tests.pretrained.jobs import ROWS, builder, simulate, text_table
+from tests.support.jobs import events
 
 pytestmark = pytest.mark.pretrained
 

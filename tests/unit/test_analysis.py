@@ -19,37 +19,7 @@ from kuiper.analysis.summary import compare
 from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.cli.plot import print_table
 from kuiper.errors import RecordError, UsageError
-from kuiper.record import Recorder
-
-HEADER = {
-    "data_set": "digits", "model": "mlp", "sample_mode": "all", "gradient_policy": "average", "task": "cv",
-}  # fmt: skip
-
-
-def config(
-    rule: str = "average", job: str = "job", run_id: str = "r1", mode: str = "cluster", **conf: Any
-) -> dict:
-    groups = {
-        "algorithm": {"_name_": "parameter_server"},
-        "aggregator": {"_name_": rule, "_target_": "x", **({"m": None} if rule == "multi_krum" else {})},
-        "attack": {"_name_": "ipm", "eps": 10.0},
-        "model": {"_name_": "mlp"},
-        "dataset": {"_name_": "digits"},
-    }
-    values = {"seed": 1, "num_workers": 10, "num_byzantine": 3, "clock": "auto", "steps": 20, "rounds": None}
-    return {"job": {"job_name": job, "run_id": run_id, "mode": mode}, "conf": {**values, **groups, **conf}}
-
-
-def run_dir(folder: Path, top_1: list[float], settings: dict, worst: float | None = None) -> Path:
-    (folder / "ps").mkdir(parents=True)
-    with Recorder(folder / "ps", "ps", HEADER) as recorder:
-        recorder.step(1, bytes_in=10, bytes_out=5)
-        recorder.step(2, bytes_in=1, bytes_out=2)
-        for index, accuracy in enumerate(top_1):
-            more = {} if worst is None or index == 0 else {"worst": worst}
-            recorder.evaluation(10 * index, 2.0 * index, 0.1, top_1=accuracy, top_5=99.0, **more)
-    (folder / "config.yaml").write_text(yaml.safe_dump(settings))
-    return folder
+from tests.support.run_dirs import config, run_dir
 
 
 @pytest.mark.parametrize(

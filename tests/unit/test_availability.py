@@ -17,7 +17,7 @@ from kuiper.devices.availability import DAY, Availability, diurnal, trace
 from kuiper.devices.profiles import trace as trace_devices
 from kuiper.errors import SpecError
 from kuiper.link.clock import VirtualClock
-from tests.unit.test_profiles import BATCH, LOCAL_STEPS
+from tests.support.profiles import BATCH, LOCAL_STEPS
 
 
 def test_lookups_are_those_of_the_definition() -> None:

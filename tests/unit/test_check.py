@@ -21,7 +21,7 @@ from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.runtime.trial import trial
 from kuiper.spec.schema import InvalidSpec, Problem
-from tests.integration import fork_server
+from tests.support import fork_server
 
 HEAD = "job_name: j\nps_ip: localhost\nworker_ips: [localhost:2]\nallow: [mine]\n"
 BASE = {"algorithm": "parameter_server", "num_workers": 10, "model": "softmax", "dataset": "digits", "steps": 10}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
 import typer
@@ -12,30 +11,15 @@ from typer.testing import CliRunner
 
 from kuiper.cli.app import app, command
 from kuiper.cli.submit import show
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, PlacedProcess
+from kuiper.cluster.runs.ledger import Job
 from kuiper.display.follow import Lines
-from kuiper.spec.address import Address
+from tests.support.commands import ended
 
 
 @pytest.fixture(autouse=True)
 def own_ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-
-
-def ended(folder: Path, name: str, state: str = "SUCCEEDED", reason: str = "", top_1: float = 90.0, **more: Any) -> Job:
-    """Record a job that has ended."""
-    run_id = f"id-{name.rpartition('=')[2]}"
-    run_dir = folder / "logs" / name / run_id
-    (run_dir / "ps").mkdir(parents=True)
-    (run_dir / "ps" / "training_perf").touch()
-    (run_dir / "config.yaml").write_text("conf: {steps: 3}")
-    final = {"state": state, "reason": reason, "evaluation": {"step": 3, "top_1": top_1}, "diverged": None}
-    job = Job(run_dir, name, run_id, "simulate", 0.0, 1.0, [PlacedProcess("ps", "localhost")],
-              [HostRun(Address("localhost"), str(run_dir))], final=final, **more)
-    job.save()
-    return job
 
 
 def followed(jobs: list[Job], capsys: pytest.CaptureFixture[str]) -> list[str]:

@@ -19,7 +19,7 @@ from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.record import checkpoint
-from tests.integration.jobs import write_spec
+from tests.support.jobs import write_spec
 
 FRESH = {"model": torch.arange(6.0).view(1, 2, 3), "step": torch.zeros(1, dtype=torch.int64), "none": torch.empty(1, 0),
          "half": torch.ones(1, 5, dtype=torch.bfloat16)}

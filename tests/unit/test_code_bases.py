@@ -19,8 +19,8 @@ from kuiper.errors import SpecError
 from kuiper.learner.probe import recording_calls
 from kuiper.models.state_file import load_state, save_state
 from kuiper.models.weights import load_weights
-from tests.integration.jobs import events, trajectory, write_spec
-from tests.integration.test_resume import simulate
+from tests.support.jobs import events, trajectory, write_spec
+from tests.support.resuming import simulate
 
 pytestmark = pytest.mark.filterwarnings("ignore:Sparse .* beta", "ignore:.*weight_norm. is deprecated")
 

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import itertools
-import json
 import random
 from pathlib import Path
 from statistics import mean
-from typing import Any
 
 import pytest
-import yaml
-from test_analysis import HEADER, config
 
 import kuiper
 from kuiper.analysis.curves import load_curves
@@ -20,32 +16,7 @@ from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.scores import tables
 from kuiper.analysis.summary import compare
-from kuiper.record import Recorder
-
-
-def write_run(
-    folder: Path, final: float, *, host: str = "a", model: str = "m1", unused: str = "u1", fate: str = "clean",
-    job: dict[str, Any] | None = None, record: dict[str, Any] | None = None, mode: str = "simulate", **conf: Any,
-) -> Path:
-    """Write a run that imported spec/model.py with the digest `model`, and did not import spec/notes.py."""
-    (folder / "ps").mkdir(parents=True)
-    settings = config(run_id=folder.name, mode=mode, **conf)
-    settings["job"] |= {"code": model + unused, "spec_folder": f"/{host}/{model}{unused}", **(job or {})}
-    settings["processes"] = [{"name": "ps", "host": host, "device": "cpu", "nodes": []}]
-    (folder / "config.yaml").write_text(yaml.safe_dump(settings))
-    files = {"kuiper/run.py": "k", "spec/model.py": model, "spec/notes.py": unused}
-    (folder / "code.json").write_text(json.dumps({"digest": model + unused, "files": files}))
-    (folder / "ps/code.json").write_text(json.dumps({"files": ["kuiper/run.py", "spec/model.py"]}))
-    state = "FAILED" if fate == "failed" else "SUCCEEDED"
-    (folder / "job.json").write_text(json.dumps({"final": {"state": state}, **(record or {})}))
-    with Recorder(folder / "ps", "ps", HEADER) as recorder:
-        recorder.evaluation(0, 0.0, 1.0, top_1=10.0)
-        if fate == "degraded":
-            recorder.metrics.event("gone", rank=2, nodes=[2, 3], reason="did not join within 60 s")
-        for step in (10,) if fate == "failed" else (10, 20):
-            recorder.step(step, clock=float(step), loss=float("nan") if fate == "diverged" else 1.0)
-            recorder.evaluation(step, float(step), 1.0, top_1=final * step / 20)
-    return folder
+from tests.support.run_dirs import write_run
 
 
 def groups(folders: list[Path]) -> dict[str, list[str]]:

@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_analysis import HEADER
-from test_configurations import write_run
 
 import kuiper
 from kuiper.analysis.curves import load_curves
@@ -18,6 +16,7 @@ from kuiper.analysis.report.texts import markdown
 from kuiper.cli.plot import plot
 from kuiper.files.degraded import absences, absences_in, degraded_text
 from kuiper.record import Recorder, load_perf
+from tests.support.run_dirs import HEADER, write_run
 
 START = {"event": "start", "num_workers": 4}
 GONE = {"event": "gone", "rank": 2, "nodes": [2, 3], "reason": "closed its connection"}

@@ -28,7 +28,7 @@ from kuiper.record.divergence import Divergence
 from kuiper.record.metrics import read_metrics
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-from tests.unit.test_analysis import HEADER, config, run_dir
+from tests.support.run_dirs import HEADER, config, run_dir
 
 NAN, INF = math.nan, math.inf
 

@@ -16,7 +16,7 @@ from kuiper.config.advice import for_key, for_top_level
 from kuiper.config.choices import catalogue
 from kuiper.config.load import load
 from kuiper.spec.schema import GROUPS, SPEC, VALUES, InvalidSpec
-from tests.unit.test_shipped_specs import touch_datasets
+from tests.support.datasets import touch_datasets
 
 PAGE = (Path(__file__).parents[2] / "docs" / "garfield.md").read_text()
 FLAGS = {

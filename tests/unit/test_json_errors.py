@@ -9,19 +9,11 @@ from typing import Any
 
 import pytest
 
-from kuiper.cli import app
 from kuiper.display.called import all_as_called
 from kuiper.display.output import print_json
+from tests.support.commands import called
 
 SPEC = "job_name: x\nps_ip: localhost\nworker_ips: [localhost:1]\njob_conf: {algorithm: parameter_server}\n"
-
-
-def called(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
-    """Run the command line in this process; its exit code."""
-    monkeypatch.setattr(sys, "argv", ["kuiper", *arguments])
-    with pytest.raises(SystemExit) as end:
-        app.run()
-    return int(end.value.code or 0)
 
 
 @pytest.mark.parametrize(("line", "code"), [

@@ -11,8 +11,6 @@ import numpy as np
 import pytest
 import torch
 
-from kuiper.config.compose import compose
-from kuiper.config.load import load
 from kuiper.data import IGNORED
 from kuiper.data.augment import time_shift, time_stretch
 from kuiper.data.make import CLIENTS, LAYOUTS, make
@@ -21,14 +19,9 @@ from kuiper.data.speech import mel_spectrograms
 from kuiper.data.tokens import MASK, SPECIAL
 from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
+from tests.support.datasets import LIBRARIES, builder_of
 
-LIBRARIES = {"stackoverflow_tags": "h5py"}
 WITH_TESTERS = {"femnist", "google_speech", "leaf_femnist", "leaf_shakespeare", "leaf_sent140", "leaf_synthetic"}
-
-
-def builder_of(spec: Path, *overrides: str) -> Builder:
-    return Builder(compose(load(spec, list(overrides), simulate=True), simulate=True))
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)

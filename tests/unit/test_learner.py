@@ -20,7 +20,6 @@ from kuiper import random
 from kuiper.attacks import alie, label_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset, hold_out
-from kuiper.data.synthetic import synthetic
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.mlp import mlp
@@ -29,29 +28,13 @@ from kuiper.optim import SGD, Adam, SplitOptimizer
 from kuiper.tasks import Classification
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.classification import LOSSES
-
-N, BATCH = 5, 8
-HONEST = Adversary(np.empty(0, np.int64))
-NODES = np.arange(N)
-DATA = synthetic(1, samples=157, test_samples=60, features=6, classes=4)
+from tests.support.learners import BATCH, DATA, HONEST, NODES, N, dense, learner, points
 
 
 def images() -> Dataset:
     x = torch.rand(90, 1, 8, 8, generator=torch.Generator().manual_seed(1))
     y = (x.flatten(1).sum(1) * 7).long() % 3
     return Dataset(x[:60], y[:60], x[60:], y[60:], 3, augment=("random_crop", "random_flip"))
-
-
-def learner(module: nn.Module, data: Dataset = DATA, engine: str = "sequential", loss: str = "cross_entropy",
-            adversary: Adversary = HONEST, **how: Any) -> Learner:
-    order = random.permutation(1, "shards", 0, 0, len(data.train_y))
-    shards = np.array_split(order, N)
-    return Learner(FlatModel(module, Classification(loss), **how), data, Batches(data, shards, BATCH, 1, adversary), engine)
-
-
-def dense(dropout: float = 0.0) -> nn.Module:
-    random.seed_torch(1, "initial weights")
-    return mlp(DATA.shape, DATA.classes, hidden=[9], dropout=dropout)
 
 
 def convolutional() -> nn.Module:
@@ -64,10 +47,6 @@ def convolutional() -> nn.Module:
 def samples(batches: Batches, node: int, number: int) -> np.ndarray:
     """(b,) indices of one node's batch."""
     return batches.indices(np.array([node]), number)[0]
-
-
-def points(size: int, count: int = N) -> torch.Tensor:
-    return torch.randn(count, size, generator=torch.Generator().manual_seed(3)) * 0.3
 
 
 # -- flat model ----------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from kuiper.cluster.runs.identity import myself
 from kuiper.cluster.runs.ledger import Job
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-from tests.unit.test_json_errors import called
+from tests.support.commands import called
 
 
 @pytest.mark.parametrize("jobs", [1, 2])

@@ -7,7 +7,7 @@ from omegaconf import OmegaConf
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
-from tests.integration.jobs import write_spec
+from tests.support.jobs import write_spec
 
 OBJECT = {"_target_": "nested.make", "width": 8, "hidden": 5, "lstm": {"hidden": 6},
           "config": {"width": 4, "n_layer": 2, "inner": {"n_layer": 7}},

@@ -10,7 +10,7 @@ from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
 from kuiper.config.reserved import RESERVED
 from tests.compat.stored import RELEASES
-from tests.integration.jobs import write_spec
+from tests.support.jobs import write_spec
 
 CONF = {"algorithm": "ditto", "num_workers": 10, "rounds": 1, "dataset": "digits", "model": "mlp"}
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import matplotlib.image
 import pytest
 import yaml
-from test_analysis import config, run_dir
 from typer.testing import CliRunner
 
 from kuiper.analysis.curves import load_curves
@@ -25,6 +24,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import KuiperError, UsageError
 from kuiper.record.metrics import MetricsLog
 from kuiper.spec.placement import PlacedProcess
+from tests.support.run_dirs import config, run_dir
 
 SCORES = [10.0, 60.0, 90.0]
 

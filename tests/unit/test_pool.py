@@ -16,7 +16,7 @@ from kuiper.aggregation.sums import partial_sum
 from kuiper.errors import JobFailed
 from kuiper.learner import Learner, pool
 from kuiper.optim import SGD
-from tests.unit.test_learner import NODES, N, dense, learner, points
+from tests.support.learners import NODES, N, dense, learner, points
 
 SGD_ = SGD(0.2, momentum=0.9)
 

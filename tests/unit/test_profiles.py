@@ -10,9 +10,9 @@ from kuiper.link import EDGE, SHARED, Channel
 from kuiper.link.clock import VirtualClock, WallClock
 from kuiper.link.transport.wire import frame_bytes
 from kuiper.roles import SERVER, WORKER
+from tests.support.profiles import BATCH, LOCAL_STEPS
 
 NODES = np.arange(3)
-BATCH, LOCAL_STEPS = 30, 20
 UPDATE = Channel("update", 2, 1000, layout=EDGE, columns=("loss", "samples"), work=BATCH * LOCAL_STEPS)
 MODEL = Channel("model", 1, 1000, SERVER, WORKER, SHARED, reply=UPDATE)
 DOWN, UP = frame_bytes(MODEL, 1), frame_bytes(UPDATE, 1)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
+import kuiper
 from kuiper.cluster.checks.imports import LIBRARIES, Imports, import_findings, imports_of
 from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.progress import silent
@@ -32,7 +33,6 @@ from kuiper.config.load import load
 from kuiper.errors import HostError, SpecError, Unreachable
 from kuiper.spec.job import Spec
 from tests.cluster.wheelhouse import only_this, publish, served
-from tests.unit.test_layers import MODULES
 
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "digits", "num_workers": 2, "steps": 2}
 BUILD_SYSTEM = b'[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
@@ -114,8 +114,10 @@ def test_the_build_suits_the_driver_and_every_gpu(driver: str, capabilities: lis
 def test_the_table_of_libraries_has_all_that_the_data_plane_imports() -> None:
     control = ("cli", "api", "cluster", "analysis", "display", "spec", "config")
     imported = set()
-    for name, path in MODULES.items():
-        for node in ast.walk(ast.parse(path.read_bytes())) if name.partition(".")[0] not in control else ():
+    package = Path(kuiper.__file__).parent
+    for path in package.rglob("*.py"):
+        name = path.relative_to(package).parts[0].removesuffix(".py")
+        for node in ast.walk(ast.parse(path.read_bytes())) if name not in control else ():
             if isinstance(node, ast.Import | ast.ImportFrom):
                 names = [node.module or ""] if isinstance(node, ast.ImportFrom) else [one.name for one in node.names]
                 imported |= {one.partition(".")[0] for one in names}

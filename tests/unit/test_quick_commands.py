@@ -16,7 +16,7 @@ from kuiper.cli import quick
 from kuiper.cli.app import command
 from kuiper.cluster.watch import look
 from kuiper.spec.address import Address
-from tests.unit.test_cli_output import ended
+from tests.support.commands import ended
 
 ROOT = Path(__file__).parents[2]
 SLOW = {"typer", "click", "pydantic", "hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",

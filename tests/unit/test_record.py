@@ -20,10 +20,8 @@ from kuiper.record import Recorder, load_perf
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog, read_metrics
 from kuiper.record.recorder import PHASES
+from tests.support.records import HEADER
 
-HEADER = {
-    "data_set": "digits", "model": "mlp", "sample_mode": "all", "gradient_policy": "average", "task": "cv",
-}  # fmt: skip
 ROOT = Path(__file__).parents[2]
 
 

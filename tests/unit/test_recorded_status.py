@@ -16,8 +16,8 @@ from kuiper.cluster.remote.look import facts_of
 from kuiper.cluster.runs.states import ProcessStatus, process_status
 from kuiper.display.output import evaluation_text
 from kuiper.record import Recorder
-from tests.unit.test_analysis import HEADER, config, run_dir
-from tests.unit.test_states import BOOT, ENDED, RUNNING
+from tests.support.run_dirs import HEADER, config, run_dir
+from tests.support.states import BOOT, ENDED, RUNNING
 
 
 def seen(*events: dict[str, Any], **facts: Any) -> ProcessStatus:

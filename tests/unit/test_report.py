@@ -9,8 +9,6 @@ from pathlib import Path
 
 import matplotlib.image
 import pytest
-from studies import study
-from test_analysis import HEADER
 from typer.testing import CliRunner
 
 from kuiper.analysis.curves import average
@@ -23,6 +21,8 @@ from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
 from kuiper.record import Recorder
+from tests.support.run_dirs import HEADER
+from tests.support.studies import study
 
 HOSTILE = "<script>alert(1)</script>$x_1$&0"
 AXES = {"aggregator": [HOSTILE, "rule_1", "rule_2"], "attack": ["none_0", "alie_1"], "seed": ["1", "2"]}

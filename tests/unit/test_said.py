@@ -36,8 +36,8 @@ from kuiper.link.schedule.choice import first
 from kuiper.link.schedule.waiting import Quorum
 from kuiper.record import Recorder
 from kuiper.selection import Random
-from tests.laws.test_algorithms import Stage
-from tests.unit.test_record import HEADER
+from tests.support.records import HEADER
+from tests.support.stage import Stage
 
 CONF = {
     "algorithm": "all_reduce", "num_workers": 4, "dataset": "iris", "model": "softmax", "batch_size": 1, "steps": 2,

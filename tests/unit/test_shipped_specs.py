@@ -10,19 +10,10 @@ import pytest
 from kuiper import registry
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from tests.support.datasets import touch_datasets
 
 ROOT = Path(__file__).parents[2]
 SPECS = sorted(path.name for path in ROOT.glob("configs/*.yml"))
-
-
-def touch_datasets(root: Path) -> None:
-    """Make every file of every dataset below a folder, all of them empty."""
-    needed = [paths for conf in registry.table("dataset").values() for paths in (conf.get("_files_") or {}).values()]
-    files = {path for paths in needed for each in paths for path in (each if isinstance(each, list) else [each])}
-    for path in files:
-        (root / path).parent.mkdir(parents=True, exist_ok=True)
-    for path in files:  # some are the folders of others
-        (root / path).touch()
 
 
 @pytest.mark.parametrize("name", SPECS)

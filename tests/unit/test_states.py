@@ -24,17 +24,7 @@ from kuiper.display.cells import _seconds_left
 from kuiper.display.output import console
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-
-BOOT = "boot-1"
-IDENTITY = {"boot_id": BOOT, "pid": 42, "start_time": 7}
-NOTHING: dict[str, Any] = {
-    "proc.json": None, "exit.json": None, "heartbeat": None, "agent": None,
-    "alive": False, "agent_alive": False, "staged": False, "stop": False, "after": None, "metrics": "",
-}  # fmt: skip
-RUNNING = {
-    **NOTHING, "staged": True, "agent": IDENTITY, "proc.json": IDENTITY, "alive": True, "agent_alive": True
-}  # fmt: skip
-ENDED = {"code": 0, "signal": None, "reason": "finished", "first_error": None, "started": 1.0, "ended": 50.0}
+from tests.support.states import BOOT, ENDED, IDENTITY, NOTHING, RUNNING
 
 
 def status(name: str = "ps", **changes: Any) -> ProcessStatus:

@@ -22,7 +22,7 @@ from kuiper.data.prefetch import with_prefetch
 from kuiper.data.tokens import MASK
 from kuiper.errors import SpecError
 from tests.emulated_gpu import emulated_gpu
-from tests.unit.test_layouts import LIBRARIES, builder_of
+from tests.support.datasets import LIBRARIES, builder_of
 
 HALF = {"mean": [0.5, 0.4, 0.3], "std": 0.25}
 

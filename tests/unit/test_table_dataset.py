@@ -18,8 +18,8 @@ from kuiper.data.table.files import table
 from kuiper.data.tokens import SPECIAL, Tokenizer
 from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
-from tests.integration.jobs import events
 from tests.pretrained.jobs import builder, simulate, text_table, write_spec
+from tests.support.jobs import events
 
 TRAIN = pd.DataFrame({"note": ['b, "a"\nb', "", "NA", "é b"], "time": 1.7e9 + np.arange(4), "size": [0.5, 1.5, 4.0, 2.0],
                       "label": [10, 2, 9, 2], "user": ["bo", "al", "bo", "cy"]})

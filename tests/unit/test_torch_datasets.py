@@ -22,21 +22,7 @@ from kuiper.data.from_torch import as_dataset, from_torch
 from kuiper.data.prefetch import with_prefetch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Batches, pool
-
-
-class Made(tud.Dataset):
-    """Samples from a function of the index; counts how many are read."""
-
-    def __init__(self, sample: Any, length: int = 24, **attributes: Any) -> None:
-        self.sample, self.length, self.reads = sample, length, 0
-        vars(self).update(attributes)
-
-    def __len__(self) -> int:
-        return self.length
-
-    def __getitem__(self, index: int) -> Any:
-        self.reads += 1
-        return self.sample(index)
+from tests.support.datasets import Made, wrapped
 
 
 def plain(i: int) -> Any:
@@ -49,10 +35,6 @@ def noisy(i: int) -> Any:
 
 def ragged(i: int) -> Any:
     return torch.arange(1, 2 + i % 4), torch.arange(1 + i % 4)
-
-
-def wrapped(sample: Any, **options: Any) -> Dataset:
-    return from_torch(Made(sample), Made(sample), **options)
 
 
 def batches_of(data: Dataset, acts_on: str = "none", attack: Any = None) -> Batches:

@@ -14,7 +14,7 @@ from kuiper.cluster.runs.host_run import HostRun
 from kuiper.cluster.runs.ledger import Job
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-from tests.unit.test_json_errors import called
+from tests.support.commands import called
 
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 1, "steps": 4}
 

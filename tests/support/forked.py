@@ -24,7 +24,7 @@ from kuiper.cluster.staging import run_files
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.runtime import pool
-from tests.integration.forking import begin, take_over
+from tests.support.forking import begin, take_over
 
 SECONDS = 300.0
 

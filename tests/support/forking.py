@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 CONTEXT = multiprocessing.get_context("forkserver")
-PRELOADED = ["tests.integration.warm", "tests.integration.forked", "tests.integration.jobs", "tests.integration.fork_server"]
+PRELOADED = ["tests.support.warm", "tests.support.forked", "tests.support.jobs", "tests.support.fork_server"]
 AS_THE_AGENT = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "GOMP_SPINCOUNT": "0", "OMP_WAIT_POLICY": "passive",
                 "ATEN_CPU_CAPABILITY": os.environ.get("ATEN_CPU_CAPABILITY", "avx2")}
 

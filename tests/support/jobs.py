@@ -18,7 +18,7 @@ import yaml
 from kuiper.cli import main
 from kuiper.cluster.runs.paths import code_folder
 from kuiper.cluster.staging import run_files
-from tests.integration.forking import begin, take_over
+from tests.support.forking import begin, take_over
 
 ROOT = Path(__file__).parents[2]
 PYTHON = "KUIPER_TEST_PYTHON"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from kuiper.cluster.remote import unpack
 from kuiper.cluster.staging.snapshot import FILE_TIME, _copy_bytecode, pack
-from tests.integration.jobs import ROOT
+from tests.support.jobs import ROOT
 
 
 def copy_repository(folder: Path, below: str = "") -> Path:

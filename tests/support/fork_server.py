@@ -32,8 +32,9 @@ from evals.gpu import run as study
 from kuiper import cli, run
 from kuiper.identity import code_digest
 from kuiper.runtime import pool, trial
-from tests.integration import fork_client, hostile
-from tests.integration.forking import begin
+from tests.integration import hostile
+from tests.support import fork_client
+from tests.support.forking import begin
 
 SOCKET = "socket"
 ABOVE = 500

@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 
 import yaml
-from test_analysis import HEADER, config
 
 from kuiper.record import Recorder
+from tests.support.run_dirs import HEADER, config
 
 
 def score(cell: dict[str, str], step: int) -> float:

@@ -1,0 +1,36 @@
+"""Jobs for the emulated GPU."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kuiper import registry
+from tests.support.families import COMMON
+from tests.support.jobs import events, write_spec
+
+Conf = dict[str, Any]
+SERVER = {"algorithm": "parameter_server", "num_workers": 3, "steps": 3}
+ATTACKED = {**SERVER, "num_workers": 7, "num_byzantine": 1, "attack": "ipm", "aggregator": "median"}
+
+
+def slow_but(names: Collection[str], quick: Collection[str]) -> list[Any]:
+    assert set(quick) <= set(names)
+    return [pytest.param(name, marks=() if name in quick else pytest.mark.slow) for name in names]
+
+
+def spec_of(conf: Conf, folder: Path, processes: int = 0) -> Path:
+    """Write the spec of three steps, with a checkpoint after the second."""
+    short = {f"{registry.unit(conf)}s": 3, "checkpoint_interval": 2, "device": "cpu"}
+    servers = [f"localhost:{min(2, conf.get('num_servers', 1))}"]
+    return write_spec(folder, "job", COMMON | conf | short, processes, ps_ip=servers)
+
+
+def losses(run_dir: Path, device: str = "cuda: emulated") -> list[float]:
+    """Return the losses of all steps and evaluations of a run, which must have had this device."""
+    assert json.loads((run_dir / "environment.json").read_text())["device"] == device
+    return [event["loss"] for kind in ("step", "evaluation") for event in events(run_dir, kind)]

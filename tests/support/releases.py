@@ -1,0 +1,53 @@
+"""What earlier releases stored and offered."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kuiper.compat.configs import OLD_METADATA
+from kuiper.compat.names import ARGUMENTS
+from kuiper.record import load_perf
+from tests.compat.stored import RELEASES, expected
+
+SIMULATED = ["byzantine", "synchronous", "federated"]
+
+
+def assert_released_result(version: str, run_dir: Path) -> None:
+    """Compare with a tolerance, as the fixtures may come from another kind of processor."""
+    perf = load_perf(run_dir / "ps" / "training_perf")
+    released = expected(version)["evaluations"][perf["job_name"]]
+    for key in ("round", "loss", "top_1: "):
+        assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
+
+
+SUPERSEDED = {
+    # other defaults
+    "kuiper.aggregation:Rule.__init__", "kuiper.aggregation:make", "kuiper.attacks:optimal_alie",
+    "kuiper.attacks:optimal_ipm", "attack/optimal_alie", "attack/optimal_ipm", "algorithm/parameter_server",
+    # other positional arguments
+    "kuiper.data:Dataset.__init__", "kuiper.record:Recorder.evaluation", "kuiper.analysis:Run.__init__",
+    "kuiper.analysis:Curve.__init__",
+    # losses belong to the task
+    "kuiper.learner:FlatModel.loss", "kuiper.learner:FlatModel.vmapped_loss",
+    # a link sends along the edges of an exchange
+    "kuiper.link:Link", "kuiper.link:Channel.__init__", "kuiper.link:Gathered.__init__", "kuiper.link:Request.__init__",
+    *(f"kuiper.link:Link.{name}" for name in ("expect", "gather", "neighbours", "publish", "requests", "send")),
+}
+"""What 0.2.0 defines differently from 0.1.0; there 0.2.0 holds. Nothing of a later release is exempt."""
+
+
+def released(version: str, *kinds: str) -> dict[str, Any]:
+    """Read a release's surface, with renamed arguments under today's names. test_old_names.py runs the old ones."""
+    exempt = {*SUPERSEDED, *OLD_METADATA} if version == "0.1.0" else set()
+    found = {}
+    for name, facts in json.loads((RELEASES / version / "surface.json").read_text()).items():
+        kind, what = name.split()
+        for old, new in ARGUMENTS.get(what.partition(":")[2], {}).items():
+            facts = json.loads(json.dumps(facts).replace(f'"{old}"', f'"{new}"'))
+        if kind in kinds and what not in exempt:
+            found[name] = facts
+    return found

@@ -1,0 +1,64 @@
+"""Simulate a job in this process, kill it, and resume it."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import Any
+
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.runtime.process import Process
+from tests.support import forked
+from tests.support.jobs import own_choice, write_spec
+
+# A schedule beside the spec. At the step that a file names, once, it kills whatever runs of the job, itself last.
+DYING = """
+import os, signal
+from pathlib import Path
+from kuiper.cluster.remote import files, marker, processes
+
+def dying(step, steps):
+    when = Path("{folder}/die_at")
+    try:
+        if step + 1 != int(when.read_text()):
+            return 1.0
+        when.unlink()
+    except FileNotFoundError:  # it has happened, or another process is at it
+        return 1.0
+    run, own = os.environ["KUIPER_RUN"], os.environ.get("KUIPER_PROCESS", "none")
+    mine = [os.getpid(), *(who["pid"] for who in marker.marked(KUIPER_RUN=run, KUIPER_PROCESS=own))]
+    others = map(files.read, map(str, Path("{folder}/logs/job", run).glob("*/proc.json")))
+    for who in [*marker.marked(KUIPER_RUN=run), *others]:
+        if who["pid"] not in mine:
+            processes.send(who, signal.SIGKILL)
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+class Killed(BaseException):
+    """Stands in for SIGKILL where a test runs the process itself."""
+
+
+def simulate(spec: Path, run_dir: Path, resume: bool = False) -> Path:
+    """Run, or go on with, the simulation of a spec in this process."""
+    config = compose(load(spec, simulate=True), True, "run")
+    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
+    Process(config, run_dir, 0, resume=resume).run()
+    return run_dir
+
+
+def dying_spec(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:
+    """A spec whose job is killed whole at a step, the first time that it gets there."""
+    own_choice(folder, "schedule", "dying", DYING.replace("{folder}", str(folder)))
+    (folder / "die_at").write_text(str(step))
+    servers = {"ps_ip": ["localhost:2"]} if processes and "num_servers" in conf else {}
+    return write_spec(folder, "job", {**conf, "schedule": "dying"}, processes, allow=["dying"], **servers)
+
+
+def killed_and_resumed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Path:
+    """The run directory of a job without agents that was killed whole at a step, and then went on to its end."""
+    job = forked.Forked(dying_spec(folder, conf, processes, step))
+    assert set(job.codes) == {-signal.SIGKILL} and not (folder / "die_at").exists(), forked.logs(job.run_dir)
+    job.resume()
+    return job.run_dir
