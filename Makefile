@@ -1,6 +1,6 @@
 # make quickstart   train with 3 Byzantine workers of 10, without and with a robust aggregator, and plot it
-# make install      install the development tools too. Without a GPU, both targets pick the CPU build of PyTorch;
-#                   TORCH=default or TORCH=cpu overrides that (see scripts/install_torch.py)
+# make install      install the development tools too. Both targets pick the build of PyTorch by the NVIDIA driver, and
+#                   replace a wrong one; TORCH=cu126, cpu or default overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
 # make docs         build the manual into site/; any warning is an error
 # make test         all tests but the slow ones and those below; needs only Python and make
@@ -33,9 +33,15 @@ $(PYTHON) -m venv $(1)
 $(1)/bin/python scripts/install_torch.py $(2)
 endef
 
+# An environment is out of date if its build of torch does not suit TORCH or the driver.
+WRONG_TORCH := $(shell test ! -x $(BIN)/python || TORCH='$(TORCH)' $(BIN)/python scripts/install_torch.py --check 2>/dev/null \
+  || echo wrong-torch)
+.PHONY: wrong-torch
+
 .venv/installed: EXTRAS := [lint,test,trackers]
-.venv/installed .venv/runtime: $(PACKAGE)
+.venv/installed .venv/runtime: $(PACKAGE) $(WRONG_TORCH)
 	$(call environment,.venv)
+	@rm -f .venv/installed .venv/runtime
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.$(EXTRAS)'
 	$(BIN)/python -m kuiper.compile_ahead
 	@touch $@

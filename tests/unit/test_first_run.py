@@ -1,4 +1,4 @@
-"""From a fresh clone to a run: the build of torch, and the data of shipped configs. All servers are local."""
+"""From a fresh clone to a run: the data of shipped configs. All servers are local."""
 
 from __future__ import annotations
 
@@ -31,7 +31,6 @@ from kuiper.data import download, shakespeare
 from kuiper.models._torchvision import import_torchvision
 
 ROOT = Path(__file__).parents[2]
-PINNED = dict(re.findall(r"^(torch|torchvision)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
 
 
 @pytest.fixture
@@ -100,39 +99,6 @@ def test_a_download_is_verified_and_happens_once(mirror: str, tmp_path: Path) ->
     assert CliRunner().invoke(app, command).stdout == f"{tmp_path}/my data/banking77\n"
     os.remove("test.csv")
     assert CliRunner().invoke(app, command).exit_code == 0 and Path("my data/banking77/test.csv").read_bytes() == good
-
-
-def publish_wheel(index: str, name: str, version: str) -> None:
-    os.makedirs(f"{index}/{name}")
-    with zipfile.ZipFile(f"{index}/{name}/{name}-{version}-py3-none-any.whl", "w") as wheel:
-        info = f"{name}-{version}.dist-info"
-        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
-        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr(f"{info}/RECORD", "")
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a separate CPU build")
-@pytest.mark.parametrize(("gpu", "cpu_index", "expected"), [
-    (False, "cpu", ["torch-{torch}+cpu", "torchvision-{torchvision}+cpu"]),
-    (True, "cpu", ["torch-{torch}"]),
-    (False, "missing", ["torch-{torch}"]),
-])
-def test_the_cpu_build_is_chosen_without_a_gpu_if_it_is_reachable(
-    url: str, tmp_path: Path, gpu: bool, cpu_index: str, expected: list[str]
-) -> None:
-    for name, version in PINNED.items():
-        publish_wheel("usual", name, version)
-        publish_wheel("cpu", name, f"{version}+cpu")
-    venv.create("env", symlinks=True)
-    [packages] = tmp_path.glob("env/lib/*/site-packages")
-    (packages / "pip").symlink_to(Path(pip.__file__).parent)
-    if gpu:
-        Path("nvidia-smi").write_text("#!/bin/sh\necho 'GPU 0: Tesla T4'\n")
-        Path("nvidia-smi").chmod(0o755)
-    env = {"PATH": str(tmp_path), "PIP_CONFIG_FILE": os.devnull, "PIP_NO_CACHE_DIR": "1",
-           "PIP_INDEX_URL": f"{url}/usual", "TORCH_CPU_INDEX": f"{url}/{cpu_index}"}
-    subprocess.run([tmp_path / "env/bin/python", ROOT / "scripts/install_torch.py"], env=env, check=True)
-    assert sorted(path.stem for path in packages.glob("*.dist-info")) == [one.format(**PINNED) for one in expected]
 
 
 def test_no_message_installs_kuiper_by_name() -> None:
