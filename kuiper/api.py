@@ -53,7 +53,7 @@ class Submitted:
             NotEnded: some are not over after that time.
             JobFailed: none of them has succeeded.
         """
-        from kuiper.cluster.balance import Balancer
+        from kuiper.cluster.commands.balance import Balancer
 
         balancer, deadline = Balancer(), None if timeout is None else time.monotonic() + timeout
         while waiting := [status for status in balancer.observe(self._jobs) if not status.settled]:
@@ -69,14 +69,14 @@ class Submitted:
         Raises:
             PartlyDone: a host could not be reached, or a process survived.
         """
-        from kuiper.cluster.runs.locks import names_locked
-        from kuiper.cluster.stop import stop_all
+        from kuiper.cluster.files import names_locked
+        from kuiper.cluster.runs.stop import stop_all
 
         with names_locked({job.lock for job in self._jobs}):  # no waiting job is moved meanwhile
             stop_all(self._jobs)
 
     def _observe(self) -> list[JobStatus]:
-        from kuiper.cluster.watch import observe
+        from kuiper.cluster.runs.watch import observe
 
         return observe(self._jobs)
 
@@ -116,8 +116,8 @@ def check(spec: Spec, simulate: bool = False) -> list[dict[str, Any]]:
     Raises:
         InvalidSpec: with every problem in `problems`: its location, key, message and remedy.
     """
-    from kuiper.cluster.checks.preflight import check_ports
-    from kuiper.cluster.composed import composed
+    from kuiper.cluster.prepare.compose import composed
+    from kuiper.cluster.prepare.preflight import check_ports
     from kuiper.config.load import load as read
 
     configs = [config for _, config in composed(read(spec, simulate=simulate), simulate)]
@@ -138,10 +138,11 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         ConflictError: a job of that name is running.
         HostError, JobFailed: a process did not start; those that had started are stopped.
     """
-    from kuiper.cluster import already_done, launch
-    from kuiper.cluster.composed import composed
+    from kuiper.cluster import submit as launch
+    from kuiper.cluster.paths import absolute
+    from kuiper.cluster.prepare import reuse
+    from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.runs import ledger
-    from kuiper.cluster.runs.paths import absolute
     from kuiper.cluster.runs.studies import of_spec
     from kuiper.config.load import load as read
 
@@ -149,7 +150,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     simulate = whole.mode == "simulate"
     if whole.study is None:
         return Submitted(whole.job_name, launch.submit(whole, simulate))
-    left, reused = already_done.remaining(whole, already_done.search(composed(whole, simulate)))
+    left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
     if left is not None:
         launch.submit(left, simulate, reused=reused)
     elif study := of_spec(whole, reused):

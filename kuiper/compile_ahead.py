@@ -20,7 +20,7 @@ from kuiper import aggregation
 from kuiper.aggregation.kernels.differences import add_differences
 from kuiper.aggregation.sums import partial_sum
 from kuiper.attacks import optimal_alie
-from kuiper.cluster.staging.snapshot import PACKAGE, pack
+from kuiper.cluster.prepare.code import PACKAGE, pack
 from kuiper.compression import QSGD, RandomK, SignNorm, TopK
 
 N, F, D = 10, 1, 1 << 16

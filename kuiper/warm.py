@@ -14,7 +14,7 @@ from typing import Any
 import torch
 
 from kuiper.cluster.remote.nvidia import has_driver
-from kuiper.data import kept
+from kuiper.data.readers import kept
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial_run import compute_limit

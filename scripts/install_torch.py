@@ -21,7 +21,7 @@ from importlib import metadata
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-CPU_INDEX = runpy.run_path(str(ROOT / "kuiper/cluster/provision/torch_builds.py"))["index_of"]("cpu")
+CPU_INDEX = runpy.run_path(str(ROOT / "kuiper/cluster/prepare/torch_builds.py"))["index_of"]("cpu")
 CONSTRAINTS = ROOT / "constraints.txt"
 PINNED = dict(re.findall(r"^(torch|torchvision)==(\S+)", CONSTRAINTS.read_text(), re.MULTILINE))
 INSTALL = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-deps", *sys.argv[1:]]

@@ -57,7 +57,7 @@ def _run(conf: dict[str, Any], folder: Path, started: float) -> dict[str, Any]:
 
     from kuiper.config.compose import compose
     from kuiper.config.load import load
-    from kuiper.data import kept
+    from kuiper.data.readers import kept
 
     if conf["dataset"] == "digits":
         kept.keep()  # so that no release parses the table again in the timed runs

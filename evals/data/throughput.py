@@ -22,8 +22,8 @@ from torch.utils.data import DataLoader
 
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
+from kuiper.data.datasets.image_folder import image_folder
 from kuiper.data.from_torch import from_torch
-from kuiper.data.image_folder import image_folder
 from kuiper.data.prefetch import with_prefetch
 from kuiper.learner import Batches
 from kuiper.models._torchvision import import_torchvision

@@ -19,9 +19,9 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster import watch
 from kuiper.cluster.hosts import ssh_config, transport
-from kuiper.cluster.stop import stop
+from kuiper.cluster.runs import watch
+from kuiper.cluster.runs.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
 

@@ -8,12 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from evals.reproductions.results import Runs, Study
-from kuiper.cluster import launch
-from kuiper.cluster.resume import resume
+from kuiper.cluster import submit
+from kuiper.cluster.commands.resume import resume
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.stop import stop_all
-from kuiper.cluster.watch import observe
+from kuiper.cluster.runs.stop import stop_all
+from kuiper.cluster.runs.watch import observe
 from kuiper.errors import ConflictError
 from kuiper.spec.job import Spec
 
@@ -71,4 +71,4 @@ def _start(cell: Spec, earlier: Job | None, logs: Path) -> Job:
             if observe([earlier])[0].state is State.SUCCEEDED:
                 return earlier
             print(f"starting {cell.job_name} again: {error.message}", flush=True)
-    return launch.submit(replace(cell, log_path=str(logs)), simulate=True)[0]
+    return submit.submit(replace(cell, log_path=str(logs)), simulate=True)[0]

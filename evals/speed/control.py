@@ -55,7 +55,7 @@ def submit(conf: str, does: str = "") -> None:
     if does:
         submit_idle(Path(conf), does, progress)
     else:
-        from kuiper.cluster.launch import submit as submit_job
+        from kuiper.cluster.submit import submit as submit_job
         from kuiper.config.load import load
 
         submit_job(load(conf), progress=progress)

@@ -22,7 +22,7 @@ from pathlib import Path
 import numpy as np
 
 from kuiper import registry
-from kuiper.cluster.staging.run_files import KEEP_MEMORY
+from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 RESULT = Path(__file__).with_suffix(".md")
 CHOSEN, REPEATS, ROUND = 1300, 15, 40

@@ -9,8 +9,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from kuiper.cluster import launch, watch
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster import submit
+from kuiper.cluster.runs import watch
+from kuiper.cluster.runs.stop import stop_all
 from kuiper.config.load import load
 
 SPEC = Path(__file__).parents[2] / "configs" / "quickstart.yml"
@@ -25,7 +26,7 @@ def main(cells: int = 200) -> None:
         os.environ["XDG_STATE_HOME"] = f"{folder}/state"
         spec = load(SPEC, [f"seed={list(range(1, cells + 1))}", f"log_path={folder}/logs"], simulate=True)
         began = time.perf_counter()
-        jobs = launch.submit(spec, simulate=True)
+        jobs = submit.submit(spec, simulate=True)
         submitted = time.perf_counter() - began
         try:
             while not all(status.state.final for status in watch.observe(jobs[-2 * cores :])):

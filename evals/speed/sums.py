@@ -17,7 +17,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from kuiper.cluster.staging.run_files import KEEP_MEMORY
+from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 

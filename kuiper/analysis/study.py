@@ -287,7 +287,7 @@ def _observed(name: str) -> tuple[list[Job], list[str]]:
         RecordError: the results of one are on another host.
     """
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
 
     jobs = find(name)
     statuses = observe(jobs)

@@ -46,10 +46,10 @@ def check(
     Returns:
         Exit code: 0, or that of the error.
     """
-    from kuiper.cluster.checks.memory import check_memory, known_capacities
-    from kuiper.cluster.checks.preflight import check_ports, oversubscription
-    from kuiper.cluster.checks.trial_build import BuildFailed, build_once, weights_fit
-    from kuiper.cluster.composed import composed
+    from kuiper.cluster.prepare.compose import composed
+    from kuiper.cluster.prepare.memory import check_memory, known_capacities
+    from kuiper.cluster.prepare.preflight import check_ports, oversubscription
+    from kuiper.cluster.prepare.trial_build import BuildFailed, build_once, weights_fit
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes

@@ -12,7 +12,7 @@ import typer
 from kuiper.cli.options import AsJson, Quiet, Verbose
 
 if TYPE_CHECKING:
-    from kuiper.cluster.clean import Removable
+    from kuiper.cluster.commands.clean import Removable
 
 
 def clean(
@@ -39,8 +39,8 @@ def clean(
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.
     """
-    from kuiper.cluster.clean import find_removable, remove
-    from kuiper.cluster.runs.paths import absolute
+    from kuiper.cluster.commands.clean import find_removable, remove
+    from kuiper.cluster.paths import absolute
     from kuiper.display.output import fail, note, print_json
     from kuiper.errors import PartlyDone, UsageError
     from kuiper.spec.schema import seconds

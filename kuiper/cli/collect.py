@@ -11,8 +11,8 @@ def collect(job: JobKey, as_json: AsJson = False, quiet: Quiet = False, verbose:
     training_perf, logs and metrics are verified after the copy. The command is safe to repeat. If wandb logged
     offline, it prints the command that uploads the run.
     """
-    from kuiper.cluster.collect import collect as collect_job
-    from kuiper.cluster.dashboards import unsynced
+    from kuiper.cluster.commands.collect import collect as collect_job
+    from kuiper.cluster.commands.dashboards import unsynced
     from kuiper.cluster.runs.ledger import find
     from kuiper.display.cells import is_study
     from kuiper.display.dashboards import sync_lines

@@ -31,7 +31,7 @@ def doctor(
 
     The checks cover host key, login, Python, torch, GPUs, disk space, clock, dataset, ports and leftover processes.
     """
-    from kuiper.cluster.doctor import examine
+    from kuiper.cluster.commands.doctor import examine
     from kuiper.config.load import load
     from kuiper.display.output import console, note, print_json
     from kuiper.errors import HostError

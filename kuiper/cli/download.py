@@ -64,7 +64,7 @@ def _used_by(path: Path) -> list[tuple[str, str | None]]:
 
 
 def _fetch(name: str, folder: Path, mirror: str | None) -> Path:
-    from kuiper.data.download import download_dataset  # imports torch
+    from kuiper.data.datasets.download import download_dataset  # imports torch
 
     try:
         with redirect_stdout(sys.stderr):  # torchvision's progress

@@ -67,7 +67,7 @@ def init(
     The spec is for a cluster, or with --local N for this machine. The job is named after the file.
     """
     from kuiper.cluster.files import make_folder, write_new
-    from kuiper.cluster.runs.paths import check_job_name
+    from kuiper.cluster.paths import check_job_name
     from kuiper.display.output import note, print_json
     from kuiper.errors import ConflictError, SpecError, UsageError
 

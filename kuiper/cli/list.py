@@ -8,7 +8,7 @@ LIMIT = 20
 def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, quiet: bool = False) -> None:
     """Print the newest jobs."""
     from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.output import (
         COLOURS,
         age,
@@ -48,7 +48,7 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
         state = Text(status.state.value, COLOURS.get(status.state.value, ""))
         score = score_text(status.evaluation or {})
         if marks_text(status):
-            from kuiper.cluster.run_config import unit_of
+            from kuiper.cluster.runs.ledger import unit_of
 
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
         table.add_row(job.job_name, job.run_id, state, age(job.created), mode(job), score)

@@ -12,7 +12,7 @@ import typer
 from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose
 
 if TYPE_CHECKING:
-    from kuiper.cluster.logs import Line, Reader
+    from kuiper.cluster.commands.logs import Line, Reader
 
 REFRESH = 0.5
 RECONNECT_TIMEOUT = 30.0
@@ -47,10 +47,9 @@ def logs(
     prints one object per process.
     """
     from kuiper.cli.phases import show_phases
-    from kuiper.cluster.excerpts import ErrorExcerpts, merged_errors
-    from kuiper.cluster.logs import merge_new, read_new, readers
+    from kuiper.cluster.commands.logs import ErrorExcerpts, merge_new, merged_errors, read_new, readers
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.notices import HostNotices, leave
     from kuiper.display.output import fail, note
     from kuiper.errors import PartlyDone, UsageError

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from itertools import groupby
 from typing import Any
 
-from kuiper.cluster.checks.memory import gigabytes
+from kuiper.cluster.prepare.memory import gigabytes
 
 
 def memory_lines(memory: Mapping[str, Any]) -> Iterator[str]:

@@ -10,8 +10,8 @@ from kuiper.files.phases import OTHER
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from kuiper.cluster.phases import ProcessTimes
     from kuiper.cluster.runs.ledger import Job
+    from kuiper.cluster.runs.watch import ProcessTimes
     from kuiper.files.phases import StepTime
 
 ORDER = ("compute", "communicate", "wait", "aggregate", "evaluate", OTHER)
@@ -26,7 +26,7 @@ def show_phases(jobs: Sequence[Job], rank: int | None, as_json: bool) -> None:
     Raises:
         PartlyDone: a host cannot be reached; the others are shown.
     """
-    from kuiper.cluster.phases import read_times
+    from kuiper.cluster.runs.watch import read_times
     from kuiper.display.output import console, fail, note, print_json
     from kuiper.errors import PartlyDone
 

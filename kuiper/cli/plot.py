@@ -77,7 +77,7 @@ def plot(
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.output import fail, note, print_json
     from kuiper.files.degraded import degraded_text
 

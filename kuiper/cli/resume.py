@@ -17,8 +17,8 @@ def resume(
     The job keeps its run directory. It restarts from the newest checkpoint that all its processes have.
     """
     from kuiper.cli.submit import show
-    from kuiper.cluster.balance import Balancer
-    from kuiper.cluster.resume import resume as resume_job
+    from kuiper.cluster.commands.balance import Balancer
+    from kuiper.cluster.commands.resume import resume as resume_job
     from kuiper.cluster.runs.ledger import find
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.progress import progress

@@ -27,7 +27,7 @@ def run(
     The job imports your original files, so breakpoint(), IDE breakpoints and profilers work. It is recorded like any
     other run. Ctrl-C or quitting the debugger stops it.
     """
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.config.load import load
     from kuiper.display.output import exit_code_of, job_json, note, print_json
     from kuiper.display.progress import progress

@@ -21,7 +21,7 @@ def setup(
     Each host gets a virtual environment with this machine's versions, the PyTorch build for its GPU driver, and the
     spec's `requirements`. The folders in `data` are copied. It is safe to interrupt the command and to repeat it.
     """
-    from kuiper.cluster.setup import setup as set_up
+    from kuiper.cluster.commands.setup import setup as set_up
     from kuiper.config.load import load
     from kuiper.display.output import note, print_json
     from kuiper.display.progress import progress

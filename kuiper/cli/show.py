@@ -37,9 +37,8 @@ def show(
     to see another.
     """
     from kuiper.analysis.overview import differences, overview
-    from kuiper.cluster.resume import config_of
-    from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.ledger import config_of, find
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.output import note, print_json
     from kuiper.spec.hostnames import LOCAL
 

@@ -18,7 +18,7 @@ REFRESH = 1.0
 def status(job: str, watch: bool = False, as_json: bool = False, quiet: bool = False) -> None:
     """Print the state of a job or study; with `watch`, until it ends."""
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.dashboards import wandb_lines
     from kuiper.display.notices import leave, unreached
     from kuiper.display.output import console, fail, print_json, status_json
@@ -54,7 +54,7 @@ def status(job: str, watch: bool = False, as_json: bool = False, quiet: bool = F
 
 def _refreshed(jobs: Sequence[Job]) -> Iterator[Sequence[JobStatus]]:
     """Yield the states of jobs every `REFRESH` seconds, and move waiting jobs of a study to idle hosts."""
-    from kuiper.cluster.balance import Balancer
+    from kuiper.cluster.commands.balance import Balancer
 
     balancer = Balancer()
     while True:
@@ -90,7 +90,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from rich.text import Text
 
     from kuiper.cli.phases import times_text
-    from kuiper.cluster.run_config import unit_of
+    from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.states import State
     from kuiper.display.called import as_called
     from kuiper.display.fitted_table import FittedTable

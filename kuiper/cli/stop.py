@@ -5,9 +5,9 @@ from __future__ import annotations
 
 def stop(job: str, grace: float | None = None, as_json: bool = False, quiet: bool = False) -> None:
     """Stop a job or study, and print its final state."""
+    from kuiper.cluster.files import names_locked
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.runs.locks import names_locked
-    from kuiper.cluster.stop import stop_all
+    from kuiper.cluster.runs.stop import stop_all
     from kuiper.display.cells import headline, is_study
     from kuiper.display.output import job_json, print_json
 
@@ -16,7 +16,7 @@ def stop(job: str, grace: float | None = None, as_json: bool = False, quiet: boo
         statuses = stop_all(found, grace)
         for one, status in zip(found, statuses, strict=True):
             if any(host_run.address.launcher for host_run in one.host_runs):
-                from kuiper.cluster.nodes import sweep_cancelled
+                from kuiper.cluster.commands.clean import sweep_cancelled
 
                 sweep_cancelled(one, status)
     if as_json:

@@ -61,7 +61,7 @@ def submit(
     --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
     one every 30 seconds in between.
     """
-    from kuiper.cluster.launch import submit as submit_jobs
+    from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.config.load import load
     from kuiper.display.output import note
     from kuiper.display.progress import progress
@@ -92,14 +92,13 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     Returns:
         The spec with the others, and the cells whose run has another name, with its run directory.
     """
-    from kuiper.cluster.already_done import Need, remaining, search
-    from kuiper.cluster.changed_inputs import CHANGED
-    from kuiper.cluster.composed import composed
-    from kuiper.cluster.launch import record_study
-    from kuiper.cluster.resume import unit_of
-    from kuiper.cluster.runs.paths import absolute
+    from kuiper.cluster.paths import absolute
+    from kuiper.cluster.prepare.compose import composed
+    from kuiper.cluster.prepare.reuse import CHANGED, Need, remaining, search
+    from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.studies import of_spec
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.submit import record_study
     from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
@@ -146,8 +145,8 @@ def show(
     Args:
         warnings: by run id, of jobs that already have logs.
     """
-    from kuiper.cluster.dashboards import forecast
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.commands.dashboards import forecast
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import is_study
     from kuiper.display.notices import leave
     from kuiper.display.output import exit_code_of, job_json, note, print_json
@@ -195,7 +194,7 @@ def _follow(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[s
 def _follow_study(jobs: Sequence[Job], as_json: bool, quiet: bool, warnings: Mapping[str, LogWarnings]) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
     from kuiper.cluster.runs.ledger import find, study_of
-    from kuiper.cluster.watch import observe
+    from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import watch
     from kuiper.display.output import console
     from kuiper.display.summary import study_summary

@@ -27,7 +27,7 @@ def trust(
     Accepted keys are added to kuiper's known_hosts file. A changed or revoked key is refused: find out why it changed,
     then remove the old key by hand. Hosts behind a jump host are contacted once the jump host is trusted.
     """
-    from kuiper.cluster.trust import PresentedKey, accept, presented_by_all
+    from kuiper.cluster.commands.trust import PresentedKey, accept, presented_by_all
     from kuiper.config.load import load
     from kuiper.display.output import fail, print_json
     from kuiper.errors import HostError

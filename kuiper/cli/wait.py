@@ -27,7 +27,7 @@ def wait(
     stopped. After rank 0 has ended, the other processes of a job are awaited for up to 10 seconds. An unreachable host
     is reported and retried.
     """
-    from kuiper.cluster.balance import Balancer
+    from kuiper.cluster.commands.balance import Balancer
     from kuiper.cluster.runs.ledger import find
     from kuiper.display.cells import told
     from kuiper.display.notices import HostNotices, leave, unreached

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster.paths import state_folder
 from kuiper.cluster.remote import files
 from kuiper.compat import formats
 from kuiper.errors import ConflictError, KuiperError
@@ -88,3 +90,17 @@ def locked(path: Path) -> Iterator[None]:
                 "its file system has no locks: set XDG_STATE_HOME to a folder on a local disk",
             ) from error
         yield
+
+
+@contextmanager
+def names_locked(names: Iterable[str]) -> Iterator[None]:
+    """Lock job names, so that nobody else submits, resumes, moves or stops jobs of these names."""
+    with ExitStack() as locks:
+        for name in sorted(set(names)):  # sorted: two commands that share names cannot deadlock
+            locks.enter_context(locked(state_folder() / "locks" / name))
+        yield
+
+
+def records_locked() -> AbstractContextManager[None]:
+    """Lock the records of jobs: whoever saves what it saw of a job makes sure first that it was not moved."""
+    return locked(state_folder() / "records.lock")

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.names import current_target
 
 RESERVED_SECTIONS = frozenset({
     "allow", "auth", "exp_path", "job_conf", "job_name", "launcher", "limits", "log_path", "mode", "on_failure",
@@ -66,7 +67,9 @@ def _is_group_file(value: Any) -> bool:
 
 
 def _comparable_choice(group: str, value: Any) -> Any:
-    """Give a built-in choice the defaults of its newer parameters, and drop its metadata."""
+    """Give a built-in choice today's target and the defaults of its newer parameters, and drop its metadata."""
+    if isinstance(value, Mapping) and isinstance(value.get("_target_"), str):
+        value = {**value, "_target_": current_target(value["_target_"])}
     built_in = registry.table(group).get(value["_name_"]) if _is_group_file(value) else None
     if built_in is None or "_target_" not in value or built_in.get("_target_") != value["_target_"]:
         return value

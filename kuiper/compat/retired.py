@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from kuiper.cluster.staging import checkout
+from kuiper.cluster.prepare import code
 from kuiper.identity.environment import environment as describe_environment
 from kuiper.topology.exchange import Exchange
 from kuiper.topology.random_peers import random_peers
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 def environment(folder: Path | None = None) -> dict[str, Any]:
     """Describe the interpreter, the machine, the package versions and the git commit of `folder`."""
-    return describe_environment(git=checkout.state(Path(folder or ".")))
+    return describe_environment(git=code.state(Path(folder or ".")))
 
 
 def pull(seed: int, step: int, nodes: np.ndarray, probability: float, period: int) -> Exchange:

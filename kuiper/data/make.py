@@ -21,8 +21,8 @@ import yaml
 from PIL import Image
 
 from kuiper import random
-from kuiper.data.leaf import LETTERS
-from kuiper.data.speech import RATE
+from kuiper.data.datasets.leaf import LETTERS
+from kuiper.data.datasets.speech import RATE
 from kuiper.errors import KuiperError, SpecError, UsageError
 
 CLIENTS = 6

@@ -41,7 +41,7 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
 
 def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
-    from kuiper.cluster.run_config import unit_of
+    from kuiper.cluster.runs.ledger import unit_of
 
     study = is_study(jobs)
     if study:
@@ -75,7 +75,7 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], rows: int = ROWS) -
     from rich.console import Group
     from rich.text import Text
 
-    from kuiper.cluster.run_config import unit_of
+    from kuiper.cluster.runs.ledger import unit_of
     from kuiper.display.fitted_table import FittedTable
 
     unit = unit_of(jobs[0])
@@ -135,7 +135,7 @@ def looks(jobs: Sequence[Job]) -> Iterator[list[JobStatus]]:
 
     Waiting jobs are moved to hosts that have nothing left to start.
     """
-    from kuiper.cluster.balance import Balancer
+    from kuiper.cluster.commands.balance import Balancer
 
     balancer = Balancer()
     while True:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import END_TIMEOUT, JobStatus, parse_events
-from kuiper.cluster.watch import observe
+from kuiper.cluster.runs.watch import observe
 from kuiper.display.called import as_called
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.display.notices import HostNotices, unreached

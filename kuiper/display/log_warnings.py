@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kuiper.cluster.logs import Line, read_new, readers
+from kuiper.cluster.commands.logs import Line, read_new, readers
 from kuiper.cluster.runs.ledger import Job
 
 MAX_SHOWN = 20

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kuiper.cluster.files import read_json
-from kuiper.cluster.run_config import unit_of
-from kuiper.cluster.runs.ledger import Job, study_of
+from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline

@@ -17,14 +17,14 @@ from contextlib import ExitStack, contextmanager, redirect_stderr
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
-from kuiper.cluster import launch
+from kuiper.cluster import submit
+from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote import files, folders, processes
 from kuiper.cluster.remote.log import first_error
 from kuiper.cluster.remote.supervise import kept
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
-from kuiper.cluster.staging.snapshot import SPEC
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError
@@ -65,7 +65,7 @@ def stage(spec: Spec, progress: Progress = silent) -> Job:
         record = {**processes.myself(), "attempt": 1, "started": time.time()}
         files.write(str(_folder(jobs[0]) / "proc.json"), record)
 
-    [job] = launch.submit(spec, True, progress, start=start)
+    [job] = submit.submit(spec, True, progress, start=start)
     return job
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster import launch
+from kuiper.cluster import submit
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.config.load import load
@@ -53,7 +53,7 @@ def submit_idle(path: Path, does: str = IDLE, progress: Progress = silent) -> Jo
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         return [process.python, "-c", PROCESS, str(run_dir), str(process.rank), does, spec.ps_ip[0].host]
 
-    [job] = launch.launch(spec, lambda one, run_id: compose(one, False, run_id), progress, argv)
+    [job] = submit.launch(spec, lambda one, run_id: compose(one, False, run_id), progress, argv)
     return job
 
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.doctor import HERE
+from kuiper.cluster.commands.doctor import HERE
 from kuiper.cluster.remote import marker
 from tests.cluster.jobs import few, idle
 from tests.cluster.lab import Lab, LabHost

@@ -17,13 +17,13 @@ import paramiko
 import pytest
 import yaml
 
-from kuiper.cluster.checks.datasets import dataset_findings
 from kuiper.cluster.hosts import login, shell, ssh, transport
+from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.hosts.login import SESSIONS
 from kuiper.cluster.hosts.ssh import SshHost
-from kuiper.cluster.runs.paths import known_hosts
+from kuiper.cluster.paths import known_hosts
+from kuiper.cluster.prepare.findings import dataset_findings
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, Unreachable

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import watch
 from kuiper.cluster.hosts import login, ssh
-from kuiper.cluster.hosts.limits import ConnectionLimit
+from kuiper.cluster.hosts.parallel import ConnectionLimit
 from kuiper.cluster.hosts.shell import ShellPool
+from kuiper.cluster.paths import known_hosts
 from kuiper.cluster.remote import marker
-from kuiper.cluster.runs.paths import known_hosts
-from kuiper.cluster.stop import stop
+from kuiper.cluster.runs import watch
+from kuiper.cluster.runs.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
 from tests.cluster.test_hosts import address

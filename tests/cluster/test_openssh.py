@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kuiper.cluster.commands.trust import accept, presented_keys
 from kuiper.cluster.hosts import shell
 from kuiper.cluster.hosts.login import Login, ReopeningConnection, jump_host
 from kuiper.cluster.hosts.openssh import Master
 from kuiper.cluster.hosts.ssh import SshHost
-from kuiper.cluster.runs.paths import known_hosts
-from kuiper.cluster.trust import accept, presented_keys
+from kuiper.cluster.paths import known_hosts
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from tests import emulated_macos

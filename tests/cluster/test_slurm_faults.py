@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import resume, watch
-from kuiper.cluster.runs import ledger
+from kuiper.cluster.commands import resume
+from kuiper.cluster.runs import ledger, watch
 from tests.cluster.jobs import LONG, nothing_left, status, submit
 from tests.cluster.sites import Slurm
 from tests.cluster.slurm_lab import SECONDS, SlurmLab

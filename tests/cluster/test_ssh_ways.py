@@ -19,7 +19,7 @@ import yaml
 from kuiper.cluster.hosts.login import jump_host
 from kuiper.cluster.hosts.ssh import SshHost
 from kuiper.cluster.hosts.ssh_config import LocalFault
-from kuiper.cluster.runs.paths import known_hosts
+from kuiper.cluster.paths import known_hosts
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from tests.cluster.jobs import LONG, SHORT, few, idle, spec, submit

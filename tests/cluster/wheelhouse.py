@@ -14,7 +14,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from importlib import metadata
 from pathlib import Path
 
-from kuiper.cluster.checks.imports import LIBRARIES
+from kuiper.cluster.prepare.packages import LIBRARIES
 
 UV = shutil.which("uv", path=os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", "")]))
 TORCH = metadata.version("torch").partition("+")[0]

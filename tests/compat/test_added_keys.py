@@ -14,8 +14,8 @@ import kuiper
 from kuiper import registry
 from kuiper.analysis.cells import cells
 from kuiper.analysis.curves import load_curves
-from kuiper.cluster.already_done import Need, search
-from kuiper.cluster.composed import composed, spec_hash
+from kuiper.cluster.prepare.compose import composed, spec_hash
+from kuiper.cluster.prepare.reuse import Need, search
 from kuiper.cluster.runs import ledger
 from kuiper.compat.keys import RESERVED_KEYS, RESERVED_SECTIONS
 from kuiper.config.compose import compose, dump

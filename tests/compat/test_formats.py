@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import kuiper
+from kuiper.cluster.commands.resume import read_orders
 from kuiper.cluster.launchers import choice
-from kuiper.cluster.resume import read_orders
+from kuiper.cluster.prepare.earlier_run import record_of
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.staging.recorded_code import record_of
 from kuiper.compat.formats import VERSIONS
 from kuiper.errors import NewerFormat
 from kuiper.files.preprocessing import read_preprocessing

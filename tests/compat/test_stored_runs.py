@@ -11,7 +11,7 @@ import torch
 
 import kuiper
 from kuiper.compat.configs import upgraded_config
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.record import load_perf
 from kuiper.run import read_config
 from kuiper.runtime.process import Process

@@ -8,8 +8,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from kuiper.cluster.prepare.code import FILE_TIME, _copy_bytecode, pack
 from kuiper.cluster.remote import unpack
-from kuiper.cluster.staging.snapshot import FILE_TIME, _copy_bytecode, pack
 from tests.integration.jobs import ROOT
 
 

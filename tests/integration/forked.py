@@ -17,10 +17,10 @@ from socket import create_server, socket
 from types import SimpleNamespace
 
 from kuiper import run as entry
-from kuiper.cluster import launch
+from kuiper.cluster import submit
 from kuiper.cluster.files import write_json
+from kuiper.cluster.prepare import run_files
 from kuiper.cluster.remote import processes
-from kuiper.cluster.staging import run_files
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.runtime import pool
@@ -39,9 +39,9 @@ class Forked:
 
     def __init__(self, path: Path, *overrides: str, simulate: bool = False) -> None:
         spec = load(path, list(overrides), simulate=simulate)
-        [run_id] = launch.new_run_ids(1)
+        [run_id] = submit.new_run_ids(1)
         config = compose(spec, simulate, run_id)
-        [job] = launch.draft_jobs(spec, [config], {})
+        [job] = submit.draft_jobs(spec, [config], {})
         certificates = run_files._certificates(job, config, None, 0.0)
         self.run_dir = job.run_dir
         self.listening = [run_files._listen(job, config, process) is not None for process in job.processes]

@@ -16,8 +16,8 @@ from typing import Any
 import yaml
 
 from kuiper.cli import main
-from kuiper.cluster.runs.paths import code_folder
-from kuiper.cluster.staging import run_files
+from kuiper.cluster.paths import code_folder
+from kuiper.cluster.prepare import run_files
 from tests.integration.forking import begin, take_over
 
 ROOT = Path(__file__).parents[2]

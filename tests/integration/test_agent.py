@@ -16,14 +16,14 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster import carried
-from kuiper.cluster.hosts.local import LocalHost
+from kuiper.cluster.hosts.agent import FOLDER
+from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.remote import files, marker, names, processes, setup
 
 pytestmark = pytest.mark.cluster
 
-AGENT = [sys.executable, "-I", str(carried.FOLDER)]
+AGENT = [sys.executable, "-I", str(FOLDER)]
 """The folder remote/, as a program."""
 SLEEP = ["sleep", "600"]
 LONG = f"987.{os.getpid()}"

@@ -15,23 +15,21 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster import balance, watch
-from kuiper.cluster.balance import Balancer
+from kuiper.cluster.commands import balance
+from kuiper.cluster.commands.balance import Balancer
+from kuiper.cluster.commands.resume import resume
 from kuiper.cluster.hosts import ssh
-from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.connect import LocalHost, connect
 from kuiper.cluster.hosts.host import Result
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.launch import new_run_ids, start_jobs
+from kuiper.cluster.prepare.code import ENTRY
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.run_files import process_files, run_files, series_files
 from kuiper.cluster.progress import silent
-from kuiper.cluster.resume import resume
-from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.staging.prepared_hosts import PreparedHost
-from kuiper.cluster.staging.run_files import process_files, run_files, series_files
-from kuiper.cluster.staging.snapshot import ENTRY
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster.runs.stop import stop_all
+from kuiper.cluster.submit import new_run_ids, start_jobs
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess

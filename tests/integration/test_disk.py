@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.cluster.paths import code_folder
+from kuiper.cluster.prepare.hosts import snapshot_of
 from kuiper.cluster.remote import marker
-from kuiper.cluster.runs.paths import code_folder
-from kuiper.cluster.staging.prepared_hosts import snapshot_of
 from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf
 from kuiper.record.checkpoint import load

@@ -11,7 +11,7 @@ import pytest
 
 from kuiper.cluster import files
 from kuiper.cluster.remote import folders, marker, processes, supervise
-from kuiper.cluster.runs import identity
+from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import load
 from kuiper.errors import KuiperError
 from tests.integration.jobs import manager, write_spec
@@ -55,10 +55,10 @@ def test_a_job_of_another_machine(tmp_path: Path) -> None:
 
 
 def test_who_is_where() -> None:
-    me = identity.myself()
-    assert not processes.elsewhere(me) and identity.is_alive(me) and not processes.elsewhere(None)
+    me = ledger.myself()
+    assert not processes.elsewhere(me) and ledger.is_alive(me) and not processes.elsewhere(None)
     rebooted = {**me, "boot_id": "before"}
-    assert not processes.elsewhere(rebooted) and not identity.is_alive(rebooted)
+    assert not processes.elsewhere(rebooted) and not ledger.is_alive(rebooted)
     renamed = {**rebooted, "node": "before", "machine_id": "1"}
     assert processes.elsewhere({**renamed, "machine_id": "other"}) == "before"
     if me["machine_id"]:
@@ -66,7 +66,7 @@ def test_who_is_where() -> None:
     old = {key: rebooted[key] for key in ("boot_id", "pid", "start_time")}  # written by an earlier version
     assert not processes.elsewhere(old)
     submitter = {**me, **ELSEWHERE}
-    assert identity.is_alive(submitter) and not identity.is_alive({**submitter, "time": time.time() - 7200})
+    assert ledger.is_alive(submitter) and not ledger.is_alive({**submitter, "time": time.time() - 7200})
 
 
 def test_a_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,6 +84,6 @@ def test_an_agent_that_cannot_lock_finds_the_one_at_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     monkeypatch.setattr(folders.fcntl, "flock", lambda *_: (_ for _ in ()).throw(OSError(37, "No locks available")))
-    files.write_json(tmp_path / "agent.lock", dict(identity.myself()))
+    files.write_json(tmp_path / "agent.lock", dict(ledger.myself()))
     supervise.supervise(str(tmp_path))
     assert "already supervised" in capsys.readouterr().out

@@ -6,7 +6,8 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from kuiper.cluster import launch, watch
+from kuiper.cluster import submit
+from kuiper.cluster.runs import watch
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.job import Spec
@@ -35,9 +36,9 @@ def test_liars_cost_only_their_own_rows(tmp_path: Path) -> None:
     def argv(process, run_dir: Path) -> list[str]:
         if process.rank > 1:
             return [python, "-m", "tests.integration.hostile", str(run_dir), str(process.rank), str(WIDTH)]
-        return launch.process_argv(replace(process, python=python), run_dir)
+        return submit.process_argv(replace(process, python=python), run_dir)
 
-    [job] = launch.launch(attacked, configure, argv=argv)
+    [job] = submit.launch(attacked, configure, argv=argv)
     deadline = time.monotonic() + 90
     while not (status := watch.observe([job], detailed=True)[0]).state.final:
         assert time.monotonic() < deadline

@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster import launch, watch
-from kuiper.cluster import start as cluster_start
-from kuiper.cluster.logs import merge_new, readers
+from kuiper.cluster import submit
+from kuiper.cluster.commands.logs import merge_new, readers
+from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.remote.processes import myself
-from kuiper.cluster.runs import identity, ledger
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs import start as cluster_start
 from kuiper.cluster.runs.ledger import HostRun, Job
-from kuiper.cluster.runs.paths import RunPaths
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.stop import stop
+from kuiper.cluster.runs.stop import stop
 from kuiper.config.load import load
 from kuiper.errors import ConflictError, JobFailed, KuiperError, SpecError, UnknownJob
 from kuiper.spec.address import Address
@@ -80,7 +80,7 @@ def start(spec: Spec, does: str = "work", join_timeout: float = 20.0) -> Job:
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         return [process.python, "-c", STAND_IN, str(run_dir), str(process.rank), does]
 
-    [job] = launch.launch(spec, configure, argv=argv)
+    [job] = submit.launch(spec, configure, argv=argv)
     return job
 
 
@@ -93,7 +93,7 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     assert [process.name for process in status.processes] == ["ps", "worker_1", "worker_2"]
     assert (status.processes[0].step, status.processes[0].loss) == (5, 1.5)
     assert status.evaluation is not None and status.evaluation["top_1"] == 80.0
-    found = {who["pid"] for who in identity.marked(job.run_id)}
+    found = {who["pid"] for who in ledger.marked(job.run_id)}
     assert found >= {process.pid for process in status.processes}
 
     paths = RunPaths(job.run_dir)
@@ -110,7 +110,7 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     ]  # fmt: skip
 
     assert stop(job).state is State.STOPPED
-    assert identity.marked(job.run_id) == []
+    assert ledger.marked(job.run_id) == []
     assert stop(job).state is State.STOPPED
     [again] = ledger.find("trial")
     assert again.run_id == job.run_id and watch.observe([again])[0].state is State.STOPPED
@@ -162,7 +162,7 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
     with pytest.raises(JobFailed, match="worker_2 on localhost ended at its start.*/no/such/python"):
         start(make_spec(tmp_path, "trial", worker_ips=["localhost:1", broken]))
     [job] = ledger.find("trial")
-    assert identity.marked(job.run_id) == []
+    assert ledger.marked(job.run_id) == []
     [status] = watch.observe([job])
     assert status.state is State.FAILED and "/no/such/python" in status.reason
 
@@ -170,7 +170,7 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
 def test_a_server_that_does_not_say_where_it_listens(spec: Spec) -> None:
     with pytest.raises(JobFailed, match="ps on localhost did not listen within 1 s"):
         start(spec, "mute", join_timeout=1)
-    assert identity.marked(ledger.find("trial")[0].run_id) == []
+    assert ledger.marked(ledger.find("trial")[0].run_id) == []
 
 
 def test_a_worker_that_fails_is_named_and_its_error_found(spec: Spec) -> None:
@@ -191,7 +191,7 @@ def test_nothing_is_made_of_a_wrong_configuration(spec: Spec) -> None:
         raise SpecError("wrong")
 
     with pytest.raises(SpecError):
-        launch.launch(spec, configure)
+        submit.launch(spec, configure)
     assert ledger.jobs() == [] and not Path(spec.log_path).exists()
 
 

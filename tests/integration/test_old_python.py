@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import carried
+from kuiper.cluster.hosts import agent
 from tests.integration.test_agent import RUN_ID, SLEEP, Case, series_of, sh
 
 VERSION = "3.8"
@@ -48,11 +48,11 @@ def python() -> str:
 def program(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     """The folder, brought as it is to a host, under a hostile name."""
     python = request.getfixturevalue("python") if request.param == VERSION else sys.executable
-    folder = tmp_path / "agents; $(touch hacked)" / carried.digest()
-    words = [python, "-I", *carried.carried(["install", str(folder)])]
+    folder = tmp_path / "agents; $(touch hacked)" / agent.digest()
+    words = [python, "-I", *agent.carried(["install", str(folder)])]
     senders = [subprocess.Popen(words, cwd=tmp_path) for _ in range(4)]  # at once, as four submits would
     assert [each.wait(60) for each in senders] == [0] * 4
-    assert {path.name: path.read_text() for path in folder.glob("*.py")} == carried.sources()
+    assert {path.name: path.read_text() for path in folder.glob("*.py")} == agent.sources()
     assert not list(folder.glob(".*"))
     return [python, "-I", str(folder)]
 
@@ -76,7 +76,7 @@ def test_a_job_and_one_behind_it(program: list[str], tmp_path: Path) -> None:
 def test_what_is_asked_of_a_host(program: list[str], tmp_path: Path) -> None:
     def asked(*words: str) -> dict:
         by_folder = subprocess.run([*program, *words], capture_output=True, text=True, timeout=60)
-        as_text = subprocess.run([program[0], *carried.carried(words)], capture_output=True, text=True, timeout=60,
+        as_text = subprocess.run([program[0], *agent.carried(words)], capture_output=True, text=True, timeout=60,
                                  cwd=tmp_path)
         assert by_folder.returncode == as_text.returncode == 0, by_folder.stderr + as_text.stderr
         assert by_folder.stdout[:9] == as_text.stdout[:9]

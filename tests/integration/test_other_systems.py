@@ -13,7 +13,8 @@ import psutil
 import pytest
 import torch
 
-from kuiper.cluster import carried, macos
+from kuiper.cluster import macos
+from kuiper.cluster.hosts.agent import FOLDER, carried
 from kuiper.cluster.remote import marker, nvidia, probe, processes
 from kuiper.data import prefetch
 from tests import emulated_macos
@@ -45,7 +46,7 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture
 def agent(python: str) -> list[str]:
-    return [python, "-I", str(carried.FOLDER)]
+    return [python, "-I", str(FOLDER)]
 
 
 def on_mac(python: str, *words: object) -> subprocess.CompletedProcess[str]:
@@ -112,7 +113,7 @@ def test_a_trial_on_macos(agent: list[str]) -> None:
 
 
 def test_a_mac_is_refused_as_a_remote_host(python: str, tmp_path: Path) -> None:
-    done = subprocess.run([python, "-I", *carried.carried(["look"])], capture_output=True, text=True, cwd=tmp_path)
+    done = subprocess.run([python, "-I", *carried(["look"])], capture_output=True, text=True, cwd=tmp_path)
     assert done.returncode == 1 and "must run Linux" in done.stderr and "Traceback" not in done.stderr
 
 

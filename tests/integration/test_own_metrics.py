@@ -19,7 +19,7 @@ from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs
 from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.analysis.tuning import choose
-from kuiper.cluster.composed import _refuse_blind_choice
+from kuiper.cluster.prepare.compose import _refuse_blind_choice
 from kuiper.config.compose import compose, dump, problems
 from kuiper.config.load import load
 from kuiper.data import Dataset

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster import carried
+from kuiper.cluster.hosts.agent import FOLDER
 from kuiper.cluster.remote import entries, marker, processes
 from kuiper.cluster.runs.states import State, process_status
 from tests.integration.test_agent import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
@@ -177,7 +177,7 @@ def test_each_gets_its_own_environment_and_secrets_that_are_on_no_disk_while_it_
 def test_an_edit_of_the_program_changes_nothing_for_those_who_wait(tmp_path: Path) -> None:
     """As a checkout on the submitter's own machine is edited, or goes."""
     program = tmp_path / "remote"
-    shutil.copytree(carried.FOLDER, program)
+    shutil.copytree(FOLDER, program)
     words = [sys.executable, "-I", str(program)]
     case, behind = (Case(tmp_path / "runs" / "job" / name / "ps", f"{RUN_ID}-{name}", words) for name in "ab")
     case.start(SLEEP)

@@ -13,8 +13,8 @@ import torch
 
 from kuiper.cluster.remote import marker
 from kuiper.data.dataset import Dataset
+from kuiper.data.datasets.npz import npz
 from kuiper.data.digest import digests, form
-from kuiper.data.npz import npz
 from kuiper.errors import DifferentData
 from kuiper.link.transport.mesh.holding import Holding, difference, pack
 from kuiper.runtime.process import Process

@@ -14,7 +14,7 @@ import kuiper
 from kuiper.analysis.saved_model import load
 from kuiper.config.compose import compose
 from kuiper.config.load import load as read_spec
-from kuiper.data.small import digits
+from kuiper.data.datasets.small import digits
 from kuiper.errors import RecordError, SpecError
 from kuiper.learner.saved import ModelWriter
 from kuiper.runtime.build import Builder

@@ -12,13 +12,13 @@ import pytest
 import yaml
 
 import kuiper
-from kuiper.cluster import launch, watch
-from kuiper.cluster.resume import resume
-from kuiper.cluster.runs import identity, ledger, studies
+from kuiper.cluster import submit
+from kuiper.cluster.commands.resume import resume
+from kuiper.cluster.paths import log_path_of
+from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.paths import log_path_of
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster.runs.stop import stop_all
 from kuiper.config.load import load
 from kuiper.errors import ConflictError, HostError
 from kuiper.record import load_perf
@@ -58,7 +58,7 @@ def test_three_seeds_in_order_one_stopped_in_the_queue_and_resumed(tmp_path: Pat
 
     assert "trial/seed=1" in says("submit", path, code=5)["error"]  # the first of them that is still going on
     with pytest.raises(ConflictError):  # `trial` is theirs
-        launch.submit(load(path, ["seed=1"]))
+        submit.submit(load(path, ["seed=1"]))
     assert says("stop", "trial/seed=2")[0]["state"] == "STOPPED"
     assert states("trial") == ["RUNNING", "STOPPED", "QUEUED"]
     gate.touch()
@@ -105,7 +105,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
             (run_dir / "ps" / "log").mkdir(parents=True)
         return ["sh", "-c", does, job_of(run_dir)]
 
-    return launch.launch(load(path), configure, argv=argv)
+    return submit.launch(load(path), configure, argv=argv)
 
 
 def job_of(run_dir: Path) -> str:
@@ -125,7 +125,7 @@ def test_a_seed_that_fails_does_not_stop_the_others_and_a_stop_of_all_starts_non
     assert seen(jobs)[0].state is State.FAILED
     assert [status.state for status in stop_all(jobs)] == [State.FAILED, State.STOPPED, State.STOPPED]
     assert not (jobs[2].run_dir / "ps" / "proc.json").exists()
-    assert not any(identity.marked(job.run_id) for job in jobs)
+    assert not any(ledger.marked(job.run_id) for job in jobs)
 
 
 def test_all_seeds_are_launched_or_none(tmp_path: Path) -> None:
@@ -133,7 +133,7 @@ def test_all_seeds_are_launched_or_none(tmp_path: Path) -> None:
         series(tmp_path, "sleep 600", [1, 2, 3], spoil="job/seed=2")
     jobs = ledger.find("job")
     assert [status.state for status in seen(jobs)] == [State.FAILED] * 3
-    assert not any(identity.marked(job.run_id) for job in jobs)
+    assert not any(ledger.marked(job.run_id) for job in jobs)
     assert not (jobs[2].run_dir / "ps" / "proc.json").exists()
 
 

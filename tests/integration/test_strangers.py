@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 
 from kuiper.cli.app import VERBS, run
-from kuiper.cluster import watch
-from kuiper.cluster.runs import ledger
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.stop import stop_all
 from tests.integration.jobs import ROOT, write_spec
 from tests.integration.test_faults import wait_for
 from tests.integration.test_seeds import series

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster import logs
-from kuiper.cluster.clean import find_removable, remove
+from kuiper.cluster.commands import logs
+from kuiper.cluster.commands.clean import find_removable, remove
 from kuiper.cluster.remote.log import rotate
 from kuiper.cluster.runs.ledger import find
 from tests.integration.jobs import ROOT, events, follow, manager, trajectory, write_spec

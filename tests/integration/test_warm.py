@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import launch
+from kuiper.cluster import submit as launch
+from kuiper.cluster.commands.resume import resume
 from kuiper.cluster.remote import marker, processes
-from kuiper.cluster.resume import resume
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster.runs.stop import stop_all
 from kuiper.config.load import load
 from tests.integration import forked
 from tests.integration.jobs import gate_at, trajectory, write_spec

@@ -20,7 +20,7 @@ import kuiper.algorithms
 import kuiper.attacks
 import kuiper.cli.app
 import kuiper.cluster.hosts.ssh
-import kuiper.cluster.launch
+import kuiper.cluster.submit
 import kuiper.config.compose
 import kuiper.display.notices
 import kuiper.display.progress
@@ -30,8 +30,8 @@ import kuiper.optim
 import kuiper.run
 from kuiper import aggregation
 from kuiper.aggregation.kernels import moments
-from kuiper.data import kept
-from kuiper.data.small import digits, iris
+from kuiper.data.datasets.small import digits, iris
+from kuiper.data.readers import kept
 from kuiper.identity.environment import environment
 from kuiper.runtime.process import Process  # noqa: F401
 

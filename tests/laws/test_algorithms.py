@@ -25,7 +25,7 @@ from kuiper.algorithms.gossip import ElasticGossip, GossipingSGD
 from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks import ipm, sign_flip
 from kuiper.attacks.adversary import Adversary
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import QuorumLost

@@ -13,9 +13,9 @@ import numpy as np
 import pytest
 
 from kuiper.cli.check import check
-from kuiper.cluster import plan
-from kuiper.cluster.checks import trial_build
-from kuiper.cluster.checks.preflight import preflight
+from kuiper.cluster.commands import plan
+from kuiper.cluster.prepare import trial_build
+from kuiper.cluster.prepare.preflight import preflight
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError

@@ -12,8 +12,7 @@ from typer.testing import CliRunner
 
 from kuiper.cli.app import app, command
 from kuiper.cli.submit import show
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, PlacedProcess
+from kuiper.cluster.runs.ledger import HostRun, Job, PlacedProcess
 from kuiper.display.follow import Lines
 from kuiper.spec.address import Address
 

@@ -10,7 +10,7 @@ from torch.nn.utils import parametrizations, prune
 
 from kuiper.algorithms.federated.private_layers import FedPer
 from kuiper.analysis import saved_model
-from kuiper.cluster.checks.imports import imports_of
+from kuiper.cluster.prepare.packages import imports_of
 from kuiper.config import modules
 from kuiper.config.compose import compose
 from kuiper.config.instantiate import call, factory

@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import collect
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.commands import collect
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 

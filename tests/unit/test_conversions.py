@@ -14,9 +14,9 @@ import pytest
 import torch
 from PIL import Image, ImageOps
 
-from kuiper.data.image_folder import image_folder
-from kuiper.data.npz import npz
-from kuiper.data.small import iris
+from kuiper.data.datasets.image_folder import image_folder
+from kuiper.data.datasets.npz import npz
+from kuiper.data.datasets.small import iris
 from kuiper.errors import SpecError
 
 RNG = np.random.default_rng(1)

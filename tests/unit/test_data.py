@@ -22,9 +22,9 @@ import kuiper.config
 from kuiper import random
 from kuiper.config.signatures import call_of
 from kuiper.data.augment import augment, random_crop, random_flip
-from kuiper.data.mnist import fashion_mnist, mnist
-from kuiper.data.small import digits, iris
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.mnist import fashion_mnist, mnist
+from kuiper.data.datasets.small import digits, iris
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.data.table.options import Options
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
@@ -257,7 +257,7 @@ def test_yaml_and_function_agree_on_parameters_and_defaults(path: Path) -> None:
 def test_small_tables_are_scikit_learns() -> None:
     from sklearn import datasets
 
-    from kuiper.data.small import _table
+    from kuiper.data.datasets.small import _table
 
     for name, skip, load in (("iris.csv", 1, datasets.load_iris), ("digits.csv.gz", 0, datasets.load_digits)):
         table, source = _table(name, skip), load()

@@ -15,11 +15,11 @@ import yaml
 from PIL import Image
 
 from kuiper import registry
-from kuiper.cluster import launch
+from kuiper.cluster import submit
 from kuiper.cluster.remote import datasets
 from kuiper.config.load import load
+from kuiper.data.datasets.image_folder import IMAGES, image_folder
 from kuiper.data.digest import digests
-from kuiper.data.image_folder import IMAGES, image_folder
 from kuiper.errors import HostError
 from kuiper.files import user_paths
 
@@ -53,7 +53,7 @@ def test_nothing_is_started_without_its_data(
             "worker_ips": ["localhost:1"], "setup_commands": setup, "job_conf": {**CONF, "dataset": dataset}}
     (tmp_path / "conf.yml").write_text(yaml.safe_dump(spec))
     with pytest.raises(HostError) as refused:
-        launch.submit(load(tmp_path / "conf.yml", (), simulate), simulate)
+        submit.submit(load(tmp_path / "conf.yml", (), simulate), simulate)
     assert refused.value.message == says.format(home=tmp_path / home) and "copy it there" in refused.value.remedy
     assert not (tmp_path / "logs").exists()
 

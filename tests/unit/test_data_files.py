@@ -15,10 +15,10 @@ import pytest
 import torch
 from PIL import Image
 
-from kuiper.data import cifar
-from kuiper.data.cifar import cifar10, cifar100
-from kuiper.data.image_folder import image_folder
-from kuiper.data.npz import npz, npz_numbers
+from kuiper.data.datasets import cifar
+from kuiper.data.datasets.cifar import cifar10, cifar100
+from kuiper.data.datasets.image_folder import image_folder
+from kuiper.data.datasets.npz import npz, npz_numbers
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 

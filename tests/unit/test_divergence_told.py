@@ -17,9 +17,8 @@ from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
 from kuiper.cli.plot import print_table
 from kuiper.cli.submit import show
-from kuiper.cluster.logs import Line
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, load, register
+from kuiper.cluster.commands.logs import Line
+from kuiper.cluster.runs.ledger import HostRun, Job, load, register
 from kuiper.display.follow import Lines
 from kuiper.display.output import evaluation_text
 from kuiper.errors import JobFailed

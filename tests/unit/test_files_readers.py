@@ -12,10 +12,10 @@ import torch
 
 from kuiper.cli import app
 from kuiper.data import Dataset
-from kuiper.data._listing import by_number, listed
 from kuiper.data.clients import with_client_map
-from kuiper.data.leaf import leaf
-from kuiper.data.user_texts import user_texts
+from kuiper.data.datasets.leaf import leaf
+from kuiper.data.datasets.user_texts import user_texts
+from kuiper.data.readers.listing import by_number, listed
 from kuiper.devices import availability, profiles
 from kuiper.errors import SpecError
 from kuiper.files.client_maps import class_counts, client_sizes

@@ -27,7 +27,7 @@ from typer.testing import CliRunner
 
 from kuiper.cli.app import app
 from kuiper.cli.check import check
-from kuiper.data import download, shakespeare
+from kuiper.data.datasets import download, shakespeare
 from kuiper.models._torchvision import import_torchvision
 
 ROOT = Path(__file__).parents[2]

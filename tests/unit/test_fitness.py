@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.checks.fitness import common_findings, host_findings
-from kuiper.cluster.checks.survey import survey
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.staging.prepared_hosts import refuse_wrong
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.prepare.findings import common_findings, host_findings
+from kuiper.cluster.prepare.hosts import refuse_wrong
+from kuiper.cluster.prepare.survey import survey
 from kuiper.config.load import load
 from kuiper.errors import HostError
 from kuiper.spec.job import Spec

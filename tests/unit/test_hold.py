@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import clean
+from kuiper.cluster.commands import clean
+from kuiper.cluster.paths import code_folder
+from kuiper.cluster.prepare.code import EXPIRES, Lease
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.paths import code_folder
-from kuiper.cluster.staging.lease import EXPIRES, Lease
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 

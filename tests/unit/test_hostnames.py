@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kuiper.cluster import carried
-from kuiper.cluster.checks import survey
-from kuiper.cluster.hosts.local import LocalHost
+from kuiper.cluster.hosts import agent
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.prepare import survey
 from kuiper.cluster.remote import ports
 from kuiper.config.load import load
 from kuiper.errors import HostError
@@ -201,7 +201,7 @@ def test_a_host_without_ipv6_still_listens(tmp_path: Path) -> None:
             "    return real(family, *more, **named)\n"
             "socket.socket = only_4\n"
             "print(json.dumps(ports.listen('', None).getsockname()[0]))")
-    done = subprocess.run([sys.executable, "-I", "-c", code, str(carried.FOLDER.parent)], capture_output=True,
+    done = subprocess.run([sys.executable, "-I", "-c", code, str(agent.FOLDER.parent)], capture_output=True,
                           text=True, check=True)
     assert json.loads(done.stdout) == "0.0.0.0"
 

@@ -29,7 +29,7 @@ GROUPS = resources.files("kuiper") / "config" / "groups"
         "kuiper.config.instantiate.importlib.import_module",
         "kuiper.config.instantiate.importlib",  # a module
         "kuiper.record.recorder.time",
-        "kuiper.data.small.datasets",
+        "kuiper.data.datasets.small.datasets",
         "kuiper.config.instantiate.Any",  # another's class under an allowed name
         "kuiper.aggregation.krum.Tensor",
         "kuiper.config.instantiate.ALLOWED",  # not callable

@@ -17,9 +17,9 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data.audio_augment import WaveformAugmenter
 from kuiper.data.augment import augment
+from kuiper.data.datasets.speech import RATE, google_speech
+from kuiper.data.datasets.user_texts import user_texts
 from kuiper.data.make import make
-from kuiper.data.speech import RATE, google_speech
-from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.runtime.build import Builder

@@ -15,11 +15,11 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import IGNORED
 from kuiper.data.augment import time_shift, time_stretch
+from kuiper.data.datasets.speech import mel_spectrograms
+from kuiper.data.datasets.user_texts import user_texts
 from kuiper.data.make import CLIENTS, LAYOUTS, make
 from kuiper.data.masking import hide
-from kuiper.data.speech import mel_spectrograms
 from kuiper.data.tokens import MASK, SPECIAL
-from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder
 

@@ -20,7 +20,7 @@ from kuiper import random
 from kuiper.attacks import alie, label_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset, hold_out
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.mlp import mlp

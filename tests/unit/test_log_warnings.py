@@ -10,8 +10,7 @@ import pytest
 from rich.console import Console
 from rich.progress import Progress
 
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import State
 from kuiper.display.follow import Bar, Lines, Silent, follow
 from kuiper.display.log_warnings import MAX_SHOWN, LogWarnings

@@ -11,9 +11,9 @@ import yaml
 
 from kuiper import registry
 from kuiper.cli.memory import memory_lines
-from kuiper.cluster.checks.memory import OVERRIDE, Capacity, check_memory, memory_report
-from kuiper.cluster.composed import composed
-from kuiper.cluster.plan import plan
+from kuiper.cluster.commands.plan import plan
+from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.prepare.memory import OVERRIDE, Capacity, check_memory, memory_report
 from kuiper.cluster.remote import memory
 from kuiper.config.load import load
 from kuiper.config.memory import copies, sizes

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.staging import own_modules
-from kuiper.cluster.staging.snapshot import pack
+from kuiper.cluster.prepare import own_modules
+from kuiper.cluster.prepare.code import pack
 from kuiper.config import modules
 from kuiper.errors import SpecError
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.staging import own_modules
-from kuiper.cluster.staging.own_modules import own_files
+from kuiper.cluster.prepare import own_modules
+from kuiper.cluster.prepare.own_modules import own_files
 from kuiper.errors import SpecError
 
 CODE = {
@@ -85,7 +85,7 @@ def test_too_much_for_code_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
-    from kuiper.cluster.staging.snapshot import pack
+    from kuiper.cluster.prepare.code import pack
 
     (tmp_path / os.fsdecode(b"m\xe9in.py")).write_text("")
     snapshot = pack(tmp_path, ["mine."])

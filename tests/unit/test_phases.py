@@ -11,8 +11,7 @@ from typer.testing import CliRunner
 
 from kuiper.cli.app import app
 from kuiper.cli.phases import ORDER, time_text, times_text
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, register
+from kuiper.cluster.runs.ledger import HostRun, Job, register
 from kuiper.errors import PartlyDone
 from kuiper.files.phases import OTHER, PHASES, StepTime, step_time
 from kuiper.spec.address import Address

@@ -249,7 +249,7 @@ def ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
         if scores:
             run_dir(folder, scores, config(name, name, folder.name))
         evaluation = {"step": 1} if host != "localhost" else None
-        from kuiper.cluster.runs.host_run import HostRun
+        from kuiper.cluster.runs.ledger import HostRun
         from kuiper.spec.address import Address
 
         Job(folder, name, folder.name, "cluster", time.time(), 1.0, [PlacedProcess("ps", host)],

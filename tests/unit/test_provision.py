@@ -15,18 +15,15 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.checks.imports import LIBRARIES, Imports, import_findings, imports_of
-from kuiper.cluster.hosts.local import LocalHost
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.prepare import data as copying
+from kuiper.cluster.prepare.data import Session, Source, compare, copy, sources_of
+from kuiper.cluster.prepare.hosts import snapshot_of
+from kuiper.cluster.prepare.packages import LIBRARIES, Imports, Packages, import_findings, imports_of, packages_of
+from kuiper.cluster.prepare.torch_builds import cuda_builds
+from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.progress import silent
-from kuiper.cluster.provision import copy as copying
-from kuiper.cluster.provision.copy import Source, compare, copy
-from kuiper.cluster.provision.data import sources_of
-from kuiper.cluster.provision.packages import Packages, packages_of
-from kuiper.cluster.provision.session import Session
-from kuiper.cluster.provision.torch_builds import cuda_builds
-from kuiper.cluster.provision.wheels import Wheels
 from kuiper.cluster.remote.copies import BLOCK
-from kuiper.cluster.staging.prepared_hosts import snapshot_of
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, SpecError, Unreachable

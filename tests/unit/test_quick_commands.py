@@ -14,13 +14,13 @@ import pytest
 
 from kuiper.cli import quick
 from kuiper.cli.app import command
-from kuiper.cluster.watch import look
+from kuiper.cluster.runs.watch import look
 from kuiper.spec.address import Address
 from tests.unit.test_cli_output import ended
 
 ROOT = Path(__file__).parents[2]
 SLOW = {"typer", "click", "pydantic", "hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",
-        "importlib.metadata", "kuiper.cli.app", "kuiper.cluster.launch", "kuiper.config", "kuiper.spec.job"}
+        "importlib.metadata", "kuiper.cli.app", "kuiper.cluster.submit", "kuiper.config", "kuiper.spec.job"}
 MAIN = """
 import atexit, sys
 from kuiper.cli import main
@@ -43,7 +43,7 @@ def test_a_quick_command_imports_nothing_slow(line: str, also_without: set[str])
     done = subprocess.run([sys.executable, "-c", MAIN, *line.split()], capture_output=True, text=True)
     assert done.returncode == 0 and "id-mine" in done.stdout, done.stderr
     imported = set(done.stderr.partition("imported:")[2].split())
-    assert "kuiper.cluster.watch" in imported and not imported & (SLOW | also_without)
+    assert "kuiper.cluster.runs.watch" in imported and not imported & (SLOW | also_without)
 
 
 def test_a_reader_that_has_gone_is_no_error() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import vermin
 
-from kuiper.cluster.carried import FOLDER, carried
+from kuiper.cluster.hosts.agent import FOLDER, carried
 from kuiper.cluster.remote import __main__
 
 FILES = sorted(FOLDER.glob("*.py"))

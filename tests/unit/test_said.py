@@ -23,10 +23,9 @@ from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.non_finite import NonFinitePolicy
 from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.cli.app import app
+from kuiper.cluster.prepare.survey import guarded, unguarded
 from kuiper.cluster.remote.setup import with_setup
-from kuiper.cluster.resume import unit_of
-from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.staging.own_environment import guarded, unguarded
+from kuiper.cluster.runs.ledger import Job, unit_of
 from kuiper.display.follow import Bar, Lines
 from kuiper.display.output import evaluation_text
 from kuiper.errors import JobFailed, QuorumLost
@@ -165,17 +164,18 @@ def test_it_is_so_in_a_simulation_and_only_there(tmp_path: Path, monkeypatch: py
     spec = {"job_name": "x", "log_path": str(tmp_path), "ps_ip": "localhost", "worker_ips": ["localhost:1"],
             "setup_commands": ["export KUIPER_DATA=/cluster"], "job_conf": CONF}
     (tmp_path / "conf.yml").write_text(yaml.safe_dump(spec))
-    from kuiper.cluster import composed, launch
-    from kuiper.cluster.staging.lease import Lease
+    from kuiper.cluster import submit
+    from kuiper.cluster.prepare import compose
+    from kuiper.cluster.prepare.code import Lease
     from kuiper.config.load import load
 
     for simulate in (True, False):
         one = load(tmp_path / "conf.yml", (), simulate)
-        config = composed.compose_checked(one, simulate, "run")
-        snapshot = launch.snapshot_of(one)
+        config = compose.compose_checked(one, simulate, "run")
+        snapshot = submit.snapshot_of(one)
         with Lease() as lease:
-            prepared_hosts = launch.prepare(one, ["localhost"], config, snapshot, lambda *_: None, lease)
-        [job] = launch.draft_jobs(one, [config], prepared_hosts)
-        files = launch.staged_files(one, config, job, prepared_hosts, snapshot, {})
+            prepared_hosts = submit.prepare(one, ["localhost"], config, snapshot, lambda *_: None, lease)
+        [job] = submit.draft_jobs(one, [config], prepared_hosts)
+        files = submit.staged_files(one, config, job, prepared_hosts, snapshot, {})
         orders = [json.loads(file.data) for file in files if file.path.name == "agent.json"]
         assert orders and all((len(order["setup_commands"]) == 3) is simulate for order in orders)

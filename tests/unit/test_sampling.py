@@ -12,8 +12,8 @@ from torch import nn
 from kuiper import random
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset, hold_out
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.data.sampling import stratified_order
-from kuiper.data.synthetic import synthetic
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.evaluate import trusted_batches
 from kuiper.models.mlp import mlp

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from kuiper.data.shakespeare import shakespeare, write_by_speaker
+from kuiper.data.datasets.shakespeare import shakespeare, write_by_speaker
 
 TEXT = "".join(f"First Citizen:\nline {n}\nand more\n\nROMEO:\nay {n}\n\n\n" for n in range(6)) + "Ghost:\nboo\n\nROMEO:\n\n"
 

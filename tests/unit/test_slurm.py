@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Result
-from kuiper.cluster.hosts.local import LocalHost
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.launchers.slurm import Slurm
 from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, jobs, parsed, queue, recorded

@@ -15,8 +15,8 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.staging.snapshot import ENTRY, FILE_TIME, Snapshot, _copy_bytecode, is_whole, pack
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.prepare.code import ENTRY, FILE_TIME, Snapshot, _copy_bytecode, is_whole, pack
 from kuiper.errors import HostError, KuiperError
 from kuiper.identity.code_digest import contents_of, digest_of
 

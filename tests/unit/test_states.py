@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from kuiper.cli.status import _view
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, load
+from kuiper.cluster.runs.ledger import HostRun, Job, load
 from kuiper.cluster.runs.states import (
     INTERRUPTED,
     JobStatus,

@@ -13,11 +13,11 @@ from PIL import Image
 from torch.testing import assert_close
 
 from kuiper.data import IGNORED, Dataset, hold_out, progress
-from kuiper.data.client_images import femnist
+from kuiper.data.datasets.client_images import femnist
+from kuiper.data.datasets.image_folder import image_folder
+from kuiper.data.datasets.npz import npz
 from kuiper.data.digest import digests
-from kuiper.data.image_folder import image_folder
 from kuiper.data.make import CLIENTS, LAYOUTS, make
-from kuiper.data.npz import npz
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.tokens import MASK
 from kuiper.errors import SpecError

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from kuiper.analysis.study import _parsed
-from kuiper.cluster.composed import composed
+from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.config.load import load

@@ -11,12 +11,12 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from kuiper.cluster.composed import compose_checked
+from kuiper.cluster.prepare.compose import compose_checked
 from kuiper.config.load import load
+from kuiper.data.datasets.user_texts import user_texts
 from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.tokens import SPECIAL, Tokenizer
-from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
 from tests.integration.jobs import events
 from tests.pretrained.jobs import builder, simulate, text_table, write_spec

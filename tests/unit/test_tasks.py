@@ -15,7 +15,7 @@ from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.instantiate import factory, offer
 from kuiper.data import IGNORED, Dataset, hold_out
-from kuiper.data.synthetic import synthetic, synthetic_regression, synthetic_tags, synthetic_text, transitions
+from kuiper.data.datasets.synthetic import synthetic, synthetic_regression, synthetic_tags, synthetic_text, transitions
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.bigram import bigram

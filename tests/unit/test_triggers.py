@@ -9,8 +9,8 @@ from PIL import Image
 
 from kuiper.attacks.backdoor import backdoor
 from kuiper.attacks.triggers import word_trigger
-from kuiper.data.image_folder import image_folder
-from kuiper.data.leaf import leaf
+from kuiper.data.datasets.image_folder import image_folder
+from kuiper.data.datasets.leaf import leaf
 from kuiper.errors import SpecError
 from tests.pretrained.jobs import ROWS, builder, text_table
 

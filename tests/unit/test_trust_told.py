@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 from tests.unit.test_json_errors import called

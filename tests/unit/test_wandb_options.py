@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.composed import spec_hash
-from kuiper.cluster.dashboards import forecast
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.launch import secret_values
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.commands.dashboards import forecast
+from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.prepare.compose import spec_hash
+from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.submit import secret_values
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.errors import SpecError

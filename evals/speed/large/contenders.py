@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster.staging.run_files import KEEP_MEMORY
+from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 HERE = Path(__file__).parent
 PATIENCE = 300.0

@@ -22,9 +22,8 @@ import invoke.exceptions
 import paramiko
 from fabric import Config, Connection
 
-from kuiper.cluster.hosts.limits import MAX_OPEN, ConnectionLimit
-from kuiper.cluster.hosts.openssh import Master
-from kuiper.cluster.hosts.sessions import ChannelSession
+from kuiper.cluster.hosts.openssh import ChannelSession, Master
+from kuiper.cluster.hosts.parallel import MAX_OPEN, ConnectionLimit
 from kuiper.cluster.hosts.ssh_config import CONNECT_TIMEOUT, Jump, LocalFault, Route, route
 from kuiper.cluster.hosts.transport import (
     SILENCE,
@@ -35,7 +34,7 @@ from kuiper.cluster.hosts.transport import (
     check_host_key,
     open_transport,
 )
-from kuiper.cluster.runs.paths import state_folder
+from kuiper.cluster.paths import state_folder
 from kuiper.errors import HostError, Unreachable
 
 TRIES, PAUSE = 3, 1.0

@@ -1,13 +1,76 @@
-"""Parallel work on many hosts."""
+"""Limits on parallel work and on open connections."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import contextlib
+import resource
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
-from kuiper.cluster.hosts.limits import MAX_CONCURRENT
 from kuiper.errors import KuiperError
+
+MAX_CONCURRENT = 32
+"""Maximum number of hosts worked on at once."""
+FILES = 5
+"""Open files of this process for each connection."""
+MAX_OPEN = max(MAX_CONCURRENT, min(512, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FILES))
+"""Maximum number of open connections. One that is opened again costs more than all that a submit does with it."""
+
+COMMAND_BYTES = 100_000
+"""Maximum length of the folders in a command: Linux has 128 KiB for a word, and over ssh a command is one."""
+
+Named = TypeVar("Named")
+
+
+def in_batches(folders: Sequence[Named]) -> Iterator[list[Named]]:
+    """Yield folders in their order, in lists that are short enough for a command."""
+    batch: list[Named] = []
+    size = 0
+    for folder in folders:
+        size += len(str(folder)) + 3  # quotes and a space
+        if batch and size > COMMAND_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(folder)
+    if batch:
+        yield batch
+
+
+class Closable(Protocol):
+    def close(self) -> None: ...
+
+
+class ConnectionLimit:
+    """Keep at most `limit` connections open; the least recently used idle one is closed for a new one.
+
+    The next user of a closed connection must open it again.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self._users: dict[Closable, int] = {}  # of connections that may be open, the last used last
+        self._changed = threading.Condition()
+
+    @contextlib.contextmanager
+    def use(self, wanted: Closable) -> Iterator[None]:
+        """Keep a connection from being closed during the block; waits while `limit` others are in use."""
+        with self._changed:
+            while wanted not in self._users and len(self._users) >= self.limit:
+                unused = next((one for one, users in self._users.items() if not users), None)
+                if unused is None:
+                    self._changed.wait()
+                else:
+                    del self._users[unused]
+                    unused.close()
+            self._users[wanted] = self._users.pop(wanted, 0) + 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._users[wanted] -= 1
+                self._changed.notify_all()
 
 
 def in_parallel(work: Callable[[Any], Any], things: Iterable[Any]) -> list[Any]:

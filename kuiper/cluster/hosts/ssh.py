@@ -9,8 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path, PurePath, PurePosixPath
 
-from kuiper.cluster.carried import carried
-from kuiper.cluster.hosts.agent_folder import agent_folder
+from kuiper.cluster.hosts.agent import agent_folder, carried
 from kuiper.cluster.hosts.host import Result
 from kuiper.cluster.hosts.login import CONNECT_TIMEOUT, SILENCE, Login
 from kuiper.cluster.hosts.shell import Shell, ShellEnded, ShellPool

@@ -17,7 +17,7 @@ import paramiko
 from kuiper.cluster.hosts import known_keys
 from kuiper.cluster.hosts.identities import MISSING, Identities, identities
 from kuiper.cluster.hosts.ssh_config import CONNECT_TIMEOUT, LocalFault, Route
-from kuiper.cluster.runs.paths import known_hosts
+from kuiper.cluster.paths import known_hosts
 from kuiper.errors import Unreachable
 
 SILENCE = 20.0

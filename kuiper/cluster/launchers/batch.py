@@ -14,7 +14,7 @@ from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
 from kuiper.cluster.hosts.host import Host, Result
-from kuiper.cluster.hosts.limits import in_batches
+from kuiper.cluster.hosts.parallel import in_batches
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.remote.names import STATE_FILES

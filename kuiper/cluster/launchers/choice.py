@@ -15,7 +15,7 @@ from kuiper.cluster.launchers.base import Launcher
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.launchers.slurm import Slurm
-from kuiper.cluster.runs.paths import state_folder
+from kuiper.cluster.paths import state_folder
 from kuiper.errors import HostError, SpecError
 from kuiper.spec.address import Address
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kuiper.cluster.hosts.host import Host, Result
-from kuiper.cluster.hosts.limits import in_batches
+from kuiper.cluster.hosts.parallel import in_batches
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.remote import look
 from kuiper.errors import HostError

@@ -1,4 +1,4 @@
-"""Write this program into a folder, where it came as text in a command (see `kuiper/cluster/carried.py`)."""
+"""Write this program into a folder, where it came as text in a command (see `kuiper/cluster/hosts/agent.py`)."""
 
 from __future__ import annotations
 

@@ -7,24 +7,30 @@ from __future__ import annotations
 
 import difflib
 import re
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NotRequired, TypedDict, cast
 
+import yaml
+
+from kuiper import registry
 from kuiper.cluster.files import locked, read_json, write_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
+from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote.names import RUN_MARKER
 from kuiper.cluster.runs import studies
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.identity import Identity
-from kuiper.cluster.runs.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs.states import State
+from kuiper.compat import formats
 from kuiper.compat.names import moved_names
-from kuiper.errors import NewerFormat, UnknownJob
+from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob
 from kuiper.files.messages import FileError
 from kuiper.files.text import read_text
+from kuiper.files.yaml_text import parse
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 
@@ -311,3 +317,86 @@ def follow_moves(seen: Sequence[Job]) -> bool:
 
 
 __getattr__ = moved_names(__name__)
+
+
+@dataclass(frozen=True)
+class HostRun:
+    """The part of a run on one host.
+
+    Attributes:
+        run_dir: the run directory there, absolute.
+    """
+
+    address: Address
+    run_dir: str
+
+
+class Identity(TypedDict):
+    """A process, and no other one that later gets its pid.
+
+    boot_id: of the machine's boot; pid: its number; start_time: in clock ticks since that boot (on macOS, a hash of
+    it). A process that writes itself down also has node and machine_id (see `remote/processes.py`) and time: unix
+    seconds of that moment.
+    """
+
+    boot_id: str
+    pid: int
+    start_time: int
+    node: NotRequired[str]
+    machine_id: NotRequired[str]
+    time: NotRequired[float]
+
+
+UNSEEN = 3600.0
+"""Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
+
+
+def myself() -> Identity:
+    """Identify the calling process."""
+    return cast(Identity, {**processes.myself(), "time": time.time()})
+
+
+def is_alive(who: Identity | None) -> bool:
+    """Tell if exactly that process is alive and no zombie; one on another machine counts as alive for an hour."""
+    if who and processes.elsewhere(who):
+        return time.time() - who.get("time", 0.0) < UNSEEN
+    return processes.alive(who)
+
+
+def marked(run_id: str) -> list[Identity]:
+    """List the other processes of this machine that are alive and carry the marker of this run."""
+    return cast(list[Identity], marker.marked(**{RUN_MARKER: run_id}))
+
+
+def unit_of(job: Job) -> str:
+    """Return "round" for a federated job, else "step"."""
+    try:
+        return registry.unit(config_of(job)["conf"])
+    except (KuiperError, KeyError, TypeError, AttributeError):  # missing, or not written by kuiper
+        return "step"
+
+
+def config_of(job: Job) -> dict[str, Any]:
+    """Read the resolved configuration of a run.
+
+    Raises:
+        SpecError: it is missing or damaged.
+    """
+    try:
+        config: dict[str, Any] = parse(read_kept(job.paths.config))
+    except yaml.YAMLError as error:
+        raise SpecError(f"{job.paths.config} is not YAML: {error}", "submit the job again") from error
+    formats.require_known(job.paths.config, config)
+    return config
+
+
+def read_kept(path: Path) -> bytes:
+    """Read a file of an earlier run.
+
+    Raises:
+        SpecError: it cannot be read.
+    """
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise SpecError(f"cannot read {path}: {error.strerror}", "submit the job again") from error

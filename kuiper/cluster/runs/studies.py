@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import read_json, write_json
-from kuiper.cluster.runs.paths import log_path_of
+from kuiper.cluster.paths import log_path_of
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec

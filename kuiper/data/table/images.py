@@ -10,10 +10,10 @@ from typing import Any
 import numpy as np
 from torch import Tensor
 
-from kuiper.data._images import Encoded, ImageDecoder, Preprocess, image_dataset
 from kuiper.data.cache import file_state
 from kuiper.data.dataset import Dataset
-from kuiper.data.sample_files import FileSet
+from kuiper.data.readers.images import Encoded, ImageDecoder, Preprocess, image_dataset
+from kuiper.data.readers.sample_files import FileSet
 from kuiper.errors import SpecError
 
 

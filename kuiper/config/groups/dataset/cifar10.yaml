@@ -1,4 +1,4 @@
-_target_: kuiper.data.cifar.cifar10
+_target_: kuiper.data.datasets.cifar.cifar10
 _doc_: 60,000 colour photographs of 32x32 pixels in 10 classes, read from root
 _raw_: true
 _choices_: {augment: [random_crop, random_crop_zeros, random_flip], storage: [auto, memory, mmap]}

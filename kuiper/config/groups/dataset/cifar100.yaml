@@ -1,4 +1,4 @@
-_target_: kuiper.data.cifar.cifar100
+_target_: kuiper.data.datasets.cifar.cifar100
 _doc_: 60,000 colour photographs of 32x32 pixels in 100 classes, read from root
 _raw_: true
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.small.digits
+_target_: kuiper.data.datasets.small.digits
 _doc_: 1,797 handwritten digits of 8x8 pixels; ships with scikit-learn
 _choices_: {augment: [random_crop, random_flip]}
 _samples_: {plus: 1797, test_samples: -1}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.mnist.fashion_mnist
+_target_: kuiper.data.datasets.mnist.fashion_mnist
 _doc_: 70,000 articles of clothing of 28x28 pixels, read from root; harder than mnist
 _raw_: true
 _choices_: {augment: [random_crop, random_flip]}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.client_images.femnist
+_target_: kuiper.data.datasets.client_images.femnist
 _doc_: grayscale images listed in root/client_data_mapping/{train,test}.csv; for LEAF's JSON files use leaf
 _source_: Lai et al. 2022
 _raw_: true

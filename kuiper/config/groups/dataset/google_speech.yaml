@@ -1,4 +1,4 @@
-_target_: kuiper.data.speech.google_speech
+_target_: kuiper.data.datasets.speech.google_speech
 _doc_: spoken words, wav files in root/{train,test}, as 32 mel bands x 32 frames; speakers are clients
 _source_: Warden 2018
 _task_: speech

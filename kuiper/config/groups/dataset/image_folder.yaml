@@ -1,4 +1,4 @@
-_target_: kuiper.data.image_folder.image_folder
+_target_: kuiper.data.datasets.image_folder.image_folder
 _doc_: images in root/train/<class>/ and root/test/<class>/, cropped and resized to size x size
 _raw_: true
 _choices_: {augment: [random_crop, random_flip], resize: [crop, stretch], storage: [auto, memory, mmap, files]}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.small.iris
+_target_: kuiper.data.datasets.small.iris
 _doc_: Fisher's iris, 150 flowers of 3 classes; ships with scikit-learn
 _samples_: {plus: 150, test_samples: -1}
 _shape_: [4]

@@ -1,4 +1,4 @@
-_target_: kuiper.data.leaf.leaf
+_target_: kuiper.data.datasets.leaf.leaf
 _doc_: femnist, shakespeare, sent140 or synthetic, from LEAF's JSON files in root/{train,test}; users are clients
 _source_: Caldas et al. 2018
 _choices_: {name: [femnist, shakespeare, sent140, synthetic], storage: [auto, memory, mmap]}

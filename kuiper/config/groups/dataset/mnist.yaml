@@ -1,4 +1,4 @@
-_target_: kuiper.data.mnist.mnist
+_target_: kuiper.data.datasets.mnist.mnist
 _doc_: 70,000 handwritten digits of 28x28 pixels, read from root
 _raw_: true
 _choices_: {augment: [random_crop, random_flip]}

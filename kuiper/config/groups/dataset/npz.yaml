@@ -1,4 +1,4 @@
-_target_: kuiper.data.npz.npz
+_target_: kuiper.data.datasets.npz.npz
 _doc_: arrays x_train, y_train, x_test, y_test of a .npz file
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
 _files_: {path: [.]}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.npz.npz_numbers
+_target_: kuiper.data.datasets.npz.npz_numbers
 _doc_: like npz, with regression targets of shape (N,) or (N, k)
 _task_: regression
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}

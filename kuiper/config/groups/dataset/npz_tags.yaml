@@ -1,4 +1,4 @@
-_target_: kuiper.data.npz.npz_numbers
+_target_: kuiper.data.datasets.npz.npz_numbers
 _doc_: like npz, with multi-label 0/1 targets of shape (N, tags)
 _task_: tagging
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.client_images.openimage
+_target_: kuiper.data.datasets.client_images.openimage
 _doc_: photographs in root/{train,test}, named ID__TAG.jpg or listed in CSV files
 _source_: Lai et al. 2021
 _raw_: true

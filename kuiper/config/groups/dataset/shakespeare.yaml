@@ -1,4 +1,4 @@
-_target_: kuiper.data.shakespeare.shakespeare
+_target_: kuiper.data.datasets.shakespeare.shakespeare
 _doc_: next-word prediction on 1 MB of Shakespeare's plays, read from root; the 185 speakers are clients
 _source_: Karpathy 2015
 _task_: language

@@ -1,4 +1,4 @@
-_target_: kuiper.data.stackoverflow_tags.stackoverflow_tags
+_target_: kuiper.data.datasets.stackoverflow_tags.stackoverflow_tags
 _doc_: tags of StackOverflow's questions, from TensorFlow Federated's HDF5 files in root; needs pip install h5py
 _source_: Lai et al. 2021
 _task_: tagging

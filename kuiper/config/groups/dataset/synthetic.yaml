@@ -1,4 +1,4 @@
-_target_: kuiper.data.synthetic.synthetic
+_target_: kuiper.data.datasets.synthetic.synthetic
 _doc_: Gaussian blobs, generated from the seed
 _samples_: {samples: 1}
 _shape_: [features]

@@ -1,4 +1,4 @@
-_target_: kuiper.data.synthetic.synthetic_regression
+_target_: kuiper.data.datasets.synthetic.synthetic_regression
 _doc_: linear regression with noise, generated from the seed
 _task_: regression
 _samples_: {samples: 1}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.synthetic.synthetic_tags
+_target_: kuiper.data.datasets.synthetic.synthetic_tags
 _doc_: linear multi-label classification, generated from the seed
 _task_: tagging
 _samples_: {samples: 1}

@@ -1,4 +1,4 @@
-_target_: kuiper.data.synthetic.synthetic_text
+_target_: kuiper.data.datasets.synthetic.synthetic_text
 _doc_: next-token prediction on a Markov chain, generated from the seed
 _task_: language
 _inputs_: tokens

@@ -1,4 +1,4 @@
-_target_: kuiper.data.user_texts.user_texts
+_target_: kuiper.data.datasets.user_texts.user_texts
 _doc_: texts in root/{train,test}, one file for each user (Reddit, StackOverflow, blogs), as blocks of tokens
 _source_: Lai et al. 2021
 _task_: language

@@ -1,1 +1,0 @@
-"""Checks of a job and its hosts before anything starts."""

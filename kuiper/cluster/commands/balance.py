@@ -1,0 +1,262 @@
+"""Share the waiting cells of a study out again while it runs: a host with nothing left takes some of another's.
+
+Hosts do not know each other, so whoever follows a study does this. A cell that has begun stays where it is.
+
+The record of a cell names the one host that may start it; starting it there twice starts it once. A move is: record
+who moves it and where to; have the queue of its host let go of it; write its files at the other host; record that host;
+start it there. If the mover dies in between, the cell is staged at the host on record, and the next look starts it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from kuiper.cluster.commands.resume import read_orders
+from kuiper.cluster.files import names_locked, records_locked
+from kuiper.cluster.hosts.parallel import in_batches, in_parallel
+from kuiper.cluster.prepare.code import Lease
+from kuiper.cluster.prepare.earlier_run import code_folders, record_of
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.run_files import File, process_files, run_files, write_files
+from kuiper.cluster.progress import silent
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
+from kuiper.cluster.runs.start import START_TIMEOUT, start_agents
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.errors import HostError, KuiperError
+
+Order = dict[str, Any]
+"""Contents of agent.json."""
+OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
+"""Variables of a process that its host decides."""
+
+
+@dataclass
+class Load:
+    """The cells of one submit at one host, and how many may run there at a time."""
+
+    at_once: int = 0
+    waiting: list[Job] = field(default_factory=list)
+    running: list[Job] = field(default_factory=list)
+    succeeded: list[Job] = field(default_factory=list)
+    failed: int = 0
+    reached: bool = True
+
+    @property
+    def room(self) -> int:
+        """Number of cells of others that it can start now.
+
+        None before more of its own have succeeded than failed: where all fail at once, a host would soon take them all.
+        """
+        fit = self.reached and not self.waiting and len(self.succeeded) > self.failed
+        return max(0, self.at_once - len(self.running)) if fit else 0
+
+
+class Balancer:
+    """Look at studies, and share them out again where that is due.
+
+    Attributes:
+        unfit: hosts between which a move has failed; they give and take no more.
+    """
+
+    def __init__(self) -> None:
+        self.unfit: set[str] = set()
+
+    def observe(self, jobs: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
+        """Observe jobs as `watch.observe` does, after moving those that another host can start sooner."""
+        statuses = watch.observe(jobs, detailed)
+        submits: dict[tuple[str, str], list[int]] = {}
+        for index, job in enumerate(jobs):
+            if job.movable:
+                submits.setdefault((job.lock, job.run_id.rpartition("-")[0]), []).append(index)
+        moved = False
+        for (lock, _), own in submits.items():
+            if self._due([jobs[index] for index in own], [statuses[index] for index in own]):
+                with suppress(KuiperError), names_locked({lock}):  # what failed is where it was, or is started below
+                    moved |= self.balance([jobs[index] for index in own])
+        return watch.observe(jobs, detailed) if moved else statuses
+
+    def balance(self, jobs: Sequence[Job]) -> bool:
+        """Do all that is due for the cells of one submit, whose study is locked; return whether that was anything."""
+        moved = False
+        while act := self._due(jobs, watch.observe(jobs)):
+            act()
+            moved = True
+        return moved
+
+    def _due(self, jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Callable[[], None] | None:
+        """Return what is to be done next, None if nothing is."""
+        if any(is_alive(job.submitter) for job in jobs):
+            return None
+        if left := [job for job in jobs if _left_by_mover(job)]:
+            return partial(start_again, left)
+        loads = loads_of(jobs, statuses)
+        able = {host: load for host, load in loads.items() if load.reached and host not in self.unfit}
+        free = next((host for host, load in able.items() if load.room), None)
+        busiest = max(able, key=lambda host: len(able[host].waiting), default=None)
+        if free is None or busiest is None or not able[busiest].waiting:
+            return None
+        return partial(self._take, free, busiest, able)
+
+    def _take(self, free: str, busiest: str, loads: Mapping[str, Load]) -> None:
+        """Move half of what waits at a host, and no less than the other one can start at once."""
+        waiting = loads[busiest].waiting
+        count = max(loads[free].room, (len(waiting) + 1) // 2)
+        try:
+            moved = move(waiting[-count:], loads[free])
+        except KuiperError:
+            self.unfit.add(free)
+            raise
+        if not moved:  # all have begun, or its queue is of another version
+            self.unfit.add(busiest)
+
+
+def loads_of(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> dict[str, Load]:
+    """Return what each host has of the cells of a submit."""
+    loads: dict[str, Load] = {}
+    for job, status in zip(jobs, statuses, strict=True):
+        load = loads.setdefault(job.processes[0].host, Load())
+        load.at_once = max(load.at_once, job.at_once)
+        load.reached &= status.reached
+        if status.state is State.QUEUED and status.processes[0].step is status.processes[0].checkpoint is None:
+            load.waiting.append(job)
+        elif not status.state.final:
+            load.running.append(job)
+        elif status.state is State.SUCCEEDED:
+            load.succeeded.append(job)
+        else:
+            load.failed += status.state is State.FAILED
+    return loads
+
+
+def _left_by_mover(job: Job) -> bool:
+    """Tell if a cell is staged at its host and waits in no queue, as who moved it has ended meanwhile."""
+    lost = job.final is None or job.final["state"] == State.LOST
+    return len(job.host_runs) > 1 and lost and job.seen.get(job.processes[0].name) == State.STAGED
+
+
+def start_again(jobs: Sequence[Job]) -> None:
+    """Start cells at the hosts on record; those that wait or have begun are left alone.
+
+    Raises:
+        KuiperError: one does not start.
+    """
+    _save(jobs, final=None)
+    by_host: dict[str, list[Job]] = {}
+    for job in jobs:
+        by_host.setdefault(job.processes[0].host, []).append(job)
+    for own in by_host.values():
+        start_agents([(job, job.processes[0]) for job in own], silent)
+
+
+def move(jobs: Sequence[Job], load: Load) -> bool:
+    """Move those cells to a host that have not begun by now; return whether there are any.
+
+    Args:
+        load: of that host.
+
+    Raises:
+        KuiperError: something failed; each cell is at the one host or at the other.
+    """
+    slots = load.succeeded[-load.at_once :]  # their devices are free, or will be next
+    slot_orders, orders = in_parallel(_order, slots), in_parallel(_order, jobs)
+    placed = [config_of(job)["processes"] for job in slots]
+    configs = {job.run_id: config_of(job) for job in jobs}
+    with Lease() as lease:
+        [code] = code_folders(slots[0], {slots[0].processes[0].name: slot_orders[0]}, lease).values()
+        there = PreparedHost.of_run(slots[0].host_runs[0], code)
+        for job in jobs:
+            own = HostRun(there.address, there.run_dir(job.run_dir))
+            job.host_runs = [*job.host_runs, *([] if own in job.host_runs else [own])]
+        _save(jobs, submitter=myself())
+        try:
+            runs = [job.host_runs[0].run_dir for job in load.running]
+            series, files = "", []
+            moved: list[Job] = []
+            taken = withdrawn(list(zip(jobs, orders, strict=True)))
+            for job, order in taken:
+                number = len(moved) % len(slots)
+                own = HostRun(there.address, there.run_dir(job.run_dir))
+                series = series or f"{own.run_dir}/series.json"
+                turn = {"file": series, "position": len(runs)}
+                config = {**configs[job.run_id], "processes": placed[number]}
+                renewed = {**_at(order, slot_orders[number], job.host_runs[0].run_dir, own.run_dir), "series": turn}
+                new = replace(job, processes=slots[number].processes, host_runs=[own], at_once=load.at_once)
+                files += run_files(new, {}, config, record_of(job), {there.address.host: there})
+                files += process_files(new, config, {new.processes[0].name: renewed}, _secrets(job, order))
+                new.host_runs += [one for one in job.host_runs if one != own]
+                runs.append(own.run_dir)
+                moved.append(new)
+            if moved:
+                data = json.dumps({"at_once": load.at_once, "runs": runs}).encode()
+                write_files([File(there.address, Path(series), data), *files], silent)
+                _save(moved)
+                _forget_secrets([job for job, order in taken if order["secrets"]])
+                start_again(moved)
+        except BaseException:  # a Ctrl-C too, after which nobody may look again
+            ledger.follow_moves(jobs)
+            start_again(jobs)
+            raise
+        finally:
+            ledger.follow_moves(jobs)
+            _save(jobs, submitter=None)
+    return bool(moved)
+
+
+def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
+    """Have the queue of their host let go of cells; return those that had not begun.
+
+    Raises:
+        HostError: it cannot be asked.
+    """
+    folders = {job.run_id: str(job.at(job.processes[0]).folder) for job, _ in jobs}
+    host, taken = jobs[0][0].host(jobs[0][0].processes[0]), set()
+    for some in in_batches(list(folders.values())):
+        done = host.run([host.python, "-I", host.agent, "withdraw", *some], START_TIMEOUT)
+        if done.code:
+            raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
+        taken |= set(done.json()["withdrawn"])
+    return [(job, order) for job, order in jobs if folders[job.run_id] in taken]
+
+
+def _save(jobs: Sequence[Job], **changes: Any) -> None:
+    """Change the records of jobs."""
+    for job in jobs:
+        for name, value in changes.items():
+            setattr(job, name, value)
+    with records_locked():
+        ledger.save(jobs)
+
+
+def _order(job: Job) -> Order:
+    """Read agent.json of the only process of a cell."""
+    [order] = read_orders(job).values()
+    return order
+
+
+def _secrets(job: Job, order: Order) -> dict[str, str]:
+    """Read the secrets of a cell at its host, where its queue has put them back."""
+    path = job.at(job.processes[0]).secrets
+    secrets: dict[str, str] = json.loads(job.host(job.processes[0]).get(path)) if order["secrets"] else {}
+    return secrets
+
+
+def _forget_secrets(jobs: Sequence[Job]) -> None:
+    """Remove the secrets of cells from the host that they have left."""
+    if jobs:
+        paths = [str(job.at(job.processes[0]).secrets) for job in jobs]
+        jobs[0].host(jobs[0].processes[0]).run(["rm", "-f", "--", *paths], START_TIMEOUT)
+
+
+def _at(order: Order, slot: Order, run_dir: str, new: str) -> Order:
+    """Return agent.json for another host: with the interpreter, folders and device of a process there."""
+    env = {name: value for name, value in order["env"].items() if name not in OF_HOST}
+    env |= {name: value for name, value in slot["env"].items() if name in OF_HOST}
+    argv = [slot["argv"][0], *(new if word == run_dir else word for word in order["argv"][1:])]
+    return {**order, "argv": argv, "env": env, "cwd": slot["cwd"], "choose_python": slot["choose_python"]}

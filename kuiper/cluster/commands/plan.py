@@ -1,0 +1,162 @@
+"""Plan of a submit, host by host, made by the functions that submit uses. Changes nothing."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.hosts.agent import agent_folder
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.prepare.hosts import PreparedHost, assumed_address, inspect_hosts, snapshot_of
+from kuiper.cluster.prepare.memory import Capacity, memory_report
+from kuiper.cluster.prepare.preflight import check_ports
+from kuiper.cluster.prepare.run_files import File
+from kuiper.cluster.prepare.survey import unguarded
+from kuiper.cluster.prepare.trial_build import build_once
+from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.submit import draft_jobs, refuse_duplicates, secret_values, staged_files
+from kuiper.config.bounds.privacy import budget
+from kuiper.config.memory.sizes import sizes_of
+from kuiper.errors import SpecError
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.placement import PlacedProcess
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+RUN_ID = "<run_id>"
+_SETS_SPEED = ("model", "dataset", "task", "loss", "batch_size", "engine", "precision", "threads")
+_SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation")
+"""Keys on which the time of a step and its memory depend: jobs that agree in them are measured once."""
+
+
+def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False) -> list[dict[str, Any]]:
+    """Return the actions of a submit as plain data, one entry per job.
+
+    Args:
+        ask: ask the hosts for what only they know; otherwise no host is contacted.
+        measure: build each job once on this machine, and time some steps of its model.
+
+    Returns:
+        Per job: job_name, run_dir, mode, position (in the order of start), at_once (how many run
+        at a time on a host; 0 for a single job), code (digest,
+        files), secrets (names), ports, limits, open (what is decided at submit) and hosts. Per host:
+        host, user, port, python, base, code (folder, and sent: whether it will be sent, None when
+        only the host knows), agent (sent unless it is there), folders, files (path, mode, bytes), scripts (contents of
+        those for a batch scheduler), starts (commands, in order), processes (name, rank, device, nodes, command,
+        setup_commands, cwd, env), open. Also per job: memory, see `memory_report`.
+        With central_dp also privacy, see `budget`.
+        With `measure` also ms_per_sample: milliseconds of a forward pass on this
+        machine's CPU.
+
+    Raises:
+        SpecError, ConflictError: as `submit`.
+        HostError: hosts that were asked cannot be reached, or are not fit for the spec.
+    """
+    values = secret_values(spec.secrets)
+    configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate)]
+    check_ports(configs[0], len(configs))
+    if ask:
+        refuse_duplicates([spec.job_name])
+    snapshot = snapshot_of(spec)
+    names = list(dict.fromkeys(process["host"] for process in configs[0]["processes"]))
+    if ask:
+        looks = inspect_hosts(spec, names, configs[0], snapshot)
+        prepared_hosts = {name: prepared for name, (_, prepared) in looks.items()}
+        there: dict[str, bool | None] = {name: bool(facts["there"]) for name, (facts, _) in looks.items()}
+    else:
+        prepared_hosts = {
+            name: PreparedHost.at(assumed_address(spec, name), snapshot.digest, spec.log_path) for name in names
+        }
+        there = dict.fromkeys(names)
+    here = {
+        LOCAL: PreparedHost.at(Address(LOCAL), snapshot.digest, spec.log_path)
+    }  # it has the submitter's run directory
+    there[LOCAL] = here[LOCAL].code.exists()
+    capacities = {name: Capacity.of(spec, each.address, each.facts) for name, each in prepared_hosts.items()}
+    made, built = [], dict[str, dict[str, Any]]()
+    for one, config, job in zip(spec.each(), configs, draft_jobs(spec, configs, prepared_hosts), strict=True):
+        files = staged_files(one, config, job, prepared_hosts, snapshot, values)
+        on = [_on_host(job, prepared, files, there[name]) for name, prepared in (here | prepared_hosts).items()]
+        made.append({
+            "job_name": job.job_name, "run_dir": str(job.run_dir), "mode": job.mode,
+            "position": job.position, "at_once": job.at_once,
+            "code": {"digest": snapshot.digest, "files": len(snapshot.contents)}, "secrets": spec.secrets,
+            "ports": config["conf"]["ports"], "open": [] if ask else _unasked(spec, job), "hosts": on,
+            "limits": {"duration": spec.limits.duration, "grace": spec.limits.grace},
+        })  # fmt: skip
+        if spent := budget(config["conf"]):
+            made[-1]["privacy"] = spent
+        sizes = sizes_of(config["conf"])
+        if measure:
+            key = json.dumps([config["conf"].get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)])
+            built[key] = built.get(key) or build_once(one, config)
+            if "ms_per_sample" not in built[key]:
+                raise SpecError("nothing can be measured here: all clients are on other hosts", "add --simulate")
+            made[-1]["ms_per_sample"] = built[key]["ms_per_sample"]
+            sizes = replace(sizes, **built[key].get("sizes", {}))
+        made[-1]["memory"] = memory_report(one, config, capacities, sizes)
+    return made
+
+
+def _unasked(spec: Spec, job: Job) -> list[str]:
+    """List what the submit will check first."""
+    unfinished = [one for one in ledger.jobs(job.job_name) if one.final is None]
+    lines = [f"whether {one.job_name} {one.run_id}, not known to have ended, still runs" for one in unfinished]
+    if spec.launcher or any(process.host != LOCAL for process in job.processes):
+        if spec.environment.mode == "auto":
+            lines.append("whether each host has the environment, whose python runs the processes; if not, it is built")
+        lines += [f"which files of {path} must be copied" for path in spec.data]
+    return lines
+
+
+def _on_host(job: Job, prepared: PreparedHost, files: Sequence[File], there: bool | None) -> dict[str, Any]:
+    """Return the actions on one host; `there`: whether it has the code, None if not known."""
+    address, away = prepared.address, prepared.address.host != LOCAL
+    files = [file for file in files if file.address.host == address.host]
+    own = [process for process in job.processes if process.host == address.host]
+    server = own and own[0].rank == 0
+    launcher = launcher_of(address)
+    in_turn = server and not launcher.whole  # the others are started once the server listens
+    paths = [
+        [str(job.at(one).folder) for one in batch] for batch in ([own[:1], own[1:]] if in_turn else [own]) if batch
+    ]
+    agent, sent = agent_folder(address), None if there is None else not there
+    return {
+        "host": address.host, "user": address.user, "port": address.port,
+        "python": address.python if own else None, "base": address.base or None,
+        "code": {"folder": str(prepared.code), "sent": sent} if own else None,
+        "agent": agent if away else None,
+        "folders": sorted({str(file.path.parent) for file in files}),
+        "files": [{"path": str(file.path), "mode": f"{file.mode:o}", "bytes": len(file.data)}
+                  for file in files],
+        "scripts": [file.data.decode() for file in files if file.path.suffix == ".sh"],
+        "starts": [launcher.command(address.python, agent, batch) for batch in paths],
+        "processes": [_process(job, process, files) for process in own],
+        "open": list(_open(address)) if there is None else [],
+    }  # fmt: skip
+
+
+def _process(job: Job, process: PlacedProcess, files: Sequence[File]) -> dict[str, Any]:
+    own = job.at(process)
+    order = next(json.loads(file.data) for file in files if file.path == own.agent)
+    return {
+        "name": process.name, "rank": process.rank, "device": process.device, "nodes": process.nodes,
+        "command": order["argv"], "setup_commands": unguarded(order["setup_commands"]),
+        "cwd": order["cwd"], "env": order["env"],
+    }  # fmt: skip
+
+
+def _open(address: Address) -> Iterator[str]:
+    """List what only the host knows."""
+    otherwise = "; if not, its python3 is used" if address.python == sys.executable else ""
+    yield f"whether {address.python} is there{otherwise}"
+    if not address.base.startswith("/"):
+        yield f"what {address.base.partition('/')[0]} is"
+    yield "whether the code is there already, and then it is not sent"

@@ -1,0 +1,216 @@
+"""Resume a job: a new attempt in the same run directory, with the same configuration and the same code."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from kuiper.cluster.files import names_locked, records_locked
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.prepare.code import Lease
+from kuiper.cluster.prepare.earlier_run import prepare_again, report_changes
+from kuiper.cluster.prepare.preflight import REMEDY, check_ports, folder_problem
+from kuiper.cluster.prepare.run_files import process_files, run_files, series_files, write_files
+from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
+from kuiper.cluster.runs.start import rollback_on_failure, start_all
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.submit import refuse_duplicates, secret_values
+from kuiper.compat import formats
+from kuiper.errors import ConflictError, HostError, JobFailed, SpecError, Unreachable
+from kuiper.spec.address import Address
+from kuiper.spec.placement import PlacedProcess
+
+RESUME = "resume"
+"""The last word of the data plane's command (see kuiper.run)."""
+SHOWN = 5
+"""Jobs of which progress tells where they continue."""
+
+
+def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
+    """Resume the jobs of one submit that have not succeeded; they run one after the other.
+
+    Processes continue from the newest checkpoint that all processes of a job have, with the code of the submit. A job
+    that has not trained yet begins with its first step; so does one of several that has no checkpoint. Those of several
+    whose hosts cannot be reached are left alone: they may be running there.
+
+    Returns:
+        The jobs that were started.
+
+    Raises:
+        ConflictError: all jobs have succeeded, a job has trained without reaching a checkpoint, it or another job of
+            its name is running, or the ports are taken.
+        SpecError: a job keeps no checkpoints, its configuration or code is missing, or a secret is not in the
+            environment.
+        HostError, JobFailed: a process did not start, or the disk is full or read-only; processes that had started
+            are stopped.
+    """
+    found = _unfinished(jobs)  # first of all; again below, under a lock
+    several = len(jobs) > 1
+    resumed = {job.run_id for job, _ in found}
+    gone = [job for job in jobs if job.run_id not in resumed and (job.final or {}).get("state") != State.SUCCEEDED]
+    if gone:
+        hosts = ", ".join(dict.fromkeys(process.host for job in gone for process in job.processes))
+        progress(f"{len(gone)} jobs are left alone, as their hosts cannot be reached: {hosts}")
+    configs = {job.run_id: config_of(job) for job, _ in found}
+    again = {job.run_id for job, status in found if several and _begins_again(status)}
+    beginnings = [
+        f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
+        else _start_point(job, status, configs[job.run_id]["conf"]) for job, status in found
+    ]  # fmt: skip
+    orders = {job.run_id: read_orders(job) for job, _ in found}
+    secrets = secret_values(next(iter(orders[found[0][0].run_id].values()))["secrets"])
+    names = {ledger.study_of(jobs)} if several else {jobs[0].job_name}
+    taken: list[Job] = []
+    with Lease() as lease, rollback_on_failure(taken, progress):
+        with names_locked({job.lock for job in jobs}):
+            refuse_duplicates(list(names), {job.run_id for job in gone})
+            unfinished = [job for job, _ in _unfinished(jobs) if job.run_id in orders]
+            for job in unfinished:
+                if wrong := folder_problem(job.run_dir, len(job.processes)):
+                    raise JobFailed(f"{job.job_name} {job.run_id} cannot go on: {wrong}", REMEDY)
+            earlier = {
+                job.run_id: prepare_again(job, configs[job.run_id], orders[job.run_id], lease, progress)
+                for job in unfinished
+            }
+            if not earlier[unfinished[0].run_id].restaged:
+                report_changes(unfinished[0], configs[unfinished[0].run_id]["job"]["allow"], progress)
+            check_ports(configs[unfinished[0].run_id], len(unfinished))
+            _renew(unfinished)
+            for job in unfinished:
+                job.final, job.failure, job.submitter = None, None, myself()
+                job.resumes += 1
+                job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
+            taken += unfinished
+            with records_locked():
+                ledger.save(taken)
+        paths = {
+            run.address.host: f"{run.run_dir}/series.json"
+            for job in reversed(taken)
+            for run in job.host_runs
+            if job.folders(run)
+        }
+        files = series_files(taken, paths) if len(taken) > 1 else []
+        for position, job in enumerate(taken):
+            run = earlier[job.run_id]
+            if run.restaged:
+                files += run_files(job, {}, run.config, run.record, run.hosts)
+            for process in job.processes:
+                order = run.orders[process.name]
+                order |= run.overrides(process.name)
+                words = [word for word in order["argv"] if word != RESUME]
+                order["argv"] = words if job.run_id in again else [*words, RESUME]
+                if len(taken) > 1:
+                    order["series"] = {"file": paths[process.host], "position": position}
+            files += process_files(job, run.config, run.orders, secrets)
+        write_files(files, progress)
+        for beginning in beginnings[:SHOWN]:
+            progress(beginning)
+        if len(beginnings) > SHOWN:
+            progress(f"and {len(beginnings) - SHOWN} more")
+        start_all(taken, configs, progress)
+    return taken
+
+
+def _unfinished(jobs: Sequence[Job]) -> list[tuple[Job, JobStatus]]:
+    """Select the jobs that have ended without success, with their states; of several, those that can be reached.
+
+    Raises:
+        ConflictError: there are none, or one is running.
+    """
+    statuses = list(zip(jobs, watch.observe(jobs, detailed=True), strict=True))
+    left = [(job, status) for job, status in statuses if status.state is not State.SUCCEEDED]
+    if any(status.reached for _, status in left):
+        statuses = [(job, status) for job, status in left if status.reached]
+    for job, status in statuses:
+        if not status.state.final or status.alive:
+            one = len(jobs) == 1
+            name = job.run_id if one else ledger.study_of(jobs)
+            raise ConflictError(
+                f"{job.job_name} {job.run_id} is {status.state}: "
+                + ("there is nothing to resume" if one else "a study is resumed when none of its jobs runs"),
+                f"wait for {'it' if one else 'them'} (`kuiper wait {name}`), or stop first: `kuiper stop {name}`",
+            )
+    unfinished = [(job, status) for job, status in statuses if status.state is not State.SUCCEEDED]
+    if not unfinished:
+        one, name = len(jobs) == 1, ledger.study_of(jobs)
+        done = f"{jobs[0].job_name} {jobs[0].run_id} has" if one else f"all {len(jobs)} jobs of {name} have"
+        raise ConflictError(
+            f"there is nothing to resume: {done} succeeded",
+            f"`kuiper retry {jobs[0].run_id if one else name}` runs {'it' if one else 'them'} again from the beginning",
+        )
+    return unfinished
+
+
+def _begins_again(status: JobStatus) -> bool:
+    """Tell if a job of a study can only run again from the beginning."""
+    server = status.processes[0]
+    return server.checkpoint is None and server.step is not None
+
+
+def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any]) -> str:
+    """Describe where a job that ended without success will continue.
+
+    Raises:
+        SpecError: it keeps no checkpoints.
+        ConflictError: it has trained, and its server has no checkpoint.
+    """
+    unit, server = unit_of(job), status.processes[0]
+    if conf.get("checkpoint_interval") is None and (server.step is not None or not job.series):
+        raise SpecError(
+            f"{job.job_name} {job.run_id} keeps no checkpoints: its checkpoint_interval is empty",
+            f"run it again from the beginning: `kuiper retry {job.run_id}`; or submit it again, with "
+            "checkpoint_interval in job_conf",
+        )
+    if server.checkpoint is not None:
+        return f"{job.job_name} continues from its checkpoints, the newest of {unit} {server.checkpoint}"
+    if server.step is None or not server.reached:
+        return f"{job.job_name} had not trained yet: it begins with its first {unit}"
+    raise ConflictError(
+        f"{job.job_name} {job.run_id} ended at {unit} {server.step} without a checkpoint (one is kept every "
+        f"{conf['checkpoint_interval']} {unit}s): there is nothing to resume",
+        f"run it again from the beginning: `kuiper retry {job.run_id}`",
+    )
+
+
+def read_orders(job: Job) -> dict[str, dict[str, Any]]:
+    """Read agent.json of every process, by the name of the process.
+
+    Raises:
+        Unreachable: a host cannot be reached.
+        SpecError: the file cannot be read.
+    """
+
+    def read(process: PlacedProcess) -> dict[str, Any]:
+        try:
+            order: dict[str, Any] = json.loads(job.host(process).get(job.at(process).agent))
+        except Unreachable:
+            raise
+        except (HostError, ValueError) as error:
+            said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
+            raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
+        return formats.unstamped(job.at(process).agent, order)
+
+    return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
+
+
+def _renew(jobs: Sequence[Job]) -> None:
+    """Prepare the folders of the processes for another attempt, with one request for all that are on a host.
+
+    Raises:
+        ConflictError: a process of the runs is alive.
+    """
+    on_host: dict[Address, dict[str, str]] = {}
+    for job in jobs:
+        for host_run in job.host_runs:
+            on_host.setdefault(host_run.address, {}).update(dict.fromkeys(job.folders(host_run), job.run_id))
+    name = jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
+    for address, folders in on_host.items():
+        if said := launcher_of(address).renew(connect(address), folders):
+            raise ConflictError(
+                f"a process of {name} is alive on {address.host}: {said}", f"stop it first: `kuiper stop {name}`"
+            )

@@ -1,0 +1,106 @@
+"""Retry a job: a new run from the beginning, with the configuration and code of an earlier run."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kuiper.cluster.commands.resume import RESUME, read_orders
+from kuiper.cluster.prepare.code import Lease
+from kuiper.cluster.prepare.earlier_run import EarlierRun, prepare_again, report_changes
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.run_files import File, process_files, run_files, turn
+from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
+from kuiper.cluster.submit import new_run_ids, order_files, secret_values, start_jobs
+
+HOST_FILES = "servers", "workers"
+
+
+def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
+    """Run the jobs of one submit again from the beginning, one after the other; their earlier runs are kept.
+
+    Configuration, commands, hosts and code are those of the earlier run.
+
+    Raises:
+        SpecError: files or code of the earlier run are missing, or a secret is not in the environment.
+        ConflictError: the job is running, or the ports are taken.
+        HostError, JobFailed: a process did not start; those that had started are stopped.
+    """
+    configs = [config_of(job) for job in jobs]
+    orders = [read_orders(job) for job in jobs]
+    secrets = secret_values(orders[0][jobs[0].processes[0].name]["secrets"])
+    with Lease() as lease:
+        earlier = [prepare_again(*each, lease, progress) for each in zip(jobs, configs, orders, strict=True)]
+        configs = [run.config for run in earlier]
+        prepared_hosts = {name: host for run in earlier for name, host in run.hosts.items()}
+        if not earlier[0].restaged:
+            report_changes(jobs[0], configs[0]["job"]["allow"], progress)
+        new: list[Job] = []
+        for job, config, run_id in zip(jobs, configs, new_run_ids(len(jobs)), strict=True):
+            config["job"]["run_id"] = run_id
+            new.append(_new_run(job, run_id, prepared_hosts, new, several=len(jobs) > 1))
+
+        def files() -> list[File]:
+            made = []
+            for job, again, run in zip(jobs, new, earlier, strict=True):
+                made += run_files(again, _written(job, again), run.config, run.record, run.hosts)
+                made += process_files(again, run.config, _renamed_orders(job, again, run), secrets)
+            return [*made, *order_files(new, prepared_hosts)]
+
+        start_jobs(new, configs, files, progress)
+    return new
+
+
+def _written(job: Job, again: Job) -> dict[Path, bytes]:
+    """Read the files that the user wrote, by their paths in the new run."""
+    names = [job.paths.spec, *(path for name in HOST_FILES if (path := job.paths.host_file(name)).exists())]
+    return {again.run_dir / path.name: read_kept(path) for path in names}
+
+
+def _new_run(
+    job: Job, run_id: str, prepared_hosts: Mapping[str, PreparedHost], before: Sequence[Job], several: bool
+) -> Job:
+    """Describe the new run of a job, which may be one of several; `before` are those that run first."""
+    folder = job.run_dir.parent / run_id
+    hosts = dict.fromkeys(process.host for process in job.processes)
+    host_runs = [HostRun(prepared_hosts[host].address, prepared_hosts[host].run_dir(folder)) for host in hosts]
+    return Job(
+        folder,
+        job.job_name,
+        run_id,
+        job.mode,
+        time.time(),
+        job.grace,
+        job.processes,
+        host_runs,
+        job.series,
+        len(before),
+        str(before[0].run_dir if before else folder),
+        max(1, job.at_once) if several else 0,
+        submitter=myself(),
+        spec_hash=job.spec_hash,
+        retry_of=job.run_id,
+        smoke=job.smoke,
+        cell=job.cell,
+    )
+
+
+def _renamed_orders(job: Job, again: Job, run: EarlierRun) -> dict[str, dict[str, Any]]:
+    """Return agent.json of each process for the new run: its run id and run directories, without "resume"."""
+    renamed = {}
+    for process in job.processes:
+        order = run.orders[process.name]
+        old, folder = job.host_run(process).run_dir, again.host_run(process).run_dir
+
+        def moved(text: str, old: str = old, folder: str = folder) -> str:
+            return folder + text[len(old) :] if text == old or text.startswith(f"{old}/") else text
+
+        renamed[process.name] = {
+            **order, **turn(again, run.hosts[process.host], order["env"]), "run_id": again.run_id,
+            "argv": [moved(word) for word in order["argv"] if word != RESUME],
+            "server": order["server"] and moved(order["server"]), **run.overrides(process.name),
+        }  # fmt: skip
+    return renamed

@@ -1,0 +1,89 @@
+"""The folder remote/ on its way to a host: as words of a command, or as a folder there.
+
+A command that must leave nothing on a host, or that comes before kuiper's folder there is known, carries all of its
+files as one word, in letters that every shell leaves alone.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+import zlib
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path, PurePosixPath
+
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+
+FOLDER = Path(__file__).parents[1] / "remote"
+PROVISIONING = ("builds", "builder", "installers", "copies")
+"""Modules that are no part of the agent. Each travels with its own command only, which keeps all commands short."""
+
+LOADER = """
+import sys
+sys.path[:] = [path for path in sys.path if path]  # not what happens to lie in the home folder
+import base64, json, types, zlib
+from importlib import util
+class Sources:
+    def find_spec(self, name, path=None, target=None):
+        package, _, module = name.partition(".")
+        if package == "remote" and module + ".py" in sources:
+            return util.spec_from_loader(name, self)
+    def create_module(self, spec):
+        return None
+    def exec_module(self, module):
+        file = module.__name__[len("remote."):] + ".py"
+        module.__file__ = "remote/" + file
+        exec(compile(sources[file], module.__file__, "exec"), module.__dict__)
+sources = json.loads(zlib.decompress(base64.b64decode(sys.argv.pop(1))))
+package = sys.modules["remote"] = types.ModuleType("remote")
+package.__path__, package.sources = [], sources
+sys.meta_path.insert(0, Sources())
+from remote.__main__ import main
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+@cache
+def sources() -> dict[str, str]:
+    """Return the files of the agent by their names."""
+    return {path.name: path.read_text() for path in sorted(FOLDER.glob("*.py")) if path.stem not in PROVISIONING}
+
+
+def _sources_of(module: str) -> dict[str, str]:
+    """Return the files of one module, of those that it imports, and of the entry point."""
+    found: dict[str, str] = {}
+    waiting = ["__main__", module]
+    while waiting:
+        if (name := f"{waiting.pop()}.py") not in found:
+            found[name] = (FOLDER / name).read_text()
+            for one, several in re.findall(r"^ *from \.(\w*) import (.*)", found[name], re.MULTILINE):
+                waiting += [one] if one else re.findall(r"\w+", several.partition("#")[0])
+    return found
+
+
+@cache
+def digest() -> str:
+    """Return the name of this version of the folder on hosts."""
+    return hashlib.sha256(json.dumps(sources(), sort_keys=True).encode()).hexdigest()[:20]
+
+
+@cache
+def _packed(module: str) -> str:
+    files = _sources_of(module) if module else sources()
+    return base64.b64encode(zlib.compress(json.dumps(files).encode(), 9)).decode()
+
+
+def carried(command: Sequence[str]) -> list[str]:
+    """Return what follows `python`, or `python -I`, to run a command of the folder that is not on the host."""
+    return ["-c", LOADER, _packed(command[0] if command and command[0] in PROVISIONING else ""), *command]
+
+
+def agent_folder(address: Address) -> str:
+    """Return where this version's agent is, or will be: runs of older versions are looked after by it as well."""
+    if address.host == LOCAL:
+        return str(FOLDER)
+    return str(PurePosixPath(address.base, "agents", digest()))

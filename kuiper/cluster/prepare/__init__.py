@@ -1,0 +1,1 @@
+"""Everything that happens before a job starts: checks, environments, data, code and run files."""

@@ -1,0 +1,304 @@
+"""Snapshots of code: content-addressed copies that processes run, on this machine and on every host."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import importlib.util
+import io
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path, PurePath, PurePosixPath
+from typing import Any
+
+import kuiper
+from kuiper.cluster.files import make_folder
+from kuiper.cluster.hosts.agent import carried
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.prepare.own_modules import own_files, path_module_files
+from kuiper.cluster.remote import files, unpack
+from kuiper.errors import HostError, KuiperError
+from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+
+ENTRY = PurePosixPath("kuiper", "run.py")
+"""A file that every snapshot has."""
+SPEC = "spec"
+"""Folder of the user's modules in a snapshot."""
+UNPACK_TIMEOUT = 60.0
+PACKAGE = Path(kuiper.__file__).resolve().parent
+READ_ONLY = 0o444
+FILE_TIME = 0
+"""Modification time of every file of a snapshot, unix seconds: compiled files stay valid for the next snapshot."""
+SETTLED = 2.0
+"""Seconds after which an edit gives a file another time, by which Python sees that its compiled file is old."""
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """The package and the user's modules: in spec/ those beside the spec, others beside the package.
+
+    Attributes:
+        contents: contents of files by name, sorted.
+        beside: the spec's folder, if the user's modules are there.
+        git: state of the package's git checkout, None outside a checkout.
+    """
+
+    contents: dict[str, bytes] = field(repr=False)
+    beside: Path | None = None
+    git: Mapping[str, Any] | None = None
+
+    @cached_property
+    def digest(self) -> str:
+        """Digest of names and contents; equal for equal code, wherever it was packed."""
+        return digest_of(self.contents)
+
+    @cached_property
+    def kernels(self) -> str:
+        """Digest of the files that Numba compiles, and of all that they include."""
+        below = f"{unpack.KERNELS}/"
+        return digest_of({name: data for name, data in self.contents.items() if name.startswith(below)})
+
+    @cached_property
+    def _files(self) -> dict[str, bytes]:
+        """Files of the snapshot with its manifest."""
+        return {**self.contents, MANIFEST: json.dumps(list(self.contents)).encode()}
+
+    @cached_property
+    def archive(self) -> bytes:
+        """The snapshot as a tar.gz; equal bytes for equal contents."""
+        packed = io.BytesIO()
+        with (
+            gzip.GzipFile(fileobj=packed, mode="wb", compresslevel=6, mtime=0) as zipped,
+            tarfile.open(fileobj=zipped, mode="w") as tar,
+        ):
+            for name, data in self._files.items():
+                entry = tarfile.TarInfo(name)
+                entry.size, entry.mode, entry.mtime = len(data), READ_ONLY, FILE_TIME
+                tar.addfile(entry, io.BytesIO(data))
+        return packed.getvalue()
+
+    @cached_property
+    def record(self) -> dict[str, Any]:
+        """Record of the snapshot that a run keeps: digest, files ({name: digest}), beside and git."""
+        files = {name: hashlib.sha256(data).hexdigest()[:20] for name, data in self.contents.items()}
+        return {"digest": self.digest, "files": files, "beside": self.beside and str(self.beside), "git": self.git}
+
+    @property
+    def entry(self) -> PurePosixPath:
+        """Path below kuiper's folder of a file that a host with this snapshot has."""
+        return PurePosixPath("code", self.digest) / ENTRY
+
+    def install(self, host: Host, folder: PurePosixPath) -> None:
+        """Unpack the snapshot in a folder of a host; it may be there already.
+
+        Raises:
+            HostError: it cannot be written there.
+        """
+        # Hosts and submits may share this folder, so every archive has a name of its own.
+        archive = folder.with_name(f".{folder.name}.{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}.tar.gz")
+        host.put(self.archive, archive)
+        words = [host.python, "-I", *carried(["unpack", str(archive), str(folder), self.kernels])]
+        done = host.run(words, UNPACK_TIMEOUT)
+        if done.code:
+            raise HostError(
+                f"{host.name}: cannot unpack the code in {folder}: {done.err.strip()[-500:]}",
+                "check exp_path, its space and the interpreter there",
+            )
+
+    def install_here(self, folder: Path) -> None:
+        """Write the snapshot to a folder of this machine, unless it is there complete.
+
+        Raises:
+            KuiperError: it cannot be written there.
+        """
+        make_folder(folder.parent)
+        try:
+            if is_whole(folder, self.digest):
+                return
+            made = Path(tempfile.mkdtemp(prefix=f".{os.uname().nodename}-{os.getpid()}-", dir=folder.parent))
+            try:
+                self._write(made)
+                if folder.exists():  # damaged by a crash of this machine
+                    folder.rename(made.with_name(f"{made.name}.damaged"))
+                unpack.put_in_place(str(made), str(folder))
+            finally:
+                shutil.rmtree(made, ignore_errors=True)
+                shutil.rmtree(made.with_name(f"{made.name}.damaged"), ignore_errors=True)
+        except OSError as error:
+            raise KuiperError(
+                f"cannot keep the code in {folder}: {error.strerror or error}",
+                "free space there, or choose a log_path that this user may write to",
+            ) from error
+
+    def _write(self, folder: Path) -> None:
+        folder.chmod(0o755)
+        for parent in {(folder / name).parent for name in self.contents}:
+            parent.mkdir(parents=True, exist_ok=True)
+        unpack.share_kernels(str(folder), self.kernels)
+        for name, data in self._files.items():
+            path = folder / name
+            path.write_bytes(data)
+            path.chmod(READ_ONLY)  # so that nobody edits it by mistake, from a traceback
+            os.utime(path, (FILE_TIME, FILE_TIME))
+            if name.startswith("kuiper/"):
+                with suppress(OSError):
+                    _copy_bytecode(PACKAGE.parent / name, path, data)
+
+
+def _copy_bytecode(source: Path, path: Path, data: bytes) -> None:
+    """Copy the compiled file of a module if it certainly belongs to `data`: after an edit, Python compiles one file."""
+    compiled = Path(importlib.util.cache_from_source(str(source)))
+    made, code, status = compiled.stat().st_mtime, compiled.read_bytes(), source.stat()
+    header = code[:4], code[4:8], code[8:12], code[12:16]  # see PEP 552
+    expected = (importlib.util.MAGIC_NUMBER, bytes(4), _four_bytes(int(status.st_mtime)), _four_bytes(len(data)))
+    if header != expected or made < status.st_mtime + SETTLED or source.read_bytes() != data:
+        return
+    location = Path(importlib.util.cache_from_source(str(path)))
+    if location.is_relative_to(path.parent) and not location.exists():  # else Python keeps it elsewhere
+        location.parent.mkdir(exist_ok=True)
+        files.write_bytes(
+            str(location), code[:8] + _four_bytes(FILE_TIME) + code[12:], sync=False
+        )  # kernels' are shared
+
+
+def _four_bytes(number: int) -> bytes:
+    return (number & 0xFFFFFFFF).to_bytes(4, "little")
+
+
+def is_whole(folder: Path, digest: str) -> bool:
+    """True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
+    return folder.name == digest and digest_of(contents_of(folder)) == digest
+
+
+def pack(
+    beside: Path | None = None,
+    allow: Sequence[str] = (),
+    excluded: Iterable[Path] = (),
+    weights: Mapping[str, Path] | None = None,
+) -> Snapshot:
+    """Pack the running package and the user's modules.
+
+    Args:
+        beside: the spec's folder, if the user's modules are there.
+        allow, excluded: see own_files.
+        weights: files that jobs start from, by their names in the snapshot.
+
+    Raises:
+        SpecError: the user's modules are too large to be code.
+    """
+    files = {
+        f"kuiper/{path.relative_to(PACKAGE).as_posix()}": path
+        for path in PACKAGE.rglob("*")
+        if path.suffix in (".py", ".yaml") and path.is_file()
+    }
+    files |= weights or {}
+    if beside is not None:
+        files |= path_module_files(beside, allow)
+        files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
+    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE))
+
+
+def state(folder: Path) -> dict[str, Any] | None:
+    """Return the commit of a checkout and whether tracked files are modified; None outside a checkout."""
+    commit = _ask_git(folder, "rev-parse", "HEAD")
+    if commit is None:
+        return None
+    changes = _ask_git(folder, "status", "--porcelain", "--untracked-files=no")
+    return {"commit": commit, "modified": bool(changes)}
+
+
+def _ask_git(folder: Path, *arguments: str) -> str | None:
+    command = ["git", "--no-optional-locks", "-C", str(folder), *arguments]
+    try:
+        answer = subprocess.run(command, capture_output=True, text=True, timeout=10)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    return answer.stdout.strip() if answer.returncode == 0 else None
+
+
+TIMEOUT = 30.0
+SUFFIX = ".held"
+EXPIRES = 3600.0
+"""Seconds after which a lease is void: its command was killed."""
+ACQUIRE = """
+mkdir -p -- "${2%/*}" && : > "$2" || exit 1
+if test -e "$1/$3"; then touch -c -- "$1"; echo there; fi
+"""
+
+
+class Lease:
+    """Protect the snapshots that one command is about to use from `clean`, until the end of a `with` block.
+
+    A lease is an empty file beside a snapshot. A submit makes it before it looks for the snapshot, and removes it once
+    the files of the run name the snapshot. `clean` renames a snapshot first, then looks for leases, and renames it back
+    if there is one. One of the two therefore always sees the other.
+    """
+
+    def __init__(self) -> None:
+        self._token = f"{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}"
+        self._made: list[tuple[Address, PurePath]] = []
+
+    def __enter__(self) -> Lease:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        by_address: dict[Address, list[str]] = {}
+        for address, path in self._made:
+            by_address.setdefault(address, []).append(str(path))
+
+        def release(address: Address) -> None:
+            with suppress(HostError):  # it expires
+                connect(address).run(["rm", "-f", "--", *by_address[address]], TIMEOUT)
+
+        in_parallel(release, by_address)
+
+    def acquire(self, address: Address, folder: PurePath, entry: PurePath | str = ENTRY) -> bool:
+        """Lease the snapshot or the environment in a folder of a host; returns whether it is there.
+
+        Args:
+            entry: a file that it has once it is complete.
+
+        Raises:
+            HostError, KuiperError: the host cannot be reached, or nothing can be written beside the folder.
+        """
+        path = folder.with_name(f".{folder.name}.{self._token}{SUFFIX}")
+        self._made.append((address, path))
+        done = connect(address).run(["sh", "-c", ACQUIRE, "sh", str(folder), str(path), str(entry)], TIMEOUT)
+        if done.code:
+            why = f"cannot keep the code in {folder}: {done.err.strip()[-300:]}"
+            if address.host == LOCAL:
+                raise KuiperError(why, "free space there, or choose a log_path that this user may write to")
+            raise HostError(f"{address.host}: {why}", "check exp_path and its space there")
+        return "there" in done.out.split()
+
+
+def live_leases(paths: Mapping[str, Any]) -> list[str]:
+    """Select the leases that are not void.
+
+    Args:
+        paths: {path: {age: seconds since its last change}} of everything in a folder of snapshots.
+    """
+    return [path for path, about in paths.items() if path.endswith(SUFFIX) and about["age"] < EXPIRES]
+
+
+def is_leased(path: str, leases: Iterable[str]) -> bool:
+    """Tell if one of these leases covers a path beside it, or what was there.
+
+    Every lease covers all hidden paths: leases, and archives that are being sent or unpacked.
+    """
+    location = PurePosixPath(path)
+    beginning = "." if location.name.startswith(".") else f".{location.name}."
+    return any(lease.startswith(f"{location.parent}/{beginning}") for lease in leases)

@@ -1,0 +1,142 @@
+"""Composition of the jobs of a spec, with all that is wrong in any of them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import yaml
+
+from kuiper.cluster.launchers.choice import use
+from kuiper.cluster.prepare.data import follow_copies
+from kuiper.cluster.prepare.preflight import log_path_problems, preflight
+from kuiper.cluster.prepare.trial_build import weights_fit
+from kuiper.cluster.progress import Progress, silent
+from kuiper.compat.keys import without_own_groups
+from kuiper.score.names import named_metric
+from kuiper.spec.schema import InvalidSpec, Problem
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+
+def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Progress = silent) -> dict[str, Any]:
+    """Compose the configuration of one job and check what it needs of this machine.
+
+    Raises:
+        SpecError: the spec is wrong.
+    """
+    from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
+    from kuiper.config.sizes import warnings
+
+    try:
+        config = compose(spec, simulate, run_id)
+    except InvalidSpec as error:  # report every problem at once
+        count = 1 + sum(worker.processes for worker in spec.worker_ips)
+        raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error
+    follow_copies(spec, config)
+    preflight(spec, config)
+    for line in [*warnings(config["conf"]), *weights_fit(spec, config)]:
+        progress(f"warning: {line}")
+    return config
+
+
+def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) -> list[tuple[Spec, dict[str, Any]]]:
+    """Compose and check each job of a spec: the spec of the job, and its configuration without a run id.
+
+    `progress` hears each warning once.
+
+    Raises:
+        InvalidSpec: with every problem, and how many cells have it; or two cells are the same experiment.
+    """
+    use(spec)
+    cells = spec.each()
+    configs: list[dict[str, Any]] = []
+    wrong: dict[Problem, list[Spec]] = {}
+    told: set[str] = set()
+
+    def once(line: str, host: str | None = None) -> None:
+        if line not in told:
+            told.add(line)
+            progress(line)
+
+    for one in cells:
+        try:
+            configs.append(compose_checked(one, simulate, progress=once))
+        except InvalidSpec as error:
+            for problem in error.problems:
+                wrong.setdefault(problem, []).append(one)
+    if wrong:
+        raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
+    both = list(zip(cells, configs, strict=True))
+    _refuse_blind_choice(spec, configs)
+    _refuse_equal(both)
+    return both
+
+
+def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
+    """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
+    from kuiper.config.bounds.metrics import unknown_metric
+
+    if not (named := spec.study and spec.study.tune and named_metric(spec.study.tune["by"])):
+        return
+    by, location = named[0], spec.location("study", "tune", "by")
+    for config in configs:
+        if remedy := unknown_metric(without_own_groups(config["conf"]), by.removeprefix("validation_")):
+            message = f"is {by!r}, which neither the task nor `metrics` produces"
+            raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
+    if by.startswith("validation_") and not all(config["conf"]["validation"] for config in configs):
+        message = f"is {by!r}, and no training samples are held out for validation"
+        remedy = f"write `validation: 0.1` in job_conf; `by: {by.removeprefix('validation_')}` would be the test set"
+        raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
+
+
+def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -> Problem:
+    """Return a problem of some cells of many, with the name of one of them and how to leave them out."""
+    cell = having[0].cell
+    if len(having) == len(cells) or cell is None:
+        return problem
+
+    def alike(among: Sequence[Spec], key: str) -> set[str]:
+        return {one.job_name for one in among if one.cell and one.cell.settings[key] == cell.settings[key]}
+
+    chosen = {key: value for key, value in cell.settings.items() if len(alike(having, key)) == len(having)}
+    exact = len(having) > 1 and chosen and len(set.intersection(*(alike(cells, key) for key in chosen))) == len(having)
+    if not exact:
+        chosen = {key: value for key, value in cell.settings.items() if key != "seed"} or cell.settings
+    each = {key: [value] if isinstance(value, list) else value for key, value in chosen.items()}  # a list: any of it
+    rule = yaml.safe_dump([each], default_flow_style=True, sort_keys=False, width=math.inf).strip()
+    others = f" and {len(having) - 1} more jobs" if len(having) > 1 else ""
+    return Problem(
+        problem.location,
+        problem.key,
+        f"{problem.message} (in {cell.name}{others})",
+        f"{problem.remedy}; or leave such jobs out: study.exclude: {rule}",
+    )
+
+
+def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
+    """Raise InvalidSpec if two cells are the same experiment."""
+    first: dict[str, Spec] = {}
+    for one, config in jobs:
+        other = first.setdefault(spec_hash(one, config), one)
+        if other is not one and one.cell and other.cell:
+            message = f"has two jobs of equal configuration: {other.cell.name} and {one.cell.name}"
+            remedy = "take one of the values out, or `exclude` one of the two"
+            raise InvalidSpec([Problem(one.location("study"), "study", message, remedy)])
+
+
+NAMES = "run_id", "spec_folder", "job_name", "series", "cell", "launcher", "wandb"
+"""Keys of a resolved configuration that say what a job is called, what starts it, and where it is shown."""
+
+
+def spec_hash(spec: Spec, config: Mapping[str, Any]) -> str:
+    """Digest of everything that determines what a job computes and on which hosts; equal for equal jobs of any name."""
+    about = {key: value for key, value in config["job"].items() if key not in NAMES}
+    beside = str(spec.path.parent) if spec.allow else ""
+    processes = config["processes"] if config["job"]["mode"] == "cluster" else []  # wherever it is simulated
+    whole = [about, processes, config["conf"], spec.setup_commands, beside, *spec.environment.requirements]
+    return hashlib.sha256(json.dumps(whole, sort_keys=True).encode()).hexdigest()[:20]

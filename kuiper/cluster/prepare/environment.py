@@ -1,0 +1,201 @@
+"""Find or build the virtual environment of a spec on a host.
+
+An environment lies beside the snapshots of code, and is leased and cleaned like them. Its name is a digest of its
+recipe, which has everything that decides its content.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import secrets
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import PurePosixPath
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.hosts.agent import carried
+from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.prepare.data import Session, Source, ask, copy
+from kuiper.cluster.prepare.packages import Packages
+from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, environment, survey
+from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
+from kuiper.cluster.prepare.wheels import Wheels
+from kuiper.cluster.remote.builds import ORDER
+from kuiper.cluster.remote.installers import Failed
+from kuiper.cluster.remote.setup import with_setup
+from kuiper.cluster.remote.survey import PREFIX
+from kuiper.errors import HostError, Unreachable
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+BUILD_SECONDS = str(6 * 3600)
+NAME_BUILD = "name the build in the spec, such as `environment: {torch: cu126}`"
+GET_PYTHON = (
+    "install Python {} there with its venv module (on Debian and Ubuntu, the package python3-venv), or install uv "
+    "there; `python:` or setup_commands can choose an interpreter that is not on PATH"
+)
+
+
+class HostEnvironment:
+    """The environment of a spec on one host.
+
+    Args:
+        config: the resolved configuration of one of its jobs.
+        facts: the host's survey, with its system.
+
+    Raises:
+        HostError: no build of torch supports the host's GPUs.
+    """
+
+    def __init__(self, spec: Spec, config: Mapping[str, Any], packages: Packages, host: Host, facts: Facts) -> None:
+        self._spec, self._config, self._packages, self._host, self._facts = spec, config, packages, host, facts
+        options = next(iter(spec.launcher.values()), {})
+        requested = [*(key for key, value in options.items() if value), *(options.get("extra") or ())]
+        wants_gpus = config["conf"]["device"] == "cuda" or any("gpu" in str(word) for word in requested)
+        # A login node's driver says nothing about the compute nodes, and asking one takes a job. So the recipe names
+        # the nodes, and one is asked only when the environment is built.
+        self._asks_node = bool(spec.launcher and wants_gpus and spec.environment.torch == "auto")
+        nodes = {key: options.get(key) for key in ("partition", "constraint", "extra")}
+        self._recipe = {
+            "system": facts["system"],
+            "python": facts["executable"] if chooses_python(spec, host.name, facts) else "",
+            "torch": nodes if self._asks_node else self._builds(None if spec.launcher else facts["nvidia"]),
+            "requirements": packages.requirements,
+            "libraries": packages.libraries,
+            "pins": packages.pins,
+        }
+        digest = hashlib.sha256(json.dumps(self._recipe, sort_keys=True).encode()).hexdigest()[:16]
+        own = PurePosixPath(facts["base"], code_folder_name(spec, host.name), PREFIX + digest)
+        fitting = [PurePosixPath(path) for path, recipe in facts["environments"].items() if self._suits(recipe)]
+        self.is_built = bool(fitting)
+        self.folder = own if own in fitting or not fitting else fitting[0]
+
+    def _suits(self, recipe: Mapping[str, Any]) -> bool:
+        """Tell if an environment of another recipe will do: it differs only by additional libraries."""
+        ours = self._recipe
+        return (
+            all(recipe.get(key) == ours[key] for key in ours.keys() - {"libraries", "pins"})
+            and set(recipe["libraries"]) >= set(ours["libraries"])
+            and recipe["pins"].items() >= ours["pins"].items()
+        )
+
+    def _builds(self, nvidia: Mapping[str, Any] | None) -> list[str]:
+        """Return the acceptable builds of torch for a driver; [] stands for the default build of the index."""
+        chosen = self._spec.environment.torch
+        if chosen != "auto" or nvidia is None:
+            return [] if chosen == "default" else ["cpu" if chosen == "auto" else chosen]
+        if builds := cuda_builds(nvidia["driver"], nvidia["capabilities"]):
+            return builds
+        capabilities = ", ".join(map(str, nvidia["capabilities"])) or "unknown"
+        raise HostError(
+            f"{self._host.name}: no build of torch supports the NVIDIA driver {nvidia['driver']} with GPUs of compute "
+            f"capability {capabilities}",
+            "update the driver, or write `environment: {torch: cpu}`",
+        )
+
+    def _node_driver(self, session: Session) -> Mapping[str, Any]:
+        """Ask a compute node for its driver, in a short job."""
+        name = self._host.name
+        session.report("asking a compute node for its NVIDIA driver", name)
+        through = launcher_of(self._spec.address(name)).probe_command(self._config)
+        reason = "the launcher cannot run a command there"
+        try:
+            if through:
+                node = survey(
+                    self._spec, self._host, self._facts["base"], through=through, agent=self._host.python, system=True
+                )
+                if node["nvidia"]:
+                    driver: Mapping[str, Any] = node["nvidia"]
+                    return driver
+                reason = "nvidia-smi finds none there"
+        except HostError as error:
+            reason = error.message.removeprefix(f"{name}: ")
+        raise HostError(f"{name}: the NVIDIA driver of the compute nodes is not known: {reason}", NAME_BUILD)
+
+    def build(self, session: Session) -> None:
+        """Build the environment, with uv or wheels from this machine where the host needs them.
+
+        Raises:
+            HostError: it cannot be built; nothing of it is left.
+        """
+        options, host = self._spec.environment, self._host
+        builds = self._builds(self._node_driver(session)) if self._asks_node else self._recipe["torch"]
+        work = self.folder.with_name(f".{self.folder.name}.{secrets.token_hex(4)}")
+        order = {
+            "folder": str(self.folder), "recipe": self._recipe, "pythons": self._packages.pythons,
+            "builds": {build: index_of(build, options.torch_index) for build in builds},
+            "download": options.download != "submitter", "wheels": str(work.with_suffix(".wheels")),
+        }  # fmt: skip
+        supplied: list[str] = []
+        lost = False
+        try:
+            with session.turn(host, self.folder.parent):
+                while not (result := self._run(work, order, session)).get("ready"):
+                    if "error" in result:
+                        raise HostError(
+                            f"{host.name}: cannot build the environment: {result['error']}",
+                            "correct `requirements`, or install the same packages on this machine first, so that "
+                            "their versions are known to fit; see docs/setup.md#troubleshooting",
+                        )
+                    self._supply(result, work, order, supplied, session)
+        except Unreachable:
+            lost = True  # the build goes on, and the next command waits for it
+            raise
+        finally:
+            with suppress(HostError):
+                if not lost:
+                    ask(host, ["builds", "cancel", str(work)], "end the installation")
+
+    def _run(self, work: PurePosixPath, order: Mapping[str, Any], session: Session) -> dict[str, Any]:
+        """Run the builder after the setup commands, which may set a proxy or load a Python; return its result."""
+        spec, host, doing = self._spec, self._host, "build the environment"
+        host.put(json.dumps(order).encode(), work / ORDER, 0o600)
+        builder = [host.python, "-I", *carried(["builder", str(work)])]
+        choose = not spec.python_of(host.name)
+        # `trial` also ends the installer's processes when the build is cancelled.
+        words = [
+            host.python,
+            "-I",
+            *carried(["trial", BUILD_SECONDS, *with_setup(spec.setup_commands, builder, choose)]),
+        ]
+        ask(host, ["builds", "start", str(work), *words], doing, env=environment(spec))
+        step = ""
+        while "result" not in (state := ask(host, ["builds", "watch", str(work), step], doing)):
+            session.check()
+            if state["step"] != step:
+                step = state["step"]
+                session.report(step, host.name)
+        result: dict[str, Any] = state["result"]
+        return result
+
+    def _supply(
+        self, lack: Mapping[str, Any], work: PurePosixPath, order: dict[str, Any], supplied: list[str], session: Session
+    ) -> None:
+        """Send what the builder lacks, uv or the packages, and add it to the order."""
+        name, needs, why = self._host.name, lack["needs"], lack["why"]
+        remedy = GET_PYTHON.format(self._packages.pythons[0])
+        if needs == "wheels":
+            why = f"it cannot download the packages: {why}" if why else "environment.download is submitter"
+            remedy = "see docs/setup.md#troubleshooting"
+        if needs == "python" or needs in supplied or self._spec.environment.download == "host":
+            raise HostError(f"{name}: {why}", remedy)
+        supplied.append(needs)
+        report = partial(session.report, host=name)
+        if lack["why"]:
+            session.report(f"note: {name} gets {needs} from this machine, because {why.splitlines()[0]}")
+        try:
+            if needs == "uv":
+                wheel = Wheels(self._facts["system"], self._packages.pythons[0], report).uv()
+                source = Source.of_files("uv", str(work / "tools"), [wheel])
+            else:
+                wheels = Wheels(self._facts["system"], lack["markers"]["python_version"], report)
+                files, order["sent"] = wheels.all_of(self._packages, order["builds"], lack["markers"])
+                source = Source.of_files("wheels", order["wheels"], files)
+        except Failed as error:
+            session.check()
+            raise HostError(f"{name}: {why}\nthis machine cannot download {needs} for it: {error}", remedy) from error
+        report(f"{needs}: {copy(self._host, source, session)}")

@@ -1,0 +1,236 @@
+"""Compare the estimated memory of a job with that of its hosts."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.prepare.preflight import location_of
+from kuiper.cluster.prepare.trial_build import SOON, build_once
+from kuiper.cluster.remote import memory, probe
+from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
+from kuiper.config.memory.sizes import Sizes, sizes_of
+from kuiper.errors import HostError, SpecError
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.schema import InvalidSpec, Problem
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+Config = Mapping[str, Any]
+OVERRIDE = "KUIPER_SKIP_MEMORY_CHECK"
+PLAUSIBLE_PARAMETERS = 25_000_000
+"""A model of unknown size is built before a submit only if one of this size, a ResNet-50, could not fit."""
+SMALLEST_GPU = 2 << 30
+"""A host is asked for the memory of its GPUs only if a job needs more."""
+_SETS_SIZES = ("model", "dataset", "client_dataset", "task")
+_SMI = ("nvidia-smi", "--query-gpu=memory.total", "--format=csv,noheader,nounits")
+_SMI_SECONDS = 20.0
+
+
+@dataclass
+class Capacity:
+    """The memory of a host.
+
+    Attributes:
+        ram: bytes, with swap and within cgroup limits; None if not known.
+        has_gpus: True if `device: auto` may choose a GPU there.
+        address: at which to ask for the memory of its GPUs; None to leave that unknown.
+    """
+
+    ram: int | None = None
+    has_gpus: bool = False
+    address: Address | None = None
+
+    @classmethod
+    def of(cls, spec: Spec, address: Address, facts: Mapping[str, Any]) -> Capacity:
+        """Return the capacity of a host from its survey, which may be empty, or what the spec asks of Slurm."""
+        if spec.launcher:  # the host is only the login node
+            slurm = spec.launcher.get("slurm", {})
+            asked, has_gpus = str(slurm.get("memory") or 0), any("gpu" in line for line in slurm.get("extra", ()))
+            number, unit = (asked, "M") if asked.isdigit() else (asked[:-1], asked[-1])
+            return cls(int(number) * 1024 ** (1 + "KMGT".index(unit)) or None, has_gpus or bool(spec.slurm_gpus))
+        if not facts and address.host == LOCAL:
+            hidden = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or probe.gpus() == 0
+            facts = {"ram": memory.limit(), **({} if hidden else probe.torch_installed())}
+        has_gpus = facts.get("gpus", 0) != 0 and not str(facts.get("torch")).endswith("+cpu")
+        return cls(facts.get("ram"), has_gpus, address if has_gpus else None)
+
+    @cached_property
+    def largest_gpu(self) -> int | None:
+        """Bytes of the largest GPU; None if not known. CUDA and nvidia-smi may number GPUs differently."""
+        with suppress(HostError, OSError, ValueError):
+            if self.address:
+                return max(map(int, connect(self.address).run(_SMI, _SMI_SECONDS).out.split())) << 20
+        return None
+
+
+@dataclass(frozen=True)
+class _Demand:
+    """Processes that share the memory of a host or of a GPU."""
+
+    place: str
+    processes: Sequence[Peak]
+    on_gpu: bool
+    available: int
+
+    def bytes(self, low: bool = False) -> int:
+        return together(self.processes, self.on_gpu, low)
+
+    @property
+    def cannot_fit(self) -> bool:
+        return self.bytes(low=True) > self.available
+
+
+def known_capacities(spec: Spec, configs: Sequence[Config]) -> dict[str, Capacity]:
+    """Return the capacities that need no survey: of this machine, or of the nodes that a scheduler is asked for."""
+    hosts = {process["host"] for config in configs for process in config["processes"]}
+    return {name: Capacity.of(spec, spec.address(name), {}) for name in hosts if spec.launcher or name == LOCAL}
+
+
+def check_memory(
+    spec: Spec, configs: Sequence[Config], capacities: Mapping[str, Capacity], measured: Sizes | None = None
+) -> list[str]:
+    """Refuse jobs that cannot fit even at the low end of the estimate; return a warning if others may not fit.
+
+    Args:
+        configs: of the jobs of the spec, in order.
+        capacities: by host. Other hosts are not checked.
+        measured: sizes of these jobs from a trial build.
+
+    Raises:
+        InvalidSpec: a job cannot fit. With OVERRIDE set, that is only a warning.
+    """
+    if not capacities:
+        return []
+    warnings, built = [], dict[str, Sizes]()
+    for one, config in zip(spec.each(), configs, strict=False):
+        sizes = measured or sizes_of(config["conf"])
+        if sizes.parameters is None and not _overridden():
+            sizes = _built_if_needed(one, config, capacities, sizes, built)
+        if demand := _worst(one, config, capacities, sizes):
+            problem = _problem(one, config, demand, sizes)
+            if demand.cannot_fit and not _overridden():
+                remedy = f"{problem.remedy}; to start it anyway, set {OVERRIDE}=1"
+                raise InvalidSpec([replace(problem, remedy=remedy)])
+            warnings.append(f"warning: memory may run out: {problem.key} {problem.message}; {problem.remedy}")
+    return warnings[:1]
+
+
+def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> dict[str, Any]:
+    """Return the estimate for one job as plain data. docs/memory.md describes its keys."""
+    found, worst = _peaks(config, capacities, sizes), _worst(spec, config, capacities, sizes)
+    hosts: dict[str, list[Peak]] = {}
+    for peak in found:
+        hosts.setdefault(peak.host, []).append(peak)
+    return {
+        "parameters": sizes.parameters,
+        "unknown": [name for name, size in (("model", sizes.parameters), ("dataset", sizes.data)) if size is None],
+        "assumed": sorted({part.what for peak in found for part in peak.parts if part.assumed}),
+        "processes": [
+            {
+                "name": peak.name,
+                "host": peak.host,
+                "bytes": None if sizes.parameters is None else together([peak], False),
+                "gpu_bytes": together([peak], True) if peak.on_gpu and sizes.parameters is not None else None,
+                "model_copies": round(peak.copies, 1),
+                "parts": {part.what: part.bytes for part in peak.parts if part.bytes},
+            }
+            for peak in found
+        ],
+        "hosts": [
+            {"host": name, "bytes": together(own, False), "available": None if spec.launcher else capacities[name].ram}
+            for name, own in hosts.items()
+        ],
+        "refused": bool(worst and worst.cannot_fit),
+        "problem": str(_problem(spec, config, worst, sizes)) if worst else None,
+    }
+
+
+def _peaks(config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> list[Peak]:
+    """Return the peak of each process; `device: auto` counts as the CPU on a host that is not known to have a GPU."""
+    return peaks(config, sizes, {name for name, capacity in capacities.items() if capacity.has_gpus})
+
+
+def _overridden() -> bool:
+    return os.environ.get(OVERRIDE, "") not in ("", "0")
+
+
+def _built_if_needed(
+    spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes, built: dict[str, Sizes]
+) -> Sizes:
+    """Count the parameters in a trial build if the job holds so many copies that a model of common size cannot fit."""
+    conf, plausible = config["conf"], replace(sizes, parameters=PLAUSIBLE_PARAMETERS)
+    at_risk = any(each.cannot_fit for each in _exceeded(spec, config, capacities, plausible))
+    if not at_risk or conf["dataset"].get("download") or conf["model"].get("_requires_"):  # these may download
+        return sizes
+    key = json.dumps([conf.get(name) for name in _SETS_SIZES])
+    if key not in built:
+        built[key] = sizes
+        with suppress(SpecError):  # it may build only on the hosts
+            built[key] = replace(sizes, **build_once(spec, config, SOON, ["model"]).get("sizes", {}))
+    return built[key]
+
+
+def _worst(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> _Demand | None:
+    demands = _exceeded(spec, config, capacities, sizes)
+    return max(demands, key=lambda each: each.bytes(low=True) / each.available, default=None)
+
+
+def _exceeded(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> Iterator[_Demand]:
+    """Yield the hosts and GPUs whose memory is below the estimate."""
+    shared: dict[tuple[str, str, bool], list[Peak]] = {}
+    for peak in _peaks(config, capacities, sizes):
+        # A scheduler may give each process a node of its own, and an unnumbered GPU may be any of the host's.
+        node = f"a Slurm node (launcher.slurm.memory) for {peak.name}" if spec.launcher else f"host {peak.host}"
+        shared.setdefault((peak.host, node, False), []).append(peak)
+        if peak.on_gpu:
+            gpu = f"GPU {peak.device[5:]}" if ":" in peak.device else f"the GPU of {peak.name}"
+            shared.setdefault((peak.host, f"{gpu} on {peak.host}", True), []).append(peak)
+    for (host, place, on_gpu), processes in shared.items():
+        capacity, needed = capacities.get(host, Capacity()), together(processes, on_gpu)
+        available = (capacity.largest_gpu if needed > SMALLEST_GPU else None) if on_gpu else capacity.ram
+        if available is not None and needed > available:
+            yield _Demand(place, processes, on_gpu, available)
+
+
+def _problem(spec: Spec, config: Config, demand: _Demand, sizes: Sizes) -> Problem:
+    part, count = largest_part(demand.processes, demand.on_gpu), len(demand.processes)
+    who = f"{count} processes need" if count > 1 else "the job needs" if spec.mode == "simulate" else "it needs"
+    needed = f"about {gigabytes(demand.bytes())} (at least {gigabytes(demand.bytes(low=True))})"
+    message = (
+        f"is {_value(config, part.key)}, and {who} {needed} "
+        f"on {demand.place}, which has {gigabytes(demand.available)}; {gigabytes(part.bytes)} of it is {part.what}"
+    )
+    if sizes.parameters:
+        message += f", for a model of {sizes.parameters:,} parameters"
+    if spec.cell:
+        message += f" (in {spec.cell.name})"
+    remedy = part.remedy + (", or raise launcher.slurm.memory" if spec.launcher else "")
+    if not part.key:
+        key = "launcher" if spec.launcher else "worker_ips" if count > 1 else "job_conf"
+        return Problem(spec.location(key), key, message, remedy)
+    return Problem(location_of(spec, config, part.key), f"job_conf.{part.key}", message, remedy)
+
+
+def _value(config: Config, key: str) -> str:
+    """Return the value of a key of job_conf as text; without a key, the number of processes."""
+    if not key:
+        return f"a job of {len(config['processes'])} processes" if config["processes"][1:] else "a simulation"
+    group, _, parameter = key.partition(".")
+    value = config["conf"][group]
+    if isinstance(value, Mapping):
+        value = value.get(parameter or "_name_")
+    return "empty" if value is None else str(value)
+
+
+def gigabytes(count: float) -> str:
+    """Return bytes as text: 0.42 GB, 12.5 GB, 1,200 GB."""
+    return f"{count / 1e9:,.{2 if count < 1e10 else 1 if count < 1e11 else 0}f} GB"

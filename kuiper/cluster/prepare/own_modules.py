@@ -1,0 +1,197 @@
+"""The user's own code: the files beside a spec that are part of the snapshot.
+
+Code is every Python file in and below the spec's folder, every file of a package there (a folder with __init__.py),
+the yaml files in `groups/`, and any other file that one of these modules names in a string. Not code are files that
+git ignores, hidden files, virtual environments, and everything in a log_path or a run directory. So a result, a
+picture, data or another spec in the same folder does not change the snapshot.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from importlib.util import find_spec
+from pathlib import Path
+
+from kuiper.config.modules import on_own_path, parsed
+from kuiper.errors import SpecError
+
+MAX_BYTES = 50 << 20
+"""Maximum size of the user's code; more than that is data."""
+SUFFIXES = ".py", ".so"
+GROUPS = "groups"
+
+
+def own_files(folder: Path, allow: Sequence[str], excluded: Iterable[Path] = ()) -> dict[str, Path]:
+    """List the files beside a spec that are code, by their names below its folder.
+
+    Args:
+        allow: the modules that the spec names; they are code even where git ignores them.
+        excluded: folders without code, such as log_path.
+
+    Raises:
+        SpecError: they are too large to be code; names the largest.
+    """
+    skipped = {os.path.realpath(path) for path in excluded}
+    paths = set(_listed(folder, skipped))
+    for name in {prefix.split(".")[0] for prefix in allow}:
+        for path in (folder / f"{name}.py", folder / name):
+            if path.exists() and not any(path == one or path in one.parents for one in paths):
+                paths |= {path} if path.is_file() else set(walk(path, skipped))
+    modules = {path for path in paths if path.suffix in SUFFIXES}
+    packages = {path.parent for path in modules if path.name == "__init__.py" and path.parent != folder}
+    code = modules | {path for path in paths if packages.intersection(path.parents)}
+    code |= {path for path in paths if path.suffix in (".yaml", ".yml") and folder / GROUPS in path.parents}
+    if rest := paths - code:
+        named = {name for path in code if path.suffix == ".py" for name in file_names_in(path)}
+        code |= {path for path in rest if path.name in named}
+    files = {path.relative_to(folder).as_posix(): path for path in code}
+    refuse_large(f"beside the spec in {folder}", files)
+    return files
+
+
+def _listed(folder: Path, excluded: set[str]) -> Iterator[Path]:
+    """Yield the files below a folder that git does not ignore; all files outside a repository."""
+    command = ["git", "-C", str(folder), "ls-files", "-coz", "--exclude-standard", "--", "."]
+    try:
+        done = subprocess.run(command, capture_output=True, check=False)
+    except OSError:  # there is no git
+        yield from walk(folder, excluded)
+        return
+    names = [os.fsdecode(name) for name in done.stdout.split(b"\0") if name] if done.returncode == 0 else []
+    if not names:  # no repository, or it ignores the whole folder
+        yield from walk(folder, excluded)
+        return
+    known: dict[Path, bool] = {folder: True}
+
+    def enters(path: Path) -> bool:
+        if path not in known:
+            known[path] = enters(path.parent) and _is_code(path, excluded)
+        return known[path]
+
+    for path in (folder / name for name in names):
+        if path.name.startswith(".") or not enters(path.parent):
+            continue
+        if path.is_dir():  # a link, a submodule or a repository of its own
+            yield from walk(path, excluded) if _is_code(path, excluded) else ()
+        elif path.is_file():
+            yield path
+
+
+def walk(folder: Path, excluded: set[str], above: tuple[str, ...] = ()) -> Iterator[Path]:
+    """Yield the files below a folder that are not hidden; links are followed, except in cycles."""
+    location = os.path.realpath(folder)
+    for entry in sorted(os.scandir(folder), key=lambda entry: entry.name) if location not in above else ():
+        path = Path(entry.path)
+        if entry.is_dir():
+            yield from walk(path, excluded, (*above, location)) if _is_code(path, excluded) else ()
+        elif entry.is_file() and not entry.name.startswith("."):
+            yield path
+
+
+def _is_code(folder: Path, excluded: set[str]) -> bool:
+    """True unless the folder is hidden, excluded, a run directory or a virtual environment."""
+    if folder.name.startswith(".") or folder.name == "__pycache__" or os.path.realpath(folder) in excluded:
+        return False
+    return not any((folder / mark).exists() for mark in ("pyvenv.cfg", "job.json"))
+
+
+def file_names_in(module: Path) -> set[str]:
+    """Collect the file names in a module's strings, without their folders.
+
+    Absolute paths are left out: such files are not copied.
+    """
+    try:
+        tree = ast.parse(module.read_bytes())
+    except (SyntaxError, ValueError):  # reported by the job
+        return set()
+    strings = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant) and isinstance(node.value, str))
+    return {value.rpartition("/")[2] for value in strings if not value.startswith(("/", "~"))}
+
+
+def refuse_large(where: str, code: Mapping[str, Path]) -> None:
+    """Raise SpecError if files are too large to be code; names the largest."""
+    sizes = {name: path.stat().st_size for name, path in code.items()}
+    if sum(sizes.values()) <= MAX_BYTES:
+        return
+    largest = sorted(sizes, key=lambda name: -sizes[name])[:3]
+    said = ", ".join(f"{name} ({sizes[name] / (1 << 20):.0f} MiB)" for name in largest)
+    raise SpecError(
+        f"the code {where} has {sum(sizes.values()) >> 20} MiB, and at most {MAX_BYTES >> 20} "
+        f"can be kept with a run; the largest files are {said}",
+        "move data out of the packages and read it by its full path, let git ignore it, "
+        "or move the spec to a folder of its own with the modules that `allow` names",
+    )
+
+
+def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
+    """List the files of these modules, by their names in the snapshot.
+
+    Args:
+        folder: the folder of the spec.
+        allow: the modules that the spec names.
+
+    Raises:
+        SpecError: they are too large to be code; names the largest.
+    """
+    found: dict[str, Path] = {}
+    seen: set[str] = set()
+    waiting = [prefix.split(".")[0] for prefix in allow]
+    while waiting:
+        name = waiting.pop()
+        if name in seen:
+            continue
+        seen.add(name)
+        location = locate(name)
+        if location is not None:
+            files = {path.relative_to(location.parent).as_posix(): path for path in _files(location)}
+            found |= files
+        else:
+            location = next((path for path in (folder / name, folder / f"{name}.py") if path.exists()), None)
+            files = {str(path): path for path in _files(location)} if location else {}
+        waiting += [top for path in files.values() if path.suffix == ".py" for top in _imported(path)]
+    refuse_large("of modules that are not beside the spec", found)
+    return found
+
+
+def locate(name: str) -> Path | None:
+    """Find the folder of a package or the file of a module that is only on the path of this process."""
+    if name in sys.stdlib_module_names or name == "kuiper":
+        return None
+    try:
+        spec = find_spec(name)
+    except (ValueError, ImportError):
+        return None
+    if spec is None:
+        return None
+    locations = [*(spec.submodule_search_locations or ()), *filter(None, [spec.origin])]
+    location = Path(locations[0]) if locations else Path(name)
+    return location if location.exists() and on_own_path(location) else None
+
+
+def _files(location: Path) -> Iterable[Path]:
+    """List the files of a module: its package, or the file and the files beside it that it names."""
+    if not location.is_dir():
+        names = file_names_in(location) if location.suffix == ".py" else set()
+        return [
+            location,
+            *(path for path in sorted(location.parent.iterdir()) if path.name in names and path.is_file()),
+        ]
+    whole = (location / "__init__.py").exists()
+    return [path for path in walk(location, set()) if whole or path.suffix in SUFFIXES]
+
+
+def _imported(module: Path) -> Iterator[str]:
+    """Yield the top-level names that a module imports, anywhere in it."""
+    try:
+        tree = parsed(module)
+    except (SyntaxError, ValueError):  # reported by the check of the spec, or by the job
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name.split(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            yield node.module.split(".")[0]

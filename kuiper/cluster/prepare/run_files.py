@@ -1,0 +1,244 @@
+"""Files of a run before its start, on every host, as data."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper import registry
+from kuiper.cluster.hosts.agent import agent_folder
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.launchers.base import START_TIMEOUT
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.paths import RunPaths
+from kuiper.cluster.prepare.code import SPEC
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.survey import guarded
+from kuiper.cluster.progress import Progress
+from kuiper.cluster.runs.ledger import Job
+from kuiper.compat import formats
+from kuiper.errors import FINAL
+from kuiper.roles import WORKER
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.placement import PlacedProcess
+from kuiper.spec.weights import staged_name
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+YEAR = 365 * 86400.0
+LOOPBACK = "127.0.0.1"
+KEEP_MEMORY = {  # bytes; else glibc returns activations to the kernel after each step and faults them in again
+    "MALLOC_MMAP_THRESHOLD_": str(16 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
+}
+PRIVATE = 0o600
+WARM = "kuiper.warm"
+"""The module that a process of many has imported before it is forked."""
+
+
+@dataclass(frozen=True)
+class File:
+    """One file on one host."""
+
+    address: Address
+    path: Path
+    data: bytes = field(repr=False)
+    mode: int = 0o644
+
+
+def write_files(files: list[File], progress: Progress) -> None:
+    """Write files, on all hosts in parallel.
+
+    Raises:
+        HostError, KuiperError: a file cannot be written.
+    """
+    by_host: dict[Address, list[File]] = {}
+    for file in files:
+        by_host.setdefault(file.address, []).append(file)
+
+    def put(address: Address) -> None:
+        connect(address).put_all([(file.data, file.path, file.mode) for file in by_host[address]])
+        if address.host != LOCAL or len(by_host) == 1:
+            progress("staged", address.host)
+
+    in_parallel(put, by_host)
+
+
+def run_files(
+    job: Job,
+    written: Mapping[Path, bytes],
+    config: Mapping[str, Any],
+    code: Mapping[str, Any],
+    prepared_hosts: Mapping[str, PreparedHost],
+) -> list[File]:
+    """List the files of a run directory, without those of its processes.
+
+    Args:
+        written: files that the user wrote, by path in the run directory: conf.yml, host files.
+        code: the record of its snapshot.
+    """
+    from kuiper.config.compose import dump
+
+    here, paths = Address(LOCAL), job.paths
+    made = [
+        *(File(here, path, data) for path, data in written.items()),
+        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode()),
+    ]
+    about = {**config["job"], "code": code.get("digest"), "git": code.get("git")}
+    configs = {
+        host_run.address.host: (host_run.address, RunPaths(Path(host_run.run_dir)).config) for host_run in job.host_runs
+    }
+    first = {key: value for key, value in config.items() if key in ("format", "job")}
+    shared = dump({key: value for key, value in config.items() if key not in first})  # long, and the same on all hosts
+    configs.setdefault(LOCAL, (here, paths.config))  # without a process here, it equals that of the first host
+    for host, (address, path) in configs.items():
+        code_folder = prepared_hosts[host if host in prepared_hosts else job.host_runs[0].address.host].code
+        staged: dict[str, Any] = {"spec_folder": str(code_folder / SPEC)}
+        if weights := about.get("weights"):
+            staged["weights"] = {**weights, "file": str(code_folder / staged_name(weights))}
+        own = dump({**first, "job": {**about, **staged}})
+        made.append(File(address, path, (own + shared).encode()))
+    return made
+
+
+def process_files(
+    job: Job, config: Mapping[str, Any], orders: Mapping[str, Mapping[str, Any]], secrets: Mapping[str, str]
+) -> list[File]:
+    """List the files of a job's processes: certificates, secrets and agent.json.
+
+    Args:
+        orders: contents of agent.json by the name of the process.
+    """
+    first = orders[job.processes[0].name]
+    certificates = _certificates(job, config, first["duration"], first["grace"])
+    made = []
+    for process in job.processes:
+        address, own = job.host_run(process).address, job.at(process)
+        made += [
+            File(address, own.tls / name, data, PRIVATE) for name, data in certificates.get(process.name, {}).items()
+        ]
+        if secrets:
+            made.append(File(address, own.secrets, json.dumps(secrets).encode(), PRIVATE))
+        order = formats.stamped(own.agent, orders[process.name])
+        made.append(File(address, own.agent, json.dumps(order, indent=2).encode()))
+    for host_run in job.host_runs:
+        address, folders = host_run.address, job.folders(host_run)
+        needed = launcher_of(address).prepare(config, address.python, agent_folder(address), folders)
+        made += [File(address, Path(host_run.run_dir, name), data) for name, data in needed.items()]
+    return made
+
+
+def series_files(jobs: Sequence[Job], paths: Mapping[str, str]) -> list[File]:
+    """List series.json of several jobs of a submit on each host (see remote/series.py).
+
+    Args:
+        jobs: in the order of their positions there.
+        paths: of series.json, by host.
+    """
+    made = []
+    for host, path in paths.items():
+        on_host = [{one.address.host: one for one in job.host_runs}.get(host) for job in jobs]
+        runs = [host_run.run_dir if host_run else "" for host_run in on_host]
+        address = next(host_run.address for host_run in on_host if host_run)
+        at_once = next(job.at_once for job, host_run in zip(jobs, on_host, strict=True) if host_run)
+        data = json.dumps({"at_once": at_once, "runs": runs}).encode()
+        made.append(File(address, Path(path), data))
+    return made
+
+
+def _certificates(
+    job: Job, config: Mapping[str, Any], duration: float | None, grace: float
+) -> dict[str, dict[str, bytes]]:
+    """Issue certificates, by the name of the process; none for a simulation or without security.
+
+    They are valid as long as the job may run, or a year if it has no limit or is queued.
+    """
+    if config["job"]["mode"] == "simulate" or config["conf"]["security"] != "tls":
+        return {}
+    from kuiper.identity.certificates import issue  # brings cryptography, which other verbs do without
+
+    lifetime = YEAR if duration is None or job.position else duration + grace + START_TIMEOUT
+    return issue(job.run_id, [process["name"] for process in config["processes"]], lifetime)
+
+
+def agent_order(
+    spec: Spec, job: Job, config: Mapping[str, Any], process: PlacedProcess, prepared: PreparedHost, argv: list[str]
+) -> dict[str, Any]:
+    """Return the contents of agent.json (see remote/folders.py)."""
+    duration = spec.limits.duration
+    if duration is not None and process.rank:  # it may start long before the server does
+        duration += job.position * (duration + spec.limits.grace)
+    threads = str(config["conf"]["threads"])
+    env = {
+        "OMP_NUM_THREADS": threads, "MKL_NUM_THREADS": threads, "OPENBLAS_NUM_THREADS": threads,
+        "GOMP_SPINCOUNT": "0", "OMP_WAIT_POLICY": "passive", "PYTHONUNBUFFERED": "1",
+        # Large tensors in huge pages: a killed process closes its sockets only once its memory is freed, and
+        # that takes 100 ms a GB in small ones.
+        "THP_MEM_ALLOC_ENABLE": "1",
+        **KEEP_MEMORY,
+    }  # fmt: skip
+    if process.device == "cpu":  # other processes choose among the visible GPUs themselves
+        env["CUDA_VISIBLE_DEVICES"] = ""
+    # the same bits on every x86 processor, also if the submitter's is of another kind
+    if process.host != LOCAL or platform.machine() in ("x86_64", "AMD64"):
+        env["ATEN_CPU_CAPABILITY"] = os.environ.get("ATEN_CPU_CAPABILITY", "avx2")
+    env |= {"PYTHONPATH": str(prepared.code), "PYTHONSAFEPATH": "1"}
+    on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
+    setup = guarded(spec.setup_commands, env) if on_own_machine else spec.setup_commands
+    restarted = process.rank or (len(job.processes) > 1 and registry.rolls_back(config["conf"]))
+    return {
+        "run_id": job.run_id, "process": process.name,
+        **turn(job, prepared, env),
+        "listen": _listen(job, config, process), "server": _server(job, process),
+        "argv": argv, "env": env, "cwd": str(prepared.code),
+        "setup_commands": setup, "choose_python": not (spec.python_of(process.host) or prepared.environment),
+        "duration": duration, "grace": spec.limits.grace, "join_timeout": config["conf"]["join_timeout"],
+        "retry": spec.on_failure["retry"] if restarted else 0,
+        "final_codes": [error.exit_code for error in FINAL],
+        "secrets": spec.secrets,
+        "log_bytes": 64 << 20, "log_keep": 3,
+    }  # fmt: skip
+
+
+def series_path(job: Job, prepared: PreparedHost) -> str:
+    """Return the path of series.json on a host, for a job of several of a submit."""
+    return f"{prepared.run_dir(Path(job.first))}/series.json"
+
+
+def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> dict[str, Any]:
+    """Return what agent.json says of the other jobs of a submit: when it is this one's turn, and what they share.
+
+    Args:
+        env: of the process; one with several threads cannot be forked, as their libraries begin them at import.
+    """
+    if not job.at_once:
+        return {"series": None, "warm": None}
+    warm = WARM if len(job.processes) == 1 and env["OMP_NUM_THREADS"] == "1" else None
+    return {"series": {"file": series_path(job, prepared), "position": job.position}, "warm": warm}
+
+
+def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess) -> dict[str, Any] | None:
+    """Return the address at which a process listens: a server, or each peer of an algorithm without one."""
+    if len(job.processes) == 1 or (process.role == WORKER and registry.has_server(config["conf"]["algorithm"])):
+        return None
+    local = all(host_run.address == Address(LOCAL) for host_run in job.host_runs)
+    return {
+        "address": LOOPBACK if local else "",
+        "host": LOOPBACK if local else process.host,
+        "ports": config["conf"]["ports"],
+    }
+
+
+def _server(job: Job, process: PlacedProcess) -> str | None:
+    """Return the path of the server's endpoint file on another host; None on the server's host."""
+    server = job.processes[0]
+    away = process.host != server.host
+    return str(RunPaths(job.at(process).folder.parent).process(server.name).endpoint) if away else None

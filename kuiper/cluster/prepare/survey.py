@@ -1,0 +1,230 @@
+"""Survey of a host in one command: interpreter, torch, GPUs, disk, clock."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.hosts.agent import carried
+from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.prepare.secrets import login_secrets
+from kuiper.cluster.remote import probe
+from kuiper.cluster.remote.names import OVERDUE, PROCESS_MARKER, RUN_MARKER
+from kuiper.cluster.remote.setup import with_setup
+from kuiper.errors import HostError
+from kuiper.spec.hostnames import LOCAL
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+Facts = dict[str, Any]
+"""The output of remote/survey.py, and `skew`: seconds by which the host's clock is ahead, within `asked` seconds."""
+
+TIMEOUT, SETUP_TIMEOUT, ENDING = 20.0, 60.0, 8.0
+PICK = r"""
+replaced() {  # in $1, the variable $2 by $3
+  case $1 in
+    *"\${$2}"*) replaced "${1%%"\${$2}"*}$3${1#*"\${$2}"}" "$2" "$3" ;;
+    *"\$$2"*) replaced "${1%%"\$$2"*}$3${1#*"\$$2"}" "$2" "$3" ;;
+    *) printf %s "$1" ;;
+  esac
+}
+loader=$1 sources=$2 folder=$3 depth=$4 file=$5 seconds=$6 order=$7 inner=$8 count=$9 found=; shift 9
+while [ $count -gt 0 ]; do
+  python=$1 count=$((count - 1)); shift
+  case $python in "~/"*) python=$HOME/${python#"~/"} ;; esac
+  case $python in *'$'*)
+    python=$(replaced "$python" HOME "$HOME"); python=$(replaced "$python" USER "${USER:-$(id -un)}") ;;
+  esac
+  [ -n "$found" ] || found=$(command -v -- "$python")
+  [ -f "$found" ] && [ -x "$found" ] || found=
+done
+[ -n "$found" ] && [ -x "${inner:=$found}" ] || exit 9
+[ $# -eq 0 ] || set -- "$found" -I -c "$loader" "$sources" trial "$seconds" "$@"
+exec "$@" "$inner" -c "$loader" "$sources" survey "$order" "$found" "$folder" "$depth" "$file"
+"""
+"""The arguments end with the setup commands; the interpreter runs in the environment that they leave. The agent that
+runs them ends the processes that they leave."""
+NONE_FOUND = 9
+LONG_WORD = re.compile(r"\S{120,}")
+"""Such as the program that an interpreter is given: it says nothing to a reader."""
+
+
+class NoInterpreter(HostError):
+    """A host lacks the interpreter, or it cannot run the survey."""
+
+
+def code_folder_name(spec: Spec, host: str) -> str:
+    """Return the folder of a host's environments below kuiper's folder; "" if it uses none.
+
+    Processes on this machine use the submitter's own interpreter, unless a batch scheduler runs them elsewhere.
+    """
+    if spec.environment.mode == "none" or (host == LOCAL and not spec.launcher):
+        return ""
+    return ".code" if host == LOCAL else "code"
+
+
+def chooses_python(spec: Spec, host: str, facts: Facts) -> bool:
+    """Tell if the spec chooses the interpreter of a host, with `python:` or with its setup commands."""
+    return bool(spec.python_of(host) or (spec.setup_commands and facts["executable"] != facts["path"]))
+
+
+def survey(
+    spec: Spec,
+    host: Host,
+    folder: str,
+    file: str = "",
+    thorough: bool = False,
+    code: str = "",
+    through: Sequence[str] = (),
+    agent: str = "",
+    python: str = "",
+    modules: Sequence[str] = (),
+    system: bool = False,
+) -> Facts:
+    """Survey a host as its processes would run: after the setup commands, with their interpreter.
+
+    The interpreter is the one that the spec names for this host; else the one that the setup commands put first on
+    PATH; else the submitter's path if it exists there; else python3.
+
+    Args:
+        folder: kuiper's folder, as in the spec.
+        file: a path below it to look for.
+        thorough: also import torch and kuiper, which takes seconds.
+        code: the folder to import kuiper from.
+        through: a command that runs the survey on another machine, such as `srun`.
+        agent: an interpreter that replaces the last two of those.
+        python: the interpreter of a virtual environment of kuiper's, which replaces all of them for processes.
+        modules: names of modules to look for.
+        system: also describe the operating system and the NVIDIA driver.
+
+    Raises:
+        HostError: it cannot be reached, has no such interpreter, or a setup command fails.
+    """
+    given = spec.python_of(host.name)
+    wanted = [given] if given else [agent] if agent else [sys.executable, "python3"]
+    _, *program = carried([])
+    depth = "thorough" if thorough else "quick"
+    env = environment(spec)
+    env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
+    patience = TIMEOUT + (probe.SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
+    words = [
+        *through,
+        "sh",
+        "-c",
+        PICK,
+        "sh",
+        *program,
+        folder,
+        depth,
+        file,
+        f"{patience:g}",
+        json.dumps({"modules": list(modules), "code": code_folder_name(spec, host.name), "system": system}),
+        python,
+        str(len(wanted)),
+        *wanted,
+        *with_setup(spec.setup_commands, [], choose=not (given or python)),
+    ]
+    before = time.time()
+    late = HostError(
+        f"{host.name}: it did not answer within {patience:g} s after setup_commands",
+        "check that they end and ask for no input",
+    )
+    try:
+        done = host.run(words, patience + ENDING, env)
+    except HostError as error:
+        if not spec.setup_commands or "took longer" not in error.message:
+            raise
+        raise late from error
+    if done.code == OVERDUE:
+        raise late
+    asked = time.time() - before
+    said = LONG_WORD.sub("...", (done.err or done.out).strip()[-500:])
+    if "setup command failed: " in done.err:
+        raise HostError(
+            f"{host.name}: {said}",
+            "correct setup_commands: they run in bash there, before every process",
+        )
+    if done.code == NONE_FOUND:
+        raise NoInterpreter(
+            f"{host.name}: there is no interpreter {python or wanted[-1]}",
+            "name one: {host: ..., python: /path/to/python}",
+        )
+    try:
+        facts: Facts = done.json()
+    except ValueError:
+        if spec.setup_commands and not said:
+            raise HostError(
+                f"{host.name}: no output after setup_commands (exit code {done.code})",
+                "check that they neither start another shell nor redirect standard output",
+            ) from None
+        raise NoInterpreter(
+            f"{host.name}: the interpreter {python or wanted[0]} failed: {said}",
+            "log in by hand and try it, or name another: {host: ..., python: /path/to/python}",
+        ) from None
+    return {**facts, "skew": facts["time"] - before - asked / 2, "asked": asked / 2}
+
+
+def environment(spec: Spec) -> dict[str, str]:
+    """Return the variables for setup commands during a survey: the secrets, and a marker."""
+    values = {name: os.environ[name] for name in spec.secrets if name in os.environ}
+    return {
+        **login_secrets(spec.secrets),
+        **values,
+        RUN_MARKER: f"{probe.SURVEY}{secrets.token_hex(4)}",
+        PROCESS_MARKER: "survey",
+    }
+
+
+def after_setup(python: str, setup: Sequence[str], argv: Sequence[str], choose: bool, seconds: float) -> list[str]:
+    """Return a command that runs `argv` after the setup commands, for at most `seconds`, and ends all they start.
+
+    Args:
+        python: the interpreter that supervises them.
+        choose: let them choose the interpreter of argv, see `with_setup`.
+    """
+    if not setup:
+        return list(argv)
+    return [python, "-I", *carried(["trial", f"{seconds:g}", *with_setup(setup, argv, choose)])]
+
+
+ENVIRONMENTS = (
+    "PATH", "LD_*", "MANPATH", "PKG_CONFIG_PATH", "CPATH", "LIBRARY_PATH", "PYTHON*", "VIRTUAL_ENV*", "CONDA*", "_CE_*",
+    "MODULE*", "LOADEDMODULES", "_LMFILES_", "LMOD*", "_ModuleTable*", "__LMOD*",
+    "HOME", "PWD", "OLDPWD", "SHLVL", "PS1", "_", "BASH*", "KUIPER_RUN", "KUIPER_PROCESS", "KUIPER_ATTEMPT",
+    "KUIPER_LISTENER", "KUIPER_QUEUED",
+)  # fmt: skip
+"""Variables that may change: those of environments and modules, of the shell itself, and of kuiper."""
+
+# The bash of macOS has no associative arrays, so the entries are NAME=VALUE.
+_KEEP = """kuiper_own=(); for kuiper_name in $(compgen -e); do case $kuiper_name in {but}) ;; \
+*) kuiper_own+=("$kuiper_name=${{!kuiper_name}}");; esac; done"""
+_EACH = 'for kuiper_name in "${!kuiper_own[@]}"; do'
+"""The start of the last command, also in the runs of earlier releases."""
+# A list that a setup command has added to, such as FLAGS=$FLAGS:more, keeps what was added.
+_RESTORE = (
+    _EACH + " kuiper_entry=${kuiper_own[kuiper_name]}; kuiper_name=${kuiper_entry%%=*}; "
+    'case ":${!kuiper_name-}:" in *":${kuiper_entry#*=}:"*) ;; *) export "$kuiper_entry";; esac; done'
+)
+
+
+def guarded(commands: Sequence[str], ours: Iterable[str]) -> list[str]:
+    """Wrap setup commands in two commands that save and restore the user's variables.
+
+    Args:
+        ours: names of variables that kuiper sets for the process.
+    """
+    if not commands:
+        return []
+    return [_KEEP.format(but="|".join([*ENVIRONMENTS, *ours])), *commands, _RESTORE]
+
+
+def unguarded(commands: Sequence[str]) -> list[str]:
+    """Return the setup commands without the two of `guarded`."""
+    return list(commands[1:-1] if commands and commands[-1].startswith(_EACH) else commands)

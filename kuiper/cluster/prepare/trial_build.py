@@ -1,0 +1,137 @@
+"""Build a job once on this machine, in a process of its own, to find errors that only building shows."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.prepare.preflight import location_of
+from kuiper.cluster.prepare.survey import ENDING, after_setup
+from kuiper.cluster.remote.names import OVERDUE
+from kuiper.errors import SpecError
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.schema import InvalidSpec, Problem
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+SECONDS, SOON = 600.0, 60.0
+"""Timeouts of a whole build, and of the model alone, for which a submit waits."""
+_FIT: dict[str, tuple[list[str], list[Problem]]] = {}
+"""Warnings and problems of weights by model, so that the jobs of one command are checked once."""
+PACKAGE = Path(__file__).resolve().parents[2]
+
+
+class BuildFailed(InvalidSpec):
+    """The build of a job failed.
+
+    Attributes:
+        warnings: warnings of the build.
+    """
+
+    def __init__(self, problems: Iterable[Problem], warnings: Sequence[str]) -> None:
+        super().__init__(problems)
+        self.warnings = warnings
+
+
+def weights_fit(spec: Spec, config: Mapping[str, Any]) -> list[str]:
+    """Check that the weights which a job starts from fit its model, and return warnings.
+
+    Where the model cannot be built on this machine, or not soon, its processes find out at their start.
+
+    Raises:
+        BuildFailed: they do not fit.
+    """
+    weights, conf = config["job"].get("weights"), config["conf"]
+    if not weights:
+        return []
+    key = json.dumps([weights, conf["model"], conf["dataset"], conf["task"]])
+    if key not in _FIT:
+        warnings: Sequence[str] = ()
+        problems: list[Problem] = []
+        try:
+            warnings = build_once(spec, config, SOON, ["model"])["warnings"]
+        except BuildFailed as error:
+            problems = [one for one in error.problems if one.key == "job_conf.init_from"]
+        except SpecError:
+            pass
+        _FIT[key] = [line for line in warnings if line.startswith(conf["init_from"])], problems
+    found, wrong = _FIT[key]
+    if wrong:
+        raise BuildFailed(wrong, found)
+    return found
+
+
+def build_once(
+    spec: Spec, config: Mapping[str, Any], seconds: float = SECONDS, parts: Sequence[str] = ()
+) -> dict[str, Any]:
+    """Build the job and use each of its parts once; leaves no files.
+
+    Args:
+        config: the resolved configuration.
+        seconds: timeout.
+        parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too.
+
+    Returns:
+        parameters, samples, shape, classes and their unit, smallest_shard, ms_per_sample (of a forward pass on this
+        machine's CPU): of the job; warnings: list of lines.
+
+    Raises:
+        BuildFailed: lists the failures, each with its key and its line in the spec.
+        SpecError: the build did not end in time, or printed no report.
+    """
+    argv, patience = [sys.executable, "-P", "-m", "kuiper.runtime.trial", *parts], seconds
+    if spec.setup_commands and any(process["host"] == LOCAL for process in config["processes"]):
+        argv = after_setup(sys.executable, spec.setup_commands, argv, False, seconds)  # as the job's processes here run
+        patience += ENDING
+    late = SpecError(
+        f"building the job took more than {seconds:g} s",
+        "look for an endless loop in the data set, the model or your own functions; "
+        "a large dataset needs `normalize`, or a first `submit`, which caches its statistics",
+    )
+    try:
+        with os.fdopen(os.dup(2), "w") as terminal:  # for progress messages; setup commands would not pass it on
+            inherited = [] if spec.setup_commands else [terminal.fileno()]
+            argv += [f"progress={number}" for number in inherited]
+            done = subprocess.run(
+                argv,
+                input=json.dumps(config),
+                capture_output=True,
+                text=True,
+                timeout=patience,
+                env=_environment(),
+                pass_fds=inherited,
+            )
+    except subprocess.TimeoutExpired as error:
+        raise late from error
+    if done.returncode == OVERDUE:
+        raise late
+    lines = done.stdout.splitlines()
+    try:
+        report = json.loads(lines[-1])
+    except (ValueError, IndexError) as error:
+        last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
+        remedy = (
+            "correct setup_commands"
+            if "setup command failed: " in done.stderr
+            else ("it needs torch and everything that the job's processes need; `check` without --build does not")
+        )
+        raise SpecError(f"the job cannot be built on this machine: {last[:300]}", remedy) from error
+    if report["problems"]:
+        problems = [
+            Problem(location_of(spec, config, one["key"]), f"job_conf.{one['key']}", one["message"], one["remedy"])
+            for one in report["problems"]
+        ]
+        raise BuildFailed(problems, report["warnings"])
+    return {**report["job"], "warnings": report["warnings"]}
+
+
+def _environment() -> dict[str, str]:
+    """Return this process's environment with the package on PYTHONPATH."""
+    paths = [str(PACKAGE.parent), *filter(None, [os.environ.get("PYTHONPATH")])]
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "PYTHONDONTWRITEBYTECODE": "1"}

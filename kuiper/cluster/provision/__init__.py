@@ -1,1 +1,0 @@
-"""Provisioning of hosts: virtual environments, and copies of data."""

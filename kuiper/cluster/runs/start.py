@@ -1,0 +1,218 @@
+"""Start the agents of staged jobs: all of them, or none after a rollback."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kuiper.cluster.files import records_locked
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.launchers.base import START_TIMEOUT
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.paths import RunPaths
+from kuiper.cluster.progress import Progress
+from kuiper.cluster.remote.names import NOT_REACHED, PORTS_TAKEN
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
+from kuiper.cluster.runs.stop import stop_all
+from kuiper.errors import ConflictError, HostError, JobFailed, KuiperError
+from kuiper.spec.address import Address
+from kuiper.spec.hostnames import not_reached
+from kuiper.spec.placement import PlacedProcess
+
+POLL = 0.15
+FIRST_POLL = 0.03
+"""Seconds until the second look for an endpoint, which a server writes as soon as its Python has started."""
+
+
+@contextlib.contextmanager
+def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
+    """Stop the jobs in `jobs` if the block fails; the block may add to the list."""
+    try:
+        yield
+    except BaseException as error:
+        if jobs:
+            progress(
+                "cancelled: stopping what had been started"
+                if isinstance(error, KeyboardInterrupt)
+                else "failed: stopping what had been started"
+            )
+            _roll_back(jobs, error, progress)
+        raise
+    for job in jobs:
+        job.submitter = None
+    with records_locked():
+        ledger.save(jobs)
+
+
+def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], progress: Progress) -> None:
+    """Start the processes of jobs; returns when each of them runs or is queued.
+
+    Takes one request per host for all jobs, another for those that connect to a server, and then looks at them.
+
+    Args:
+        configs: their configurations by run id.
+
+    Raises:
+        HostError, JobFailed: a process did not start.
+    """
+    whole = launcher_of(jobs[0].host_runs[0].address).whole
+    _start([(job, process) for job in jobs for process in job.processes[: None if whole else 1]], progress)
+    if several := [job for job in jobs if len(job.processes) > 1 and not whole]:
+        timeout = float(configs[several[0].run_id]["conf"]["join_timeout"])
+        endpoints = _await_endpoints(several, timeout)
+        away = [(job, host_run) for job in several for host_run in job.host_runs]
+        away = [(job, host_run) for job, host_run in away if host_run.address.host != job.processes[0].host]
+
+        def put(there: tuple[Job, HostRun]) -> None:
+            job, host_run = there
+            path = RunPaths(Path(host_run.run_dir)).process(job.processes[0].name).endpoint
+            connect(host_run.address).put(endpoints[job.run_id], path)
+
+        in_parallel(put, away)
+        _start([(job, process) for job in several for process in job.processes[1:]], progress)
+    statuses = _await_heartbeats(jobs)
+    for name in dict.fromkeys(process.host for status in statuses for process in status.processes):
+        processes = [process for status in statuses for process in status.processes if process.host == name]
+        states = Counter(process.state.value for process in processes)
+        progress(", ".join(f"{state} ({count})" for state, count in states.items()), name)
+    queued = [job.job_name for job, status in zip(jobs, statuses, strict=True) if status.state is State.QUEUED]
+    if len(queued) < len(jobs):
+        progress("all processes are running" + (" or queued" if queued else ""))
+    if queued:
+        progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
+
+
+def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:
+    """Start the agents of staged processes, on all hosts in parallel."""
+    by_host: dict[Address, list[tuple[Job, PlacedProcess]]] = {}
+    for job, process in placed:
+        by_host.setdefault(job.host_run(process).address, []).append((job, process))
+    in_parallel(lambda own: start_agents(own, progress), by_host.values())
+
+
+def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:
+    """Start the agents of staged processes on one host; those that already run are left alone.
+
+    Raises:
+        HostError: an agent ended at once, or the server cannot be reached from there.
+        ConflictError: no port of `ports` is free.
+    """
+    job, process = placed[0]
+    host, paths = job.host(process), [job.at(process) for job, process in placed]
+    names = ", ".join(dict.fromkeys(process.name for _, process in placed))
+    launcher = launcher_of(job.host_run(process).address)
+    result = launcher.start(host, [str(path.folder) for path in paths], job.at_once)
+    if result.code:
+        said = f"{host.name}: starting {names} failed: {(result.err or result.out).strip()}"
+        if result.code == PORTS_TAKEN:
+            raise ConflictError(said, "give job_conf.ports a range with a free port for each seed")
+        if result.code == NOT_REACHED:
+            # if the server is dead, that is the error to report
+            _check_none_ended(job, watch.observe([job], detailed=True)[0].processes[:1])
+            raise HostError(said, not_reached(job.processes[0].host, said))
+        raise HostError(said, f"see the logs in {paths[0].folder.parent} there")
+    jobs = len({job.run_id for job, _ in placed})
+    progress(f"{names} started" if jobs == 1 else f"{names} of {jobs} jobs started", host.name)
+
+
+def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
+    """Wait for the endpoint file of each job's rank 0, and return their contents by run id."""
+    found: dict[str, bytes] = {}
+    deadline, pause = time.monotonic() + timeout, FIRST_POLL
+    while True:
+        by_host: dict[Address, list[Job]] = {}
+        for job in jobs:
+            if job.run_id not in found:
+                by_host.setdefault(job.host_run(job.processes[0]).address, []).append(job)
+        if not by_host:
+            return found
+        for address, own in by_host.items():
+            report = watch.look(address, [str(job.at(job.processes[0]).folder) for job in own])
+            if isinstance(report, str):
+                raise HostError(report, "submit again once it can be reached")
+            for job in own:
+                server, paths = job.processes[0], job.at(job.processes[0])
+                facts = report["folders"][str(paths.folder)]
+                seen = process_status(server.name, server.host, facts, report["boot_id"], report["time"])
+                if len(jobs) == 1 or not facts["endpoint"]:  # one of many that fails holds up none of the others
+                    _check_none_ended(job, [seen])
+                if facts["endpoint"]:
+                    found[job.run_id] = json.dumps(facts["endpoint"]).encode()
+                elif time.monotonic() > deadline:
+                    message = f"{server.name} on {server.host} did not listen within {timeout:g} s"
+                    raise JobFailed(message, f"see {paths.log}; a slow host needs a larger join_timeout")
+        if len(found) < len(jobs):
+            time.sleep(pause)
+            pause = min(POLL, 1.25 * pause)
+
+
+def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> list[JobStatus]:
+    """Wait until every process has a heartbeat or is queued; return the state of each job.
+
+    A job that ends meanwhile, or is slow to start, is an error only where it is the only one.
+    """
+    deadline, statuses = time.monotonic() + timeout, {}
+    left = list(jobs)
+    while True:
+        for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
+            statuses[job.run_id] = status
+            if len(jobs) == 1:
+                _check_none_ended(job, status.processes)
+        silent = {job.run_id: _silent(statuses[job.run_id]) for job in left}
+        left = [job for job in left if silent[job.run_id]]
+        if not left:
+            return [statuses[job.run_id] for job in jobs]
+        if time.monotonic() > deadline and len(jobs) > 1:
+            return [statuses[job.run_id] for job in jobs]  # their queue still imports what all of them need
+        if time.monotonic() > deadline:
+            message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeout:g} s"
+            raise JobFailed(
+                message, f"see the logs in {left[0].run_dir}; if they are empty, the host is too busy: try again"
+            )
+        time.sleep(POLL)
+
+
+def _silent(status: JobStatus) -> list[str]:
+    """Name the processes that neither wait nor have ended, and have no heartbeat yet."""
+    return [
+        process.name for process in status.processes
+        if process.heartbeat_age is None and process.state is not State.QUEUED and not process.state.final
+    ]  # fmt: skip
+
+
+def _check_none_ended(job: Job, processes: Iterable[ProcessStatus]) -> None:
+    """Raise JobFailed if a process ended by itself; a worker that was killed is left to the job's quorum.
+
+    Args:
+        processes: some of the job, rank 0 first.
+    """
+    for rank, process in enumerate(processes):
+        killed = rank > 0 and process.reason.startswith("signal ")
+        if process.state.final and process.state is not State.SUCCEEDED and not killed:
+            why = process.reason or process.state.lower()
+            message = f"{process.name} on {process.host} ended at its start: {why}"
+            raise JobFailed(message, f"see {job.paths.process(process.name).log}")
+
+
+def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) -> None:
+    """Stop the processes of jobs that did not start; an error is shown, not raised."""
+    for job in jobs:
+        job.failure = error.message if isinstance(error, KuiperError) else INTERRUPTED
+        with contextlib.suppress(KuiperError):
+            job.save()
+    try:
+        stop_all(jobs, grace=0.0)
+        for job in jobs:
+            job.submitter = None
+        ledger.save(jobs)
+        watch.observe(jobs)
+    except KuiperError as left:
+        progress(f"some processes could not be stopped: {left}")

@@ -1,0 +1,149 @@
+"""Ask the hosts for the state of jobs, and update the ledger with their answers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from kuiper.cluster.files import records_locked
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.runs.ledger import Job, follow_moves, is_alive, save
+from kuiper.cluster.runs.states import (
+    JobStatus,
+    ProcessStatus,
+    State,
+    job_status,
+    parse_events,
+    process_status,
+    stopped_together,
+)
+from kuiper.errors import HostError, KuiperError, Unreachable
+from kuiper.files.degraded import Absence, absences_in
+from kuiper.files.phases import StepTime, step_time
+from kuiper.spec.address import Address
+from kuiper.spec.placement import PlacedProcess
+
+
+def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
+    """Observe the current state of each job: one request per host for all jobs, hosts in parallel.
+
+    Args:
+        detailed: also observe the processes of jobs whose final state is known.
+    """
+    follow_moves(seen)
+    looked_at = [job for job in seen if detailed or job.final is None]
+    asked = {job.run_id for job in looked_at}
+    folders: dict[Address, list[str]] = {}
+    for job in looked_at:
+        for host_run in filter(job.folders, job.host_runs):
+            folders.setdefault(host_run.address, []).extend(job.folders(host_run))
+    with ThreadPoolExecutor(min(MAX_CONCURRENT, len(folders) or 1)) as pool:
+        reports = dict(zip(folders, pool.map(look, folders, folders.values()), strict=True))
+    before = {job.run_id: (job.seen, job.final) for job in seen}
+    statuses = [_reconcile(job, reports if job.run_id in asked else None) for job in seen]
+    changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_id]], False
+    if changed:
+        with suppress(KuiperError), records_locked():  # a full disk: it is looked at again next time
+            moved = follow_moves(changed)
+            save([] if moved else changed)
+    return observe(seen, detailed) if moved else statuses
+
+
+def look(address: Address, folders: Sequence[str]) -> dict[str, Any] | str:
+    """Return what is known of processes at an address, by folder; a string says why it is not known."""
+    try:
+        return launcher_of(address).look(connect(address), folders)
+    except HostError as error:  # its launcher is not known here
+        return error.message
+
+
+def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) -> JobStatus:
+    """Derive a job's state from the reports of its hosts, and keep in the job what was seen."""
+    processes = []
+    for process in job.processes if reports is not None else ():
+        report = (reports or {})[job.host_run(process).address]
+        facts = report if isinstance(report, str) else report["folders"][str(job.at(process).folder)]
+        if isinstance(report, str) or isinstance(facts, str):
+            last = State(job.seen.get(process.name, State.PLANNED))
+            processes.append(ProcessStatus(process.name, process.host, last, facts, reached=False))
+            continue
+        processes.append(process_status(process.name, process.host, facts, report["boot_id"], report["time"]))
+    processes = stopped_together(processes)
+    seen = {process.name: process.state.value for process in processes}
+    if reports is not None:
+        job.seen = seen
+    if any(process.alive and process.reached for process in processes):  # a node was silent, or a scheduler late
+        job.final = None
+    if job.final is not None:
+        return JobStatus(
+            State(job.final["state"]), job.final["reason"], tuple(processes), job.final.get("evaluation"),
+            job.final.get("diverged"), _final_absences(job),
+        )  # fmt: skip
+    submitting = is_alive(job.submitter)
+    status = job_status(processes, submitting, job.failure)
+    if status.state.final and status.reached and not status.alive and not submitting:
+        job.final = {
+            "state": status.state.value,
+            "reason": status.reason,
+            "evaluation": status.evaluation,
+            "diverged": status.diverged,
+            **({"degraded": status.degraded} if status.degraded else {}),
+        }
+        return replace(status, degraded=_final_absences(job))
+    return status
+
+
+def _final_absences(job: Job) -> list[Absence]:
+    """Return the absences of a job that has ended. Earlier releases wrote no degraded.json, so they are derived.
+
+    While the record is on another host, only the processes that failed are known, without nodes and steps.
+    """
+    assert job.final is not None
+    if "degraded" not in job.final and len(job.processes) > 1 and (job.run_dir / "ps" / "exit.json").exists():
+        job.final = {**job.final, "degraded": absences_in(job.run_dir)}
+    if "degraded" in job.final:
+        return list(job.final["degraded"])
+    succeeded = job.seen.get(job.processes[0].name) == State.SUCCEEDED
+    return [
+        {"rank": process.rank, "nodes": [], "reason": job.seen[process.name].lower()}
+        | dict.fromkeys(("missing_from", "back_at", "state_reset", "moved"))
+        for process in job.processes
+        if succeeded and job.seen.get(process.name) in (State.FAILED, State.LOST)
+    ]
+
+
+@dataclass(frozen=True)
+class ProcessTimes:
+    """Times of one process.
+
+    Attributes:
+        step_time: None where too few steps are on record, or the host cannot be reached.
+        trouble: why the host cannot be reached; "" where it can.
+    """
+
+    job: Job
+    process: PlacedProcess
+    step_time: StepTime | None = None
+    trouble: str = ""
+
+
+def read_times(jobs: Sequence[Job], rank: int | None = None) -> list[ProcessTimes]:
+    """Read the times of every process of these jobs, or of that of one rank, all hosts at once."""
+    wanted = [(job, process) for job in jobs for process in job.processes if rank in (None, process.rank)]
+    with ThreadPoolExecutor(min(MAX_CONCURRENT, len(wanted))) as pool:
+        return list(pool.map(_read, *zip(*wanted, strict=True)))
+
+
+def _read(job: Job, process: PlacedProcess) -> ProcessTimes:
+    try:
+        lines = job.host(process).get(job.at(process).metrics)
+    except Unreachable as error:
+        return ProcessTimes(job, process, trouble=error.message)
+    except HostError:  # it has recorded nothing
+        return ProcessTimes(job, process)
+    return ProcessTimes(job, process, step_time(parse_events(lines.decode(errors="replace"))))

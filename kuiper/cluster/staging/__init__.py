@@ -1,1 +1,0 @@
-"""Code, folders, files and certificates on every host before a start."""

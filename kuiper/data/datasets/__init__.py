@@ -1,0 +1,1 @@
+"""The built-in data sets: one module for each data set or file layout."""

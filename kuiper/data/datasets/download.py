@@ -1,0 +1,68 @@
+"""Download of public datasets, verified by checksum. torchvision supplies the addresses of the image datasets."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from kuiper.data.datasets import shakespeare
+from kuiper.data.readers.files import fetch
+from kuiper.models._torchvision import import_torchvision
+
+TORCHVISION = {"mnist": "MNIST", "fashion_mnist": "FashionMNIST", "cifar10": "CIFAR10", "cifar100": "CIFAR100"}
+
+# Casanueva, Temcinas, Gerz, Henderson and Vulic 2020, "Efficient Intent Detection with Dual Sentence Encoders".
+BANKING77_URL = (
+    "https://raw.githubusercontent.com/PolyAI-LDN/task-specific-datasets/"
+    "57ec275d8078af65b7731c2a98be812d844a6d6b/banking_data"
+)
+BANKING77_MD5 = {"train.csv": "cec64185f4197906aabce0781ef9a19b", "test.csv": "8dcd9dc31b686c75ec1f24bf23c140cb"}
+
+
+def download_dataset(name: str, root: Path, mirror: str | None = None) -> Path:
+    """Download a dataset into `root` unless it is already there, and return its folder.
+
+    Args:
+        name: a key or value of `TORCHVISION`, banking77 or shakespeare.
+        mirror: the URL of a folder with the published files, to use instead of the publisher's.
+
+    Raises:
+        SpecError: the download failed, a checksum differs, or `root` is not writable. No partial files remain.
+    """
+    datasets = import_torchvision().datasets
+    if name == "banking77":
+        part, files = name, list(BANKING77_MD5)
+
+        def get(into: str) -> None:
+            for file, md5 in BANKING77_MD5.items():
+                url = f"{(mirror or BANKING77_URL).rstrip('/')}/{file}"
+                datasets.utils.download_url(url, os.path.join(into, part), md5=md5)
+
+    elif name == "shakespeare":
+        part, files = name, list(shakespeare.SOME_FILES)
+
+        def get(into: str) -> None:
+            datasets.utils.download_url(
+                f"{(mirror or shakespeare.URL).rstrip('/')}/input.txt", into, md5=shakespeare.MD5
+            )
+            shakespeare.write_by_speaker(Path(into, "input.txt").read_text("ascii"), Path(into, part))
+
+    else:
+        source = getattr(datasets, TORCHVISION.get(name, name))
+        base = f"{(mirror or '').rstrip('/')}/"
+        if issubclass(source, datasets.MNIST):
+            part, files = f"{source.__name__}/raw", [file.removesuffix(".gz") for file, _ in source.resources]
+            mirrored: dict[str, object] = {"mirrors": [base]}
+        else:
+            part, files = source.base_folder, [file for file, _ in (*source.train_list, *source.test_list)]
+            mirrored = {"url": base + source.filename}
+
+        def get(into: str) -> None:
+            type(source.__name__, (source,), mirrored if mirror else {})(into, download=True)
+
+    def complete() -> bool:
+        return all((root / part / file).is_file() for file in files)
+
+    if not complete():
+        fetch(root, part, complete, get)
+    return root / part

@@ -1,0 +1,1 @@
+"""File readers that several data sets share: images, labels, arrays, listings and token files."""
