@@ -15,9 +15,9 @@ import pytest
 from kuiper.cli.app import VERBS, run
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.stop import stop_all
-from tests.integration.jobs import ROOT, write_spec
-from tests.integration.test_faults import wait_for
-from tests.integration.test_seeds import series
+from tests.support.faults import wait_for
+from tests.support.jobs import ROOT, write_spec
+from tests.support.series import series
 
 TRACEBACK = """Traceback (most recent call last):
   File "train.py", line 7, in <module>

@@ -10,7 +10,7 @@ import pytest
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
-from tests.unit.test_json_errors import called
+from tests.support.commands import called
 
 
 @pytest.mark.parametrize("jobs", [1, 2])

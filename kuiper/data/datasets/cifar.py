@@ -20,10 +20,10 @@ from kuiper.data.arrays import ArraySource, assemble, parsed, to_int64
 from kuiper.data.cache import Entry
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.datasets.download import download_dataset
+from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.data.preprocessing import scaling_of
 from kuiper.data.readers.images import Encoded, ImageDecoder, Preprocess, preprocessed
-from kuiper.data.readers.kept import kept
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import data_folder
 

@@ -17,10 +17,10 @@ from torch import Tensor
 from kuiper.data.arrays import ArraySource
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.datasets.download import download_dataset
+from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
 from kuiper.data.preprocessing import scaling_of
 from kuiper.data.readers.images import Preprocess, preprocessed
-from kuiper.data.readers.kept import kept
 from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import data_folder

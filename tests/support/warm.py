@@ -30,8 +30,8 @@ import kuiper.optim
 import kuiper.run
 from kuiper import aggregation
 from kuiper.aggregation.kernels import moments
+from kuiper.data import kept
 from kuiper.data.datasets.small import digits, iris
-from kuiper.data.readers import kept
 from kuiper.identity.environment import environment
 from kuiper.runtime.process import Process  # noqa: F401
 
