@@ -12,18 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import balance, watch
-from kuiper.cluster.balance import Balancer
+from kuiper.cluster.commands import balance
+from kuiper.cluster.commands.balance import Balancer
+from kuiper.cluster.commands.resume import resume
 from kuiper.cluster.hosts import ssh
-from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.connect import LocalHost, connect
 from kuiper.cluster.hosts.host import Result
-from kuiper.cluster.hosts.local import LocalHost
-from kuiper.cluster.resume import resume
-from kuiper.cluster.runs import ledger
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.staging.prepared_hosts import PreparedHost
-from kuiper.cluster.stop import stop_all
+from kuiper.cluster.runs.stop import stop_all
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from tests.support.balance import CELLS, prepared, ran, share_out, submitted, until

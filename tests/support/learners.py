@@ -11,7 +11,7 @@ from torch import nn
 from kuiper import random
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.mlp import mlp
 from kuiper.tasks import Classification

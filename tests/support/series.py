@@ -8,9 +8,10 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster import launch, watch
+from kuiper.cluster import submit
+from kuiper.cluster.paths import log_path_of
+from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.paths import log_path_of
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.config.load import load
 from kuiper.spec.job import Spec
@@ -42,7 +43,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
             (run_dir / "ps" / "log").mkdir(parents=True)
         return ["sh", "-c", does, job_of(run_dir)]
 
-    return launch.launch(load(path), configure, argv=argv)
+    return submit.launch(load(path), configure, argv=argv)
 
 
 def job_of(run_dir: Path) -> str:
