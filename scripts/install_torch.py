@@ -22,7 +22,7 @@ from importlib import metadata
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-sys.path.append(str(ROOT))
+sys.path.insert(0, str(ROOT))
 
 # kuiper's dependencies are not installed yet. These two modules need only the standard library.
 from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, OF_TORCH_BUILD, cuda_builds, index_of  # noqa: E402
@@ -128,11 +128,13 @@ def unavailable(builds: list[str]) -> str:
 def replace(choice: str, builds: list[str]) -> None:
     """Install torch for a choice. Exit with a message if that fails, which leaves the installed one as it is."""
     if builds:
-        print(f"installed the {install(builds) or sys.exit(unavailable(builds))} build of PyTorch")
+        if not (build := install(builds)):
+            sys.exit(unavailable(builds))
+        print(f"installed the {build} build of PyTorch")
         return
     if choice == "auto" and sys.platform == "linux":
         if install(["cpu"]):
-            print("installed the CPU build of PyTorch; for GPUs on other hosts, repeat with a build such as TORCH=cu126")
+            print("installed the CPU build of PyTorch; to use GPUs of other hosts, name a build: TORCH=cu126")
             return
         print(f"{unavailable(['cpu'])}; installing the default build, which takes several GB", flush=True)
     if not install([]):

@@ -14,6 +14,7 @@ def measure(session: Session) -> None:
     """Both with the parameters at which they compute the same."""
     session.show("", "## Beside ByzFL", "")
     if find_spec("byzfl") is None:
+        session.skip("beside ByzFL", "it is not installed")
         session.show("Not measured: ByzFL is not installed (`pip install byzfl==0.0.11`).")
         return
     rows = random_rows(SMALL if session.small else MEASURED, session.device)

@@ -1,6 +1,6 @@
-"""What exists, checked and measured on a GPU in at most twelve minutes; writes results.md beside this file.
+"""Check that kuiper works on the GPUs of a spec's hosts, or of this machine, and write a table for a bug report.
 
-python -m evals.gpu.run [--device cuda|cpu] [--small] [--out results.md] [--minutes 12]
+python -m evals.gpu.run [CONF.YML]
 """
 
 from __future__ import annotations
@@ -15,61 +15,90 @@ from pathlib import Path
 
 import torch
 
-from evals.gpu import beside, federated, rows, shared, training
+import kuiper
+from evals.gpu import beside, federated, jobs, rows, training
+from evals.gpu.hosts import Hosts, private_texts, read_spec
 from evals.gpu.session import Session
+from kuiper.cluster.remote.survey import nvidia
+from kuiper.errors import KuiperError
+
+OPTIONAL = ("batchnorm-aggregate", "batchnorm-reestimate", "step-time", "nccl", "pretrained", "benchmarks")
 
 
-def heading(session: Session) -> list[str]:
-    """The card, or the CPU, and the versions."""
+def this_machine(session: Session) -> str:
+    """Describe the device of the benchmarks."""
     if session.device == "cpu":
-        return ["# On a CPU", "", f"{platform.processor() or platform.machine()}, torch {torch.__version__}."]
+        return f"On a CPU: {platform.processor() or platform.machine()}."
     about = torch.cuda.get_device_properties(0)
-    return [
-        f"# On {about.name}",
-        "",
-        f"{about.total_memory / 1e9:.0f} GB, compute capability {about.major}.{about.minor}, "
-        f"torch {torch.__version__}, CUDA {torch.version.cuda}, Python {platform.python_version()}. "
+    return (
+        f"On {about.name}: {about.total_memory / 1e9:.0f} GB, compute capability {about.major}.{about.minor}, "
+        f"driver {(nvidia() or {}).get('driver', 'unknown')}, CUDA {torch.version.cuda}. "
         f"float32 convolutions {'may' if torch.backends.cudnn.allow_tf32 else 'do not'} use TF32, float32 products "
-        f"{'may' if torch.backends.cuda.matmul.allow_tf32 else 'do not'}.",
-    ]
+        f"{'may' if torch.backends.cuda.matmul.allow_tf32 else 'do not'}."
+    )
+
+
+def benchmarks(session: Session, folder: Path) -> None:
+    """Run the parts that compute in this process."""
+    session.show("", "# Benchmarks on this machine", "", this_machine(session))
+    for name, measure in (
+        ("NCCL on one GPU", jobs.refusal),
+        ("training", training.measure),
+        ("federated rounds", federated.measure),
+    ):
+        with session.part(name):
+            measure(session, folder)
+    with session.part("rules and attacks"):
+        session.show("")
+        rows.measure(session)
+    with session.part("beside ByzFL"):
+        beside.measure(session)
+
+
+def parse(words: list[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("spec", nargs="?", type=Path, help="a job spec; only its hosts and their setup are used")
+    parser.add_argument("--device", choices=("cuda", "cpu"), default="cuda")
+    parser.add_argument("--small", action="store_true", help="sizes that a CPU computes in seconds")
+    parser.add_argument("--skip", action="append", choices=OPTIONAL, default=[], help="leave out a part; repeatable")
+    parser.add_argument("--out", type=Path, default=Path(__file__).with_name("results.md"))
+    parser.add_argument("--minutes", type=float, help="time limit; by default 20, or 60 with a spec")
+    return parser.parse_args(words)
 
 
 def main(words: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--device", choices=("cuda", "cpu"), default="cuda")
-    parser.add_argument("--small", action="store_true", help="sizes that a CPU computes in seconds")
-    parser.add_argument("--out", type=Path, default=Path(__file__).with_name("results.md"))
-    parser.add_argument(
-        "--minutes", type=float, default=12.0, help="after which no part is begun that would not end in time"
-    )
-    asked = parser.parse_args(words)
-    if asked.device == "cuda" and not torch.cuda.is_available():
-        print(f"torch {torch.__version__} finds no GPU; --device cpu --small tries the script itself", file=sys.stderr)
+    asked = parse(words)
+    try:
+        spec = read_spec(asked.spec) if asked.spec else None
+    except KuiperError as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+    no_gpu = asked.device == "cuda" and not torch.cuda.is_available()
+    if no_gpu and spec is None:
+        remedy = "give a spec with hosts that have one; --device cpu --small tries the script itself"
+        print(f"torch {torch.__version__} finds no GPU: {remedy}", file=sys.stderr)
         return 1
-    session = Session(asked.device, asked.small, time.monotonic() + 60 * asked.minutes - 10, asked.out)
-    session.show(*heading(session), "")
+    deadline = time.monotonic() + 60 * (asked.minutes or (60 if spec else 20)) - 10
+    session = Session(asked.device, asked.small, deadline, asked.out, private=private_texts(spec))
+    where = next(iter(spec.launcher), "the hosts of a spec") if spec else "this machine"
+    versions = f"kuiper {kuiper.__version__}, torch {torch.__version__}, Python {platform.python_version()}"
+    session.show("# GPU checks", "", f"Submitted with {versions}, on {platform.system()}, to {where}.", "")
     session.save()
     if not session.small:
         session.interrupt()
     try:
-        with tempfile.TemporaryDirectory(prefix="kuiper-gpu-", ignore_cleanup_errors=True) as folder:
-            for name, measure in (
-                ("three processes", shared.measure),
-                ("NCCL on one GPU", shared.refusal),
-                ("training", training.measure),
-                ("federated rounds", federated.measure),
-            ):
-                with session.part(name):
-                    measure(session, Path(folder))
-        with session.part("rules and attacks"):
-            session.show("")
-            rows.measure(session)
-        with session.part("beside ByzFL"):
-            beside.measure(session)
+        with tempfile.TemporaryDirectory(prefix="kuiper-gpu-", ignore_cleanup_errors=True) as name:
+            folder = Path(name)
+            with session.part("jobs"):
+                jobs.Jobs(session, Hosts(session, folder, spec), folder).measure(asked.skip)
+            if no_gpu or "benchmarks" in asked.skip:
+                session.skip("benchmarks", "torch finds no GPU on this machine" if no_gpu else "--skip names it")
+            else:
+                benchmarks(session, folder)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         session.save()
-        print("\n".join(f"skipped {line}" for line in session.skipped))
+        print(*(f"skipped {line}" for line in session.skipped), f"wrote {asked.out}", sep="\n")
     return 1 if session.failures else 0
 
 

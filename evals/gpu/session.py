@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import re
 import signal
 import statistics
 import time
@@ -19,6 +20,7 @@ from kuiper.record.atomic import write_bytes
 
 REPEATS, LONGEST = 7, 1.0
 """Passes of one measurement, and the seconds after which no further pass is begun."""
+LONGEST_MESSAGE = 600
 
 
 @dataclass
@@ -32,6 +34,7 @@ class Session:
         out: results.md, written after each part; None to write nothing.
         lines: of results.md.
         failures, skipped: for the end of it.
+        private: texts that results.md must not contain, each with its replacement.
     """
 
     device: str
@@ -41,6 +44,7 @@ class Session:
     lines: list[str] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
+    private: dict[str, str] = field(default_factory=dict)
 
     def left(self) -> float:
         """Seconds."""
@@ -53,8 +57,8 @@ class Session:
             yield
         except Exception as error:
             frame = traceback.extract_tb(error.__traceback__)[-1]
-            said = (str(error).strip().splitlines() or [""])[0][:300]
-            self.fail(name, f"{type(error).__name__}: {said} ({frame.filename}:{frame.lineno})")
+            said = (str(error).strip().splitlines() or [""])[0]
+            self.fail(name, f"{type(error).__name__}: {said} ({Path(frame.filename).name}:{frame.lineno})")
         finally:
             self.save()
             self.release()
@@ -70,7 +74,7 @@ class Session:
 
     def release(self) -> None:
         """Give back the GPU memory of a part that has ended."""
-        if self.device == "cuda":
+        if torch.cuda.is_initialized():
             gc.unfreeze()  # a job has frozen its model and its data
             gc.collect()
             torch.cuda.empty_cache()
@@ -80,19 +84,33 @@ class Session:
         if self.out is None:
             return
         lines = list(self.lines)
-        for title, found in (("Failed", self.failures), ("Skipped for lack of time", self.skipped)):
+        for title, found in (("Failed", self.failures), ("Skipped", self.skipped)):
             lines += ["", f"## {title}", "", *(f"- {line}" for line in found or ["nothing"])]
         write_bytes(self.out, ("\n".join(lines) + "\n").encode())
 
     def fail(self, name: str, why: str) -> None:
-        self.failures.append(f"{name}: {why}")
+        """Record a failure. Only the terminal gets the reason in full."""
+        self.failures.append(f"{name}: {self.public(why)}")
         print(f"FAILED {name}: {why}", flush=True)
+
+    def skip(self, name: str, why: str) -> None:
+        """Record a part that cannot run."""
+        self.skipped.append(f"{name}: {why}")
+
+    def public(self, message: str) -> str:
+        """Return a message as one short line, without private texts, IP addresses and passwords in URLs."""
+        if self.private:
+            texts = "|".join(map(re.escape, sorted(self.private, key=len, reverse=True)))
+            message = re.sub(rf"(?<![^\W_])(?:{texts})(?![^\W_])", lambda found: self.private[found[0]], message)
+        message = re.sub(r"(?<=://)[^/\s]+@", "", message)
+        message = re.sub(r"\b\d{1,3}(\.\d{1,3}){3}\b|\b([0-9a-f]{0,4}:){3,7}[0-9a-f]{1,4}\b", "ADDRESS", message)
+        return " ".join(message.split())[:LONGEST_MESSAGE]
 
     def fits(self, name: str, seconds: float) -> bool:
         """Whether there is time for a part that may take so long; it is noted where there is not."""
         if self.left() >= seconds or self.small:
             return True
-        self.skipped.append(f"{name}: {seconds:.0f} s at most, and {max(self.left(), 0):.0f} s were left")
+        self.skip(name, f"{seconds:.0f} s at most, and {max(self.left(), 0):.0f} s were left")
         return False
 
     def show(self, *lines: str) -> None:

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 import torch
 import yaml
-from torch.nn import functional
 
+from evals.gpu.plain_loop import CLASSES, LAYOUTS, LR, plain_step
 from evals.gpu.session import Session
 from kuiper import random
 from kuiper.config.compose import compose
@@ -23,8 +23,6 @@ from kuiper.runtime.process import Process
 WARM_UP = 3
 MODELS = {"mnist_cnn": ((28, 28), 64), "preact_resnet18": ((3, 32, 32), 32)}
 """Model -> the shape of its images, and the batch of one worker."""
-LAYOUTS = torch.contiguous_format, torch.channels_last
-CLASSES, LR = 10, 0.05
 
 
 def samples(path: Path, shape: tuple[int, ...], count: int, test: int) -> Path:
@@ -52,15 +50,21 @@ def events(run_dir: Path, kind: str) -> list[dict[str, Any]]:
     return [event for event in map(json.loads, lines) if event["event"] == kind]
 
 
-def simulated(session: Session, data: Path, name: str, **conf: Any) -> tuple[list[float], dict[str, Any]]:
-    """Simulate a job on a file of `samples`; return the seconds of each step after some, and its configuration."""
-    path = spec(data.parent, name, dataset={"npz": {"path": str(data)}}, device=session.device, **conf)
+def simulate(path: Path) -> tuple[Path, dict[str, Any]]:
+    """Simulate the job of a spec file in this process; return its run directory and its configuration."""
     config = compose(load(path, simulate=True), simulate=True)
-    run_dir = data.parent / name
+    run_dir = path.with_suffix("")
     (run_dir / "ps").mkdir(parents=True)
     process = Process(config, run_dir, 0)
     with process.recorder:
         process.run()
+    return run_dir, config
+
+
+def simulated(session: Session, data: Path, name: str, **conf: Any) -> tuple[list[float], dict[str, Any]]:
+    """Simulate a job on a file of `samples`; return the seconds of each step after some, and its configuration."""
+    path = spec(data.parent, name, dataset={"npz": {"path": str(data)}}, device=session.device, **conf)
+    run_dir, config = simulate(path)
     times = [step["time"] for step in events(run_dir, "step")]
     warm = min(WARM_UP, len(times) - 2)
     return [after - before for before, after in zip(times[warm:], times[warm + 1 :], strict=False)], config
@@ -72,20 +76,8 @@ def plain(
     """One step of a loop by hand: forward, backward, an SGD step, on `batch` samples that are there already."""
     conf, shape = config["conf"], shape if len(shape) == 3 else (1, *shape)
     random.seed_torch(1, "initial weights")
-    module = factory(conf["model"])(shape, CLASSES).to(device, memory_format=layout).train()
-    optimizer = torch.optim.SGD(module.parameters(), lr=LR)
-    x = torch.randn(batch, *shape, device=device).to(memory_format=layout)
-    y = torch.arange(batch, device=device) % CLASSES
-    bfloat16 = conf["precision"] == "bfloat16"
-
-    def step() -> None:
-        optimizer.zero_grad(set_to_none=True)
-        with torch.autocast(torch.device(device).type, torch.bfloat16, enabled=bfloat16):
-            logits = module(x)
-        functional.cross_entropy(logits.float(), y).backward()
-        optimizer.step()
-
-    return step
+    module = factory(conf["model"])(shape, CLASSES).to(device)
+    return plain_step(module, shape, batch, layout, conf["precision"] == "bfloat16")
 
 
 def measure(session: Session, folder: Path) -> None:
@@ -108,6 +100,9 @@ def measure(session: Session, folder: Path) -> None:
         for precision in ("float32", "bfloat16"):
             name = f"{model}-{precision}"
             with session.part(f"training {name}"):
+                if precision == "bfloat16" and session.device == "cuda" and torch.cuda.get_device_capability()[0] < 8:
+                    session.skip(f"training {name}", "this GPU has no bfloat16")
+                    continue
                 if not session.fits(f"training {name}", 60):
                     continue
                 conf = {"num_workers": workers, "steps": steps, "eval_interval": steps, "precision": precision}

@@ -105,9 +105,7 @@ def _load_pretrained(
         raise SpecError(f"{base.name} runs its own Python code", f"if you trust it, pass allow=[{REMOTE_CODE!r}]")
     try:
         with torch.random.fork_rng(devices=[]):
-            return load_export(
-                folder, base, offered["per_token"], offered["causal"], group.get("pooling", "model")
-            ).eval()
+            return load_export(folder, base, offered["per_token"], offered["causal"], group).eval()
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise damaged(folder, str(error).partition("\n")[0]) from error
 

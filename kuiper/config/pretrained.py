@@ -47,6 +47,8 @@ def check_pretrained(conf: Conf, spec: Spec, simulate: bool, report: Report) -> 
             report(f"dataset.{key}", "is set, and a pretrained model brings its own preprocessing", "remove it")
     if model.get("lora") is not None:
         _check_lora(model, report)
+    elif model.get("frozen_dtype") == "bfloat16" and not model.get("freeze"):
+        report("model.frozen_dtype", "is bfloat16, and no weight is frozen", "set `lora` or `freeze`, or remove it")
 
 
 def _check_lora(model: Conf, report: Report) -> None:

@@ -23,6 +23,7 @@ from kuiper.cluster.prepare.findings import MIN_PYTHON, Finding
 from kuiper.cluster.prepare.own_modules import locate
 from kuiper.cluster.prepare.survey import Facts
 from kuiper.config import modules, targets
+from kuiper.cluster.prepare.torch_builds import OF_TORCH_BUILD
 from kuiper.errors import SpecError
 from kuiper.spec.schema import TRACKERS
 
@@ -161,8 +162,6 @@ def import_findings(name: str, facts: Facts, imports: Imports, tracks: bool) -> 
         yield Finding(name, "imports", "warning", detail, remedy.format(module))
 
 
-OF_TORCH_BUILD = ("nvidia-", "cuda-", "triton", "pytorch-triton")
-"""Beginnings of the names of packages whose versions follow the host's build of torch, not the submitter's."""
 NEWER_PYTHONS = 4
 """Releases of Python after the submitter's that a host may use."""
 

@@ -1,6 +1,6 @@
 """Builds of PyTorch, and the drivers and GPUs that each supports.
 
-scripts/install_torch.py reads this file before kuiper is installed, so it imports only the standard library.
+scripts/install_torch.py imports this file before kuiper's dependencies exist, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import os
 from collections.abc import Sequence
 
 INDEX = "https://download.pytorch.org/whl"
+OF_TORCH_BUILD = ("nvidia-", "cuda-", "triton", "pytorch-triton")
+"""Beginnings of the names of packages whose versions follow the host's build of torch, not the submitter's."""
 CUDA_BUILDS = {
     "cu130": (580, 7.5, math.inf),
     "cu132": (580, 7.5, math.inf),

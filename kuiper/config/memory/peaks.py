@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kuiper.config.memory.copies import OWN, SMALLER_MODEL, Copies, CopyCounter
+from kuiper.config.memory.copies import OWN, Copies, CopyCounter
 from kuiper.config.memory.sizes import FLOAT, SMALL_BYTES, Sizes
 from kuiper.roles import WORKER
 
@@ -80,7 +80,8 @@ def _parts(
     data = sizes.data or 0
     remedy = "use fewer samples, `storage: mmap` if the dataset has it, or fewer processes per host"
     yield Part(data, "the dataset", "dataset", remedy, on_gpu and data <= SMALL_BYTES)
-    yield Part(sizes.frozen, "frozen tensors", "model", SMALLER_MODEL, on_gpu)
+    remedy = "use a smaller model, or set `frozen_dtype: bfloat16` for a pretrained one"
+    yield Part(sizes.frozen, "frozen tensors", "model", remedy, on_gpu)
     for each in copies:
         size = round(each.number * FLOAT * (sizes.parameters or 0))
         yield Part(size, each.what, each.key, each.remedy, on_gpu, each.assumed and bool(each.number))

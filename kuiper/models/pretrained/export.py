@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,10 +13,11 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
 from kuiper.models.pretrained.checkpoint import Checkpoint, library, quiet
+from kuiper.models.pretrained.half_precision import freeze_in_bfloat16
 from kuiper.models.pretrained.model import auto_class_of, load_checkpoint
 from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.models.pretrained.tuning import has_adapter, in_adapter
+from kuiper.models.pretrained.tuning import freeze_parameters, has_adapter, in_adapter
 
 BASE_CONFIG = "base_config.json"
 """The configuration of an adapter's base model. As config.json it would make the folder look like a whole model."""
@@ -62,10 +63,11 @@ class Exporter:
         with quiet():
             if self._adapter:
                 module.save_pretrained(folder, state_dict=state, save_embedding_layers=False)
-                module.config.to_json_file(folder / BASE_CONFIG)
                 (folder / "README.md").unlink(missing_ok=True)  # an empty model card
             else:
                 module.save_pretrained(folder, state_dict=state)
+            module.config.dtype = torch.float32  # transformers would round the trained tensors to that of frozen ones
+            module.config.to_json_file(folder / (BASE_CONFIG if self._adapter else "config.json"))
             if preprocessor.takes_images:
                 preprocessor.image_processor.save_pretrained(folder)
             else:
@@ -74,23 +76,28 @@ class Exporter:
                 tokenizer.save_pretrained(folder)
 
 
-def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool, pooling: str) -> nn.Module:
-    """Load what `Exporter` wrote; only an adapter needs its `base` model.
+def load_export(folder: Path, base: Checkpoint, per_token: bool, causal: bool, options: Mapping[str, Any]) -> nn.Module:
+    """Load what `Exporter` wrote; only an adapter needs its `base` model. `options` are those of `pretrained`.
 
     Raises:
         SpecError: the model or the base model cannot be loaded.
     """
+    pooling = options.get("pooling", "model")
     module = _load_model(folder, base, partial(auto_class_of, per_token=per_token, causal=causal, pooling=pooling))
     if pooling == "mean":
         module = MeanPooled(module)
         module.classifier.load_state_dict(load_file(folder / CLASSIFIER))
+    if options.get("frozen_dtype") == "bfloat16":
+        if not has_adapter(module):  # peft has frozen the base model of an adapter
+            freeze_parameters(module, options.get("freeze", ()))
+        freeze_in_bfloat16(module)
     return module
 
 
 def _load_model(folder: Path, base: Checkpoint, auto_class: Callable[[Any], str]) -> nn.Module:
     if not (folder / BASE_CONFIG).exists():
         whole = Checkpoint(str(folder.absolute()), trust_remote_code=base.trust_remote_code)
-        module: nn.Module = whole.load(auto_class(whole.load("AutoConfig")), use_safetensors=True)
+        module: nn.Module = whole.load(auto_class(whole.load("AutoConfig")), use_safetensors=True, use_kernels=False)
         return module
     settings = library("transformers").AutoConfig.from_pretrained(
         folder / BASE_CONFIG, trust_remote_code=base.trust_remote_code

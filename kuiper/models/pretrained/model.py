@@ -13,6 +13,7 @@ from torch import nn
 
 from kuiper.errors import SpecError
 from kuiper.models.pretrained.checkpoint import Checkpoint, library
+from kuiper.models.pretrained.half_precision import freeze_in_bfloat16
 from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor, supports
 from kuiper.models.pretrained.tuning import add_lora, freeze_parameters, head_modules
@@ -40,8 +41,9 @@ def pretrained(
     lora: Mapping[str, Any] | None = None,
     trust_remote_code: bool = False,
     pooling: str = "model",
+    frozen_dtype: str = "float32",
 ) -> nn.Module:
-    """Load a model from the Hugging Face Hub or a folder, in float32 and training mode.
+    """Load a model from the Hugging Face Hub or a folder, in training mode. Trainable tensors are float32.
 
     Args:
         shape: of one sample; unused, because the model's own preprocessing sets it.
@@ -54,6 +56,7 @@ def pretrained(
         freeze: patterns of parameters that are not trained; see `freeze_parameters`.
         lora: options of a LoRA adapter; see `add_lora`.
         pooling: of a text classifier: "model" for the head of transformers, or "mean".
+        frozen_dtype: "float32", or "bfloat16" to halve the memory of frozen weights; see `freeze_in_bfloat16`.
 
     Returns:
         A `transformers.PreTrainedModel`, or a `peft.PeftModel` with `lora`; with mean pooling, a `MeanPooled` of it.
@@ -74,7 +77,8 @@ def pretrained(
     if auto_class == TEXTS:  # a decoder finds the last token of each text by it
         settings.get_text_config().pad_token_id = preprocessor.tokenizer.pad_token_id
     if weights:
-        module, new = load_checkpoint(preprocessor.checkpoint, auto_class, settings)
+        stored = settings.dtype if frozen_dtype == "bfloat16" else None  # a float32 copy may not fit in memory
+        module, new = load_checkpoint(preprocessor.checkpoint, auto_class, settings, stored or torch.float32)
         if lora is not None:
             module = add_lora(module, lora, new, _PEFT_TASKS.get(auto_class), revision, auto_class in (IMAGES, TEXTS))
     else:
@@ -83,6 +87,8 @@ def pretrained(
     if auto_class == BACKBONE:
         module = MeanPooled(module)
     freeze_parameters(module.train(), freeze)
+    if frozen_dtype == "bfloat16":
+        freeze_in_bfloat16(module)
     return module
 
 
@@ -136,12 +142,15 @@ def _override(settings: Any, values: Mapping[str, Any]) -> None:
             raise SpecError(f"model.config: {key} is {value!r}: {reason}", "correct the value") from error
 
 
-def load_checkpoint(checkpoint: Checkpoint, auto_class: str, settings: Any) -> tuple[nn.Module, list[str]]:
+def load_checkpoint(
+    checkpoint: Checkpoint, auto_class: str, settings: Any, dtype: torch.dtype = torch.float32
+) -> tuple[nn.Module, list[str]]:
     """Return the model, and the names of the parameters that the checkpoint did not supply."""
     module, report = checkpoint.load(
         auto_class,
         config=settings,
-        dtype=torch.float32,
+        dtype=dtype,
+        use_kernels=False,  # on a GPU, the default downloads layers from the Hub and imports them
         use_safetensors=None if checkpoint.folder else True,  # nothing from the network is unpickled
         ignore_mismatched_sizes=True,
         output_loading_info=True,

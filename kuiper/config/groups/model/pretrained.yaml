@@ -5,7 +5,7 @@ _engine_: sequential
 _inputs_: raw
 _requires_: {transformers: pretrained, peft: pretrained, timm: pretrained}
 _losses_: [cross_entropy, mse, bce]
-_choices_: {pooling: [model, mean]}
+_choices_: {pooling: [model, mean], frozen_dtype: [float32, bfloat16]}
 _types_: {name: str, revision: str, lora: dict}
 # a repository on the Hub, or the absolute path of a folder
 name: ???
@@ -21,5 +21,7 @@ pooling: model
 freeze: []
 # {r: 8, alpha: 8, dropout: 0, targets: [...], method: fedit or ffa}: train a LoRA adapter and the head only
 lora: null
+# bfloat16: frozen weights take half the memory, and the model computes in bfloat16; trained ones stay float32
+frozen_dtype: float32
 # run Python code that comes with the model
 trust_remote_code: false
