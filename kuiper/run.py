@@ -2,7 +2,7 @@
 
 Rank 0 writes its address before slow imports, so that the other processes and its own pool start
 while it still loads. With `ended` it only tells the server, on another host, that the process of
-that rank has failed for good (see cluster/remote/supervise.py).
+that rank has failed for good (see cluster/remote/supervisor.py).
 """
 
 from __future__ import annotations

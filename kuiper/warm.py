@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from kuiper.cluster.remote.nvidia import has_driver
+from kuiper.cluster.remote.survey import has_driver
 from kuiper.data import kept
 from kuiper.run import read_config
 from kuiper.runtime.process import Process

@@ -21,8 +21,8 @@ from kuiper.cluster import submit
 from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote import files, folders, processes
-from kuiper.cluster.remote.log import first_error
-from kuiper.cluster.remote.supervise import kept
+from kuiper.cluster.remote.files import first_error
+from kuiper.cluster.remote.supervisor import kept
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
 from kuiper.display.follow import Lines

@@ -12,7 +12,7 @@ import pytest
 
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.login import Login, jump_host
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from tests.cluster import namespaces, slurm_lab
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm, Ssh
@@ -126,9 +126,9 @@ def lab(cluster: Lab, trust: Callable[[Lab], None]) -> Iterator[Lab]:
         if not host.listens:
             host.start()
     runs = {Path(path).name for host in cluster.hosts for path in Path(host.home).glob("kuiper/runs/*/*")}
-    left = [run for run in runs if marker.marked(KUIPER_RUN=run)]
+    left = [run for run in runs if processes.marked(KUIPER_RUN=run)]
     for run in left:
-        for who in marker.marked(KUIPER_RUN=run):
+        for who in processes.marked(KUIPER_RUN=run):
             processes.send(who, 9)
     for host in cluster.hosts:
         shutil.rmtree(Path(host.home, "kuiper", "runs"), ignore_errors=True)
@@ -175,7 +175,7 @@ def slurm(nodes: SlurmLab, tmp_path: Path, trust: object, monkeypatch: pytest.Mo
     monkeypatch.setenv("SLURM_CONF", str(nodes.conf))
     yield nodes
     runs = [path.parent.name for path in tmp_path.glob("logs/*/*/job.json")]
-    left = [run for run in runs if marker.marked(KUIPER_RUN=run)]
+    left = [run for run in runs if processes.marked(KUIPER_RUN=run)]
     nodes.clear()
     assert not left, "the test left processes behind"
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from kuiper.record.metrics import read_metrics
 from tests.cluster.lab import Lab
 from tests.cluster.sshd import LabHost
@@ -115,7 +115,7 @@ def trains(host: LabHost, job: dict[str, Any], steps: int = 10, seconds: float =
 
 def asleep(job: dict[str, Any]) -> list[dict[str, Any]]:
     """What setup commands have left there: `sleep 987`. It may begin after a process counts as running."""
-    found = marker.marked(KUIPER_RUN=job["run_id"])
+    found = processes.marked(KUIPER_RUN=job["run_id"])
     return [who for who in found if cmdline(who["pid"]).startswith("sleep 987")]
 
 
@@ -128,4 +128,4 @@ def cmdline(pid: int) -> str:
 
 
 def nothing_left(job: dict[str, Any]) -> None:
-    assert not marker.marked(KUIPER_RUN=job["run_id"])
+    assert not processes.marked(KUIPER_RUN=job["run_id"])

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
-from kuiper.cluster.remote import files, marker, processes
+from kuiper.cluster.remote import files, processes
 from tests.cluster.sshd import LabHost, command, descendants, worker
 
 SUBNET = "10.213.{}.{}"
@@ -195,7 +195,7 @@ class NamespaceHost(LabHost):
 
     def _all(self) -> list[int]:
         own = _namespace(self.init)
-        return [pid for pid in marker.pids() if _namespace(pid) == own and pid != self.init]
+        return [pid for pid in processes.pids() if _namespace(pid) == own and pid != self.init]
 
 
 def _namespace(pid: int) -> str:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from kuiper.cluster.remote.files import read
 from kuiper.record.metrics import read_metrics
 from tests.cluster import jobs
@@ -45,13 +45,13 @@ class Site:
 
     def kill(self, job: dict[str, Any], process: str) -> None:
         """Kill a process, but not its agent."""
-        for who in marker.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process):
+        for who in processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process):
             if b"supervise" not in Path(f"/proc/{who['pid']}/cmdline").read_bytes():
                 os.kill(who["pid"], signal.SIGKILL)
 
     def lose(self, job: dict[str, Any], process: str) -> None:
         """Have the node of a process fail: what ran there is gone, and of another boot."""
-        for who in marker.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process):
+        for who in processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process):
             processes.send(who, signal.SIGKILL)
         for name in ("agent.lock", "proc.json"):
             path = self.folder(job, process) / name
@@ -105,9 +105,9 @@ class Slurm(Site):
         nodes = {os.readlink(f"/proc/{process.pid}/ns/uts") for name, process in self.lab.running.items()
                  if name in self.lab.nodes} - {os.readlink("/proc/self/ns/uts")}  # a node that boots has ours
         found = {}
-        for pid in sorted(marker.pids()):
+        for pid in sorted(processes.pids()):
             with suppress(OSError):
-                if os.readlink(f"/proc/{pid}/ns/uts") in nodes and b"SLURM_JOB_ID=" in marker.environ(pid):
+                if os.readlink(f"/proc/{pid}/ns/uts") in nodes and b"SLURM_JOB_ID=" in processes.environ(pid):
                     found[pid] = jobs.cmdline(pid)
         return {pid: command for pid, command in found.items() if command}
 

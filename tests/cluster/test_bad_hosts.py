@@ -18,7 +18,7 @@ import pytest
 import yaml
 
 from kuiper.cluster.commands.doctor import HERE
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import few, idle
 from tests.cluster.lab import Lab, LabHost
 from tests.support.jobs import manager, only
@@ -137,7 +137,7 @@ def nothing_left(lab: Lab, folder: Path) -> None:
         on_it = Path(host.home, "kuiper", "runs", folder.name)
         assert not on_it.exists() or runs, list(on_it.iterdir())
     for run in runs:
-        assert not marker.marked(KUIPER_RUN=run.name)
+        assert not processes.marked(KUIPER_RUN=run.name)
         seen = only(manager("status", run.name, "--json"))
         assert seen["state"] == "FAILED" and seen["reason"]
 

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 import yaml
 
-from kuiper.cluster.remote import marker
-from kuiper.cluster.remote.installers import pip_settings
+from kuiper.cluster.remote import processes
+from kuiper.cluster.remote.builds import pip_settings
 from kuiper.record.perf import load_perf, scores_by_name
 from tests.cluster.conftest import share_kernels
 from tests.cluster.jobs import cmdline
@@ -94,8 +94,8 @@ def test_one_submit_trains_the_users_model_on_the_users_data(
     metrics = there / "ps" / "metrics.jsonl"
     wait_for(lambda: metrics.exists() and metrics.read_text().count('"evaluation"') > 3, 600)
     assert manager("stop", "first").returncode == 0
-    assert not marker.marked(KUIPER_RUN=job["run_id"])
-    assert not [cmdline(pid) for pid in marker.pids() if str(shared) in cmdline(pid)]
+    assert not processes.marked(KUIPER_RUN=job["run_id"])
+    assert not [cmdline(pid) for pid in processes.pids() if str(shared) in cmdline(pid)]
 
     assert manager("collect", "first").returncode == 0
     scores = scores_by_name(load_perf(Path(job["run_dir"], "ps", "training_perf")))

@@ -17,7 +17,7 @@ import pytest
 import torch
 
 from kuiper.analysis.saved_model import load
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from kuiper.errors import JobFailed
 from tests.cluster.idle import submit_idle
 from tests.cluster.jobs import (
@@ -299,7 +299,7 @@ def test_a_worker_killed_before_it_joins_is_not_waited_for(lab: Lab, tmp_path: P
     assert [process["state"] for process in seen["processes"]] == ["SUCCEEDED", "SUCCEEDED", "FAILED"]
     [gone] = events(there(lab.hosts[0], job, ""), "gone")
     assert gone["rank"] == 2 and "did not join" not in gone["reason"]
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
 
 
 def test_processes_compare_their_samples_at_their_start(lab: Lab, tmp_path: Path) -> None:

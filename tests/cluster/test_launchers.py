@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import nothing_left, status, submit
 from tests.cluster.sites import Site
 from tests.support import forked
@@ -61,7 +61,7 @@ class Trial:
 
     def ends(self) -> None:
         """Wait until nothing of it is alive."""
-        wait_for(lambda: not marker.marked(KUIPER_RUN=self.job["run_id"]))
+        wait_for(lambda: not processes.marked(KUIPER_RUN=self.job["run_id"]))
 
 
 def succeeds(trial: Trial) -> None:

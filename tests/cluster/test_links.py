@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import LONG, begin, few, held, recorded, spec, status, step, submit, trains
 from tests.cluster.lab import Lab
 from tests.cluster.namespaces import NamespaceHost
@@ -97,7 +97,7 @@ def test_a_link_that_is_cut_for_good(network: Lab, tmp_path: Path) -> None:
                 ("again", Lab(network.folder, [server, lost]), {}, {"on_failure": {"retry": 1}}))}
 
     def runs(name: str, host: NamespaceHost) -> bool:
-        return any(who["pid"] in host.processes for who in marker.marked(KUIPER_RUN=jobs[name]["run_id"]))
+        return any(who["pid"] in host.processes for who in processes.marked(KUIPER_RUN=jobs[name]["run_id"]))
 
     for job in jobs.values():
         trains(server, job)

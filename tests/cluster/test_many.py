@@ -12,7 +12,7 @@ from kuiper.cluster.hosts import login, ssh
 from kuiper.cluster.hosts.parallel import ConnectionLimit
 from kuiper.cluster.hosts.shell import ShellPool
 from kuiper.cluster.paths import known_hosts
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
@@ -34,7 +34,7 @@ def test_more_hosts_than_connections(lab: Lab, tmp_path: Path, monkeypatch: pyte
             [status] = watch.observe([job])
             assert Counter(process.state for process in status.processes) == {"RUNNING": HOSTS}
             assert stop(job, grace=5).state == "STOPPED"
-        assert not marker.marked(KUIPER_RUN=job.run_id)
+        assert not processes.marked(KUIPER_RUN=job.run_id)
         assert CONNECTIONS / 2 < most() <= CONNECTIONS
     finally:
         many.down()

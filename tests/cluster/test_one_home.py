@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import SHORT, begin, spec, status
 from tests.cluster.lab import Lab
 from tests.support.jobs import manager, trajectory, wait_over
@@ -25,7 +25,7 @@ def home(cluster: Lab, tmp_path_factory: pytest.TempPathFactory, trust: Callable
     yield lab
     runs = [path.name for path in Path(lab.hosts[0].home).glob("kuiper/runs/*/*")]
     lab.down()
-    assert not [run for run in runs if marker.marked(KUIPER_RUN=run)], "the test left processes behind"
+    assert not [run for run in runs if processes.marked(KUIPER_RUN=run)], "the test left processes behind"
 
 
 def at_once(*commands: list[str]) -> list[tuple[int, str, str]]:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import LONG, cmdline, few, idle, spec
 from tests.cluster.lab import Lab
 from tests.cluster.sshd import descendants, signalled
@@ -151,7 +151,7 @@ def test_stop_finds_everything(network: Lab, tmp_path: Path) -> None:
         assert stopped.returncode == 0, (run, stopped.stderr, storm.done)
     for host in storm.hosts:
         host.drop_connections()  # of verbs that were killed while a link was cut: their end is told late
-    left = [(cmdline(pid), marker.environ(pid)) for host in network.hosts for pid in host.processes]
+    left = [(cmdline(pid), processes.environ(pid)) for host in network.hosts for pid in host.processes]
     left = [(words, re.findall(rb"KUIPER_RUN=[^\0]*", env)) for words, env in left if words and not words.startswith(SHELL)]
     assert not left, "\n".join(map(str, [*left, *storm.done]))
     print(f"{len(storm.done)} events, {len(runs)} runs:", *storm.done, sep="\n")

@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.cluster.jobs import SHORT, cmdline, few, held, submit
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.slurm_lab import SlurmLab
@@ -205,12 +205,12 @@ def test_hosts_that_share_a_folder_build_once_and_interruptions_leave_nothing(si
     spec, code = site.spec(3, exp_path=str(tmp_path / "shared")), tmp_path / "shared" / "code"
 
     def installers() -> list[int]:
-        return [pid for pid in marker.pids() if str(code) in cmdline(pid)]
+        return [pid for pid in processes.pids() if str(code) in cmdline(pid)]
 
     def held_up() -> subprocess.Popen[str]:
         site.index.waiting.clear()
         command = subprocess.Popen([sys.executable, ROOT / "manager.py", "setup", spec], stderr=subprocess.PIPE, text=True,
-                                   preexec_fn=marker.default_signals)
+                                   preexec_fn=processes.default_signals)
         assert site.index.waiting.wait(120)
         return command
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from kuiper.cluster.remote.files import read
 from tests.cluster.conftest import share_kernels, slurm_lab_or_skip
 from tests.cluster.jobs import LONG, SHORT, asleep, cmdline, nothing_left, status, submit
@@ -65,7 +65,7 @@ def tracking(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
 
 
 def agent_of(job: dict[str, Any], process: str) -> int:
-    found = marker.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process)
+    found = processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process)
     [pid] = [who["pid"] for who in found if " supervise " in cmdline(who["pid"])]
     return pid
 
@@ -90,12 +90,12 @@ def test_orphans_are_found(tracking: SlurmLab, tmp_path: Path) -> None:
         elif name == "cancelled":
             tracking.run("scancel", number)
             assert manager("wait", name).returncode == 103
-            wait_for(lambda job=job: not marker.marked(KUIPER_RUN=job["run_id"]))
+            wait_for(lambda job=job: not processes.marked(KUIPER_RUN=job["run_id"]))
         else:
             tracking.run("scancel", "--signal=KILL", "--full", number)
             assert manager("wait", name).returncode == 103
             wait_for(lambda: tracking.idle == 2)
-            wait_for(lambda job=job: asleep(job) == marker.marked(KUIPER_RUN=job["run_id"]))
+            wait_for(lambda job=job: asleep(job) == processes.marked(KUIPER_RUN=job["run_id"]))
             left = asleep(job)
             found = json.loads(manager("clean", "--older-than", "0s", "--dry-run", "--json").stdout)
             print(left, found)

@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from kuiper.cluster.runs.states import State
 from tests.cluster.jobs import cmdline, status
 from tests.cluster.sites import Slurm
@@ -104,7 +104,7 @@ class Sequence:
             assert "Traceback" not in said and process.returncode != 1, said
             ends.append((process.returncode, said))
         if set(verbs) == {"stop"} and any(code == 0 for code, _ in ends):
-            left = marker.marked(KUIPER_RUN=self.run["run_id"]) if self.crashed else self.site.processes()
+            left = processes.marked(KUIPER_RUN=self.run["run_id"]) if self.crashed else self.site.processes()
             assert not self.jobs() and not left, "`stop` has left something"
         return ends
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from kuiper.link.transport.mesh.peers import Mesh
 from tests.integration.meshes import CHANNELS, NAMES, PLACEMENT, RUN, Recorder, write
 from tests.support import fork_server, jobs
@@ -30,7 +30,7 @@ def own_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]
     monkeypatch.setenv("KUIPER_TEST", test)
     yield
     until = time.monotonic() + ENDING
-    while (left := marker.marked(KUIPER_TEST=test)) and time.monotonic() < until:
+    while (left := processes.marked(KUIPER_TEST=test)) and time.monotonic() < until:
         time.sleep(0.05)
     for who in left:
         processes.send(who, signal.SIGKILL)

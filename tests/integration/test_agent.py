@@ -17,7 +17,7 @@ import pytest
 
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers.batch import Batch
-from kuiper.cluster.remote import files, marker, names, processes, setup
+from kuiper.cluster.remote import files, processes, protocol, supervisor
 from tests.support.agents import AGENT, LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until
 
 pytestmark = pytest.mark.cluster
@@ -73,13 +73,13 @@ def test_a_setup_command_that_fails_is_the_first_error(case: Case) -> None:
 @pytest.mark.parametrize("line", ["exit 0", "exit 124", "set -u; echo $NOT_SET", "nowhere activate base", "source <(echo exit 9)"])
 def test_a_setup_command_that_ends_the_shell_has_failed(line: str) -> None:
     """Whatever code it ends with: 0 is no success of the process, and others mean something to those who ask."""
-    done = subprocess.run(setup.with_setup(["set -e", "false || true", line], ["echo", "never"]), capture_output=True, text=True)
+    done = subprocess.run(supervisor.with_setup(["set -e", "false || true", line], ["echo", "never"]), capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (1, "") and done.stderr.endswith(f"setup command failed: {line}\n")
 
 
 def test_setup_commands_leave_standard_input_to_the_process() -> None:
     commands = ["cat", "read answer || true", "(exit 3) || true", "trap 'exit 4' EXIT", "set -e"]
-    done = subprocess.run(setup.with_setup(commands, ["cat"], choose=True), input="for it\n", capture_output=True, text=True)
+    done = subprocess.run(supervisor.with_setup(commands, ["cat"], choose=True), input="for it\n", capture_output=True, text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "for it\n", "")
 
 
@@ -117,11 +117,11 @@ def test_what_cannot_be_started(case: Case) -> None:
 
 def test_a_killed_process_and_what_it_left_in_a_session_of_its_own(case: Case) -> None:
     case.start(sh("setsid sleep 600 & wait"))
-    until(lambda: len(marker.marked(KUIPER_RUN=RUN_ID, KUIPER_PROCESS="ps")) == 3)
+    until(lambda: len(processes.marked(KUIPER_RUN=RUN_ID, KUIPER_PROCESS="ps")) == 3)
     os.kill(case.json("proc.json")["pid"], signal.SIGKILL)
     ended = case.ended()
     assert (ended["code"], ended["signal"], ended["reason"]) == (None, 9, "failed")
-    assert marker.marked(KUIPER_RUN=RUN_ID) == []
+    assert processes.marked(KUIPER_RUN=RUN_ID) == []
 
 
 @pytest.mark.parametrize("error_json", [None, {"type": "QuorumLost", "message": "2 of 3"}])
@@ -262,7 +262,7 @@ def test_a_port_is_kept_from_the_queue_to_the_process(case: Case) -> None:
         (taken.folder / "agent.json").write_text(json.dumps(
             {"run_id": taken.run_id, "process": "ps", "argv": SLEEP, "listen": {**listen, "ports": ports}}))
         refused = taken.agent("start", str(taken.folder))
-        assert refused.returncode == names.PORTS_TAKEN
+        assert refused.returncode == protocol.PORTS_TAKEN
         assert f"ports {ports}: Address already in use" in refused.stderr
         assert not (queued.folder / "proc.json").exists()
         assert case.stop(grace=1).returncode == 0
@@ -286,7 +286,7 @@ def test_a_process_that_cannot_listen_on_its_node_of_slurm(case: Case) -> None:
 def test_a_task_does_not_wait_for_ever_for_a_server_whose_task_has_died(case: Case) -> None:
     worker = Case(case.folder.with_name("worker_1"))
     (worker.folder / "agent.json").write_text(json.dumps({"join_timeout": 0.1}))
-    env = {**os.environ, names.RANK: "1"}
+    env = {**os.environ, protocol.RANK: "1"}
     subprocess.run([*AGENT, "task", str(case.folder), str(worker.folder)], env=env, timeout=60, check=True)
     assert case.json("exit.json")["reason"] == "not started"
 
@@ -321,7 +321,7 @@ def test_stop_finds_everything_and_only_that(case: Case, tmp_path: Path) -> None
     assert json.loads(case.stop(grace=1).stdout) == {"left": []}
     assert time.monotonic() - began < 60
     assert case.json("exit.json")["reason"] == "stopped" and case.look()["alive"] is False
-    assert marker.marked(KUIPER_RUN=RUN_ID) == []
+    assert processes.marked(KUIPER_RUN=RUN_ID) == []
     before = (case.folder / "exit.json").read_bytes()
     assert case.stop().returncode == 0
     assert (case.folder / "exit.json").read_bytes() == before
@@ -342,12 +342,12 @@ def test_stop_of_one_host_of_two_on_one_machine(case: Case) -> None:
 
 def test_stop_when_the_agent_was_killed(case: Case) -> None:
     case.start(sh("setsid sleep 600 & exec sleep 600"))
-    until(lambda: len(marker.marked(KUIPER_RUN=RUN_ID, KUIPER_PROCESS="ps")) == 3)
+    until(lambda: len(processes.marked(KUIPER_RUN=RUN_ID, KUIPER_PROCESS="ps")) == 3)
     os.kill(case.json("agent.lock")["pid"], signal.SIGKILL)
     until(lambda: not case.look()["agent_alive"])
     assert case.look()["alive"] is True
     assert case.stop().returncode == 0
-    assert case.json("exit.json")["reason"] == "stopped" and not marker.marked(KUIPER_RUN=RUN_ID)
+    assert case.json("exit.json")["reason"] == "stopped" and not processes.marked(KUIPER_RUN=RUN_ID)
 
 
 def test_terminated_together_with_its_agent(case: Case) -> None:
@@ -366,7 +366,7 @@ def test_stop_before_the_start(case: Case) -> None:
     (case.folder / "agent.json").write_text("{}")
     assert case.stop().returncode == 0
     assert case.start(sh("echo never")) == "already ended"
-    until(lambda: not marker.marked(KUIPER_RUN=RUN_ID))
+    until(lambda: not processes.marked(KUIPER_RUN=RUN_ID))
     assert not (case.folder / "log").exists() or case.log == ""
 
 
@@ -396,7 +396,7 @@ def test_a_reused_pid_and_a_reboot_signal_nobody(case: Case, change: dict[str, A
 
 @pytest.mark.parametrize(("script", "seconds", "code"), [
     (f"(setsid env -i sleep {LONG} &); setsid -f sleep {LONG}; exit 7", "600", 7),
-    (f"trap '' TERM; setsid -f sleep {LONG}; sleep {LONG}", "1", names.OVERDUE),
+    (f"trap '' TERM; setsid -f sleep {LONG}; sleep {LONG}", "1", protocol.OVERDUE),
 ], ids=["ends", "takes too long"])
 def test_a_trial_leaves_nothing_behind(script: str, seconds: str, code: int) -> None:
     """Also what has left its session and its environment; also when it takes too long."""
@@ -412,7 +412,7 @@ STRAYS = f"setsid -f sleep {LONG}; (setsid env -i sleep {LONG} &); trap '' TERM;
 
 def supervisors(outer: int) -> list[int]:
     """The pids of the two supervisors of a trial."""
-    return [outer, *(pid for pid in marker.pids() if (processes.stat(pid) or "..")[1] == outer)]
+    return [outer, *(pid for pid in processes.pids() if (processes.stat(pid) or "..")[1] == outer)]
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])

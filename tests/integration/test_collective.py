@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.support import forked
 from tests.support.collective import ALL_REDUCE, COMMON, ROBUST
 from tests.support.faults import LONG, await_failure, kill, start, status, wait_for
@@ -54,13 +54,13 @@ def test_a_killed_worker_ends_the_job(algorithm: str, tmp_path: Path) -> None:
     kill(job, "worker_2")
     await_failure(job)
     assert "needs every process" in status(job)["reason"]
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
 
 
 def test_a_dead_server_ends_the_job(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "server", {**LONG, "transport": "collective"}, 2))
     kill(job, "ps")
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
     assert status(job)["state"] == "FAILED"
     said = json.loads((Path(job["run_dir"]) / "worker_1" / "error.json").read_text())["message"]
     assert "server is gone" in said or "needs every process" in said

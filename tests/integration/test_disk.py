@@ -10,7 +10,7 @@ import pytest
 
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.hosts import snapshot_of
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote.processes import marked
 from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf
 from kuiper.record.checkpoint import load
@@ -74,7 +74,7 @@ def test_a_disk_that_fills_up_fails_the_run_and_resume_goes_on(
     gate.unlink()
 
     assert manager("wait", "full").returncode == 100
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not marked(KUIPER_RUN=job["run_id"]))
     seen = only(manager("status", "full", "--json"))
     assert seen["state"] == "FAILED" and seen["exit_code"] == 100
     assert f"cannot write {run_dir}" in seen["reason"] and "No space left on device" in seen["reason"]

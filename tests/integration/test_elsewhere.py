@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kuiper.cluster import files
-from kuiper.cluster.remote import folders, marker, processes, supervise
+from kuiper.cluster.remote import folders, processes, supervisor
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import load
 from kuiper.errors import KuiperError
@@ -51,7 +51,7 @@ def test_a_job_of_another_machine(tmp_path: Path) -> None:
     assert says("clean", "--older-than", "0s", "--dry-run")["runs"] == []
     assert says("stop", "job", "--grace", "5")[0]["state"] == "STOPPED"
     assert json.loads((folder / "exit.json").read_text())["reason"] == "stopped"
-    assert not marker.marked(KUIPER_RUN=job["run_id"])
+    assert not processes.marked(KUIPER_RUN=job["run_id"])
 
 
 def test_who_is_where() -> None:
@@ -77,7 +77,7 @@ def test_a_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyP
     with pytest.raises(KuiperError, match="cannot lock .*No locks available"), files.locked(tmp_path / "lock"):
         pass
     (tmp_path / "exit.json").write_text("{}")
-    supervise.supervise(str(tmp_path))  # goes on to say that it has ended
+    supervisor.supervise(str(tmp_path))  # goes on to say that it has ended
 
 
 def test_an_agent_that_cannot_lock_finds_the_one_at_work(
@@ -85,5 +85,5 @@ def test_an_agent_that_cannot_lock_finds_the_one_at_work(
 ) -> None:
     monkeypatch.setattr(folders.fcntl, "flock", lambda *_: (_ for _ in ()).throw(OSError(37, "No locks available")))
     files.write_json(tmp_path / "agent.lock", dict(ledger.myself()))
-    supervise.supervise(str(tmp_path))
+    supervisor.supervise(str(tmp_path))
     assert "already supervised" in capsys.readouterr().out

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.support.faults import LONG, at_step, await_failure, kill, pid_of, start, status, wait_for
 from tests.support.jobs import events, manager, only, write_spec
 
@@ -35,7 +35,7 @@ def test_up_to_f_are_survived_and_more_is_a_failure(tmp_path: Path) -> None:
     assert time.monotonic() - began < 45, "less than join_timeout"
     seen = status(job)
     assert "2 of 4 senders are alive, 3 are needed" in seen["reason"] and seen["exit_code"] == 100
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
     assert (Path(job["run_dir"]) / "ps" / "training_perf").exists()
     seen = status(job)  # those that end because the server failed have not succeeded, nor were they the first to fail
     assert {process["state"] for process in seen["processes"]} == {"FAILED"}
@@ -123,4 +123,4 @@ def test_tolerate_is_stricter_than_the_rule(tmp_path: Path) -> None:
     kill(job, "worker_3")
     await_failure(job)
     assert "on_failure tolerates 0" in status(job)["reason"]
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))

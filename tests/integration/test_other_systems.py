@@ -15,7 +15,7 @@ import torch
 
 from kuiper.cluster import macos
 from kuiper.cluster.hosts.agent import FOLDER, carried
-from kuiper.cluster.remote import marker, nvidia, probe, processes
+from kuiper.cluster.remote import processes, survey
 from kuiper.data import prefetch
 from tests import emulated_macos
 from tests.support.agents import LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until
@@ -61,7 +61,7 @@ def test_the_interfaces_are_gone(python: str) -> None:
 
 def test_the_process_table_agrees_with_proc(monkeypatch: pytest.MonkeyPatch) -> None:
     with subprocess.Popen(SLEEP, env={"A": "b c"}) as child:
-        until(lambda: marker.environ(child.pid) == b"A=b c\0")
+        until(lambda: processes.environ(child.pid) == b"A=b c\0")
         assert child.pid in macos.pids() and macos.environ(child.pid) == b"A=b c"
         _, parent, start = macos.stat(child.pid)
         assert parent == os.getpid() and start != macos.stat(parent)[2]
@@ -85,7 +85,7 @@ def test_agents_queue_and_stop_on_macos(agent: list[str], python: str, tmp_path:
     assert facts["proc.json"]["boot_id"] == emulated_macos.BOOT[:-1].decode()
     assert facts["proc.json"]["machine_id"] == emulated_macos.HARDWARE.hex()
     assert json.loads(first.stop().stdout) == {"left": []} and first.json("exit.json")["signal"] == signal.SIGTERM
-    assert not sleepers() and not marker.marked(KUIPER_RUN=first.run_id)
+    assert not sleepers() and not processes.marked(KUIPER_RUN=first.run_id)
     until(lambda: (queued.folder / "exit.json").exists())
     assert queued.json("exit.json")["code"] == 3
 
@@ -153,14 +153,14 @@ def test_native_windows_gets_one_sentence(start: str) -> None:
 def test_gpus_under_wsl2(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """There is no /proc/driver/nvidia, and nvidia-smi is not on the PATH of an ssh session."""
     for name, path in (("DRIVER", "nvidia"), ("WSL_DEVICE", "dxg"), ("WSL_FOLDER", "lib")):
-        monkeypatch.setattr(nvidia, name, str(tmp_path / path))
+        monkeypatch.setattr(survey, name, str(tmp_path / path))
     monkeypatch.setenv("PATH", str(tmp_path))
     (tmp_path / "dxg").touch()
     (tmp_path / "lib").mkdir()
-    assert not nvidia.has_driver()  # another vendor's GPU
+    assert not survey.has_driver()  # another vendor's GPU
     (tmp_path / "lib" / "libcuda.so.1").touch()
-    assert nvidia.has_driver() and probe.gpus() is None  # left to torch
+    assert survey.has_driver() and survey.gpus() is None  # left to torch
     tool = tmp_path / "lib" / "nvidia-smi"
     tool.write_text("#!/bin/sh\necho 'GPU 0: RTX 4090 (UUID: GPU-a)'\necho 'GPU 1: RTX 4090 (UUID: GPU-b)'\n")
     tool.chmod(0o755)
-    assert nvidia.smi() == str(tool) and probe.gpus() == 2
+    assert survey.smi() == str(tool) and survey.gpus() == 2

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from tests.integration import toy_scheduler
 from tests.support import fork_server
 from tests.support.faults import wait_for
@@ -65,7 +65,7 @@ def test_the_verbs_with_a_launcher_of_ones_own(own: Path) -> None:
 
     assert manager("stop", "long").returncode == 0
     assert [process["state"] for process in status("long")["processes"]] == ["STOPPED"] * 3
-    assert not marker.marked(KUIPER_RUN=status("long")["run_id"])
+    assert not processes.marked(KUIPER_RUN=status("long")["run_id"])
     assert manager("wait", "toy").returncode == 0 and manager("collect", "toy").returncode == 0
 
     before = status("long")["processes"][0]["checkpoint"]

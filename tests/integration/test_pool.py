@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from kuiper.data.make import make
 from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
@@ -48,7 +48,7 @@ def test_nor_where_nodes_are_clients_of_texts_with_hidden_tokens(tmp_path: Path)
 
 def members(job: dict[str, Any]) -> list[int]:
     """Pids of a job's pool processes."""
-    found = [who["pid"] for who in marker.marked(KUIPER_RUN=job["run_id"])]
+    found = [who["pid"] for who in processes.marked(KUIPER_RUN=job["run_id"])]
     return [pid for pid in found if b"kuiper.runtime.pool" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
@@ -59,14 +59,14 @@ def test_a_pool_process_that_dies_fails_the_job(tmp_path: Path) -> None:
     wait_for(lambda: (Path(job["run_dir"]) / "ps" / "error.json").exists())
     assert "has died" in json.loads((Path(job["run_dir"]) / "ps" / "error.json").read_text())["message"]
     await_failure(job)
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
 
 
 def test_a_pool_dies_with_its_parent(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "orphans", LONG, 0, mode="simulate"))
     proc = json.loads((Path(job["run_dir"]) / "ps" / "proc.json").read_text())
     os.kill(proc["pid"], signal.SIGKILL)
-    wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
     assert status(job)["state"] == "FAILED"
 
 
@@ -75,7 +75,7 @@ def test_stop_leaves_nothing_of_a_pool(tmp_path: Path) -> None:
     assert at_step(job) and len(members(job)) == 2
     stopped = manager("stop", "stopped", "--json")
     assert only(stopped)["state"] == "STOPPED"
-    assert not marker.marked(KUIPER_RUN=job["run_id"])
+    assert not processes.marked(KUIPER_RUN=job["run_id"])
     assert not events(job["run_dir"], "end")
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.hosts.agent import FOLDER
-from kuiper.cluster.remote import entries, marker, processes
+from kuiper.cluster.remote import processes, queue_client
 from kuiper.cluster.runs.states import State, process_status
 from tests.support.agents import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
 from tests.support.disks import Disk
@@ -65,7 +65,7 @@ def stop(*cases: Case) -> None:
 
 def queues() -> list[dict[str, Any]]:
     """The queues that this test has started."""
-    found = marker.marked(KUIPER_TEST=os.environ["KUIPER_TEST"])
+    found = processes.marked(KUIPER_TEST=os.environ["KUIPER_TEST"])
     return [who for who in found if b"\0queue\0" in _cmdline(who["pid"])]
 
 
@@ -84,10 +84,10 @@ def test_many_that_wait_cost_one_small_process(first: Case) -> None:
     log = first.folder.parents[1] / "order"
     says = [staged(first, number, sh(f"echo {number} >> '{log}'")) for number in range(1, 6)]
     more = [staged(first, number, SLEEP) for number in range(6, MANY + 1)]
-    before = len(marker.marked(KUIPER_TEST=os.environ["KUIPER_TEST"]))
+    before = len(processes.marked(KUIPER_TEST=os.environ["KUIPER_TEST"]))
     assert set(start(*says, *more)) == {"ready"}
     [queue] = queues()
-    assert len(marker.marked(KUIPER_TEST=os.environ["KUIPER_TEST"])) == before + 1
+    assert len(processes.marked(KUIPER_TEST=os.environ["KUIPER_TEST"])) == before + 1
     assert resident(queue["pid"]) < SMALL
     assert state(more[-1]) is State.QUEUED and not log.exists()
     stop(says[2], more[7], more[-1])
@@ -213,7 +213,7 @@ def test_nothing_is_told_to_a_queue_of_another_user(first: Case) -> None:
     squat = ("import os, socket, sys; os.setuid(65534); door = socket.socket(socket.AF_UNIX)\n"
              "door.bind('\\0kuiper-queue-' + sys.argv[1]); door.listen(); print('there', flush=True)\n"
              "print(len(door.accept()[0].recv(1000)), flush=True)")
-    with subprocess.Popen([sys.executable, "-c", squat, entries.name_of(str(case.folder))], stdout=subprocess.PIPE,
+    with subprocess.Popen([sys.executable, "-c", squat, queue_client.name_of(str(case.folder))], stdout=subprocess.PIPE,
                           text=True) as other:
         assert other.stdout is not None and other.stdout.readline() == "there\n"
         refused = case.agent("start", str(case.folder))

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kuiper.algorithms.base import Algorithm
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote.processes import marked
 from kuiper.errors import JobFailed
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
@@ -92,7 +92,7 @@ def killed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Pat
     how = [] if processes else ["--simulate"]
     assert manager("submit", str(spec), "--follow", *how).returncode == 100
     [run_dir] = (folder / "logs" / "job").iterdir()
-    assert not (folder / "die_at").exists() and not marker.marked(KUIPER_RUN=run_dir.name)
+    assert not (folder / "die_at").exists() and not marked(KUIPER_RUN=run_dir.name)
     return run_dir
 
 

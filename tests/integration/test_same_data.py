@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import torch
 
-from kuiper.cluster.remote import marker
+from kuiper.cluster.remote import processes
 from kuiper.data.dataset import Dataset
 from kuiper.data.datasets.npz import npz
 from kuiper.data.digest import digests, form
@@ -103,7 +103,7 @@ def test_other_data_at_one_process_fails_the_job(
     assert str(tmp_path / "one" / "data.npz") in told["ps"]["message"]
     assert str(tmp_path / "other" / "data.npz") in told["worker_2"]["message"] and says in told["worker_2"]["message"]
     assert not events(run_dir, "step") and not (run_dir / "data.json").exists()
-    assert not marker.marked(KUIPER_RUN=run_dir.name)
+    assert not processes.marked(KUIPER_RUN=run_dir.name)
 
 
 def test_data_that_may_differ(tmp_path: Path) -> None:

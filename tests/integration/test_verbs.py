@@ -14,7 +14,7 @@ import pytest
 
 from kuiper.cluster.commands import logs
 from kuiper.cluster.commands.clean import find_removable, remove
-from kuiper.cluster.remote.log import rotate
+from kuiper.cluster.remote.files import rotate
 from kuiper.cluster.runs.ledger import find
 from tests.support.jobs import ROOT, events, follow, manager, trajectory, write_spec
 

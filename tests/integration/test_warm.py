@@ -11,7 +11,7 @@ import pytest
 
 from kuiper.cluster import submit as launch
 from kuiper.cluster.commands.resume import resume
-from kuiper.cluster.remote import marker, processes
+from kuiper.cluster.remote import processes
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
@@ -64,7 +64,7 @@ def test_cells_outlive_the_process_that_they_are_forked_from(tmp_path: Path) -> 
     [warm] = {parent_of(pid) for pid in agents}
     assert b"kuiper.warm" in Path(f"/proc/{warm}/cmdline").read_bytes()
     for job, agent in zip(jobs, agents, strict=False):  # each is found by its own marker, as one that began cold
-        assert {who["pid"] for who in marker.marked(KUIPER_RUN=job.run_id, KUIPER_PROCESS="ps")} == {
+        assert {who["pid"] for who in processes.marked(KUIPER_RUN=job.run_id, KUIPER_PROCESS="ps")} == {
             agent, pid_of(job, "proc.json")}
     os.kill(warm, signal.SIGKILL)
     os.kill(pid_of(jobs[0], "proc.json"), signal.SIGKILL)
@@ -80,4 +80,4 @@ def test_a_stop_of_all_leaves_no_process(tmp_path: Path) -> None:
     jobs = submit(cells(tmp_path, list(range(12)), at_once=3, steps=100_000))
     assert {status.state for status in stop_all(jobs, grace=1)} == {State.STOPPED}
     assert sum((job.run_dir / "ps" / "proc.json").exists() for job in jobs) <= 3
-    wait_for(lambda: not marker.marked(KUIPER_TEST=os.environ["KUIPER_TEST"]))
+    wait_for(lambda: not processes.marked(KUIPER_TEST=os.environ["KUIPER_TEST"]))

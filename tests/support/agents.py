@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.cluster.hosts.agent import FOLDER
-from kuiper.cluster.remote import files, marker, processes
+from kuiper.cluster.remote import files, processes
 
 AGENT = [sys.executable, "-I", str(FOLDER)]
 """The folder remote/, as a program."""
@@ -81,7 +81,7 @@ def series_of(last: Case, *before: Case | Path) -> dict[str, Any]:
 def sleepers() -> list[dict[str, Any]]:
     """Processes that sleep for LONG."""
     words = f"sleep\0{LONG}\0".encode()
-    found = (pid for pid in marker.pids() if Path(f"/proc/{pid}/cmdline").exists())
+    found = (pid for pid in processes.pids() if Path(f"/proc/{pid}/cmdline").exists())
     return [who for pid in found if _cmdline(pid) == words and (who := processes.identity(pid))]
 
 

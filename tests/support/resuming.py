@@ -16,7 +16,9 @@ from tests.support.jobs import own_choice, write_spec
 DYING = """
 import os, signal
 from pathlib import Path
-from kuiper.cluster.remote import files, marker, processes
+from kuiper.cluster.remote import files
+from kuiper.cluster.remote import processes
+from kuiper.cluster.remote import processes
 
 def dying(step, steps):
     when = Path("{folder}/die_at")
@@ -27,9 +29,9 @@ def dying(step, steps):
     except FileNotFoundError:  # it has happened, or another process is at it
         return 1.0
     run, own = os.environ["KUIPER_RUN"], os.environ.get("KUIPER_PROCESS", "none")
-    mine = [os.getpid(), *(who["pid"] for who in marker.marked(KUIPER_RUN=run, KUIPER_PROCESS=own))]
+    mine = [os.getpid(), *(who["pid"] for who in processes.marked(KUIPER_RUN=run, KUIPER_PROCESS=own))]
     others = map(files.read, map(str, Path("{folder}/logs/job", run).glob("*/proc.json")))
-    for who in [*marker.marked(KUIPER_RUN=run), *others]:
+    for who in [*processes.marked(KUIPER_RUN=run), *others]:
         if who["pid"] not in mine:
             processes.send(who, signal.SIGKILL)
     os.kill(os.getpid(), signal.SIGKILL)

@@ -62,7 +62,7 @@ LAYERS: dict[str, str] = {
     "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets",
     "run": "errors record.atomic record.log runtime.process runtime.pool files.starting files.yaml_text",
     "compile_ahead": "aggregation attacks compression cluster.staging.snapshot",
-    "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.nvidia",
+    "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.survey",
     # the control plane
     "cluster.remote": "",  # it runs on hosts that have no kuiper
     "cluster": "errors files roles identity registry spec config",

@@ -14,7 +14,7 @@ from kuiper.cli.memory import memory_lines
 from kuiper.cluster.commands.plan import plan
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.memory import OVERRIDE, Capacity, check_memory, memory_report
-from kuiper.cluster.remote import memory
+from kuiper.cluster.remote import survey
 from kuiper.config.load import load
 from kuiper.config.memory import copies, sizes
 from kuiper.config.memory.sizes import sizes_of
@@ -149,7 +149,7 @@ def test_the_memory_of_a_host_is_within_its_cgroups(tmp_path, cgroup, files, kil
     for name, text in (written | {f"cgroup/{name}": text for name, text in files.items()}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
-    assert memory.limit(str(tmp_path / "proc"), str(tmp_path / "cgroup")) == 1024 * kilobytes
+    assert survey.memory_limit(str(tmp_path / "proc"), str(tmp_path / "cgroup")) == 1024 * kilobytes
 
 
 def test_submit_refuses_before_a_run_exists(spec_of, tmp_path):

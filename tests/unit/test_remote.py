@@ -5,13 +5,14 @@ from __future__ import annotations
 import ast
 import re
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 import vermin
 
 from kuiper.cluster.hosts.agent import FOLDER, carried
-from kuiper.cluster.remote import __main__
+from kuiper.cluster.remote.protocol import COMMANDS
 
 FILES = sorted(FOLDER.glob("*.py"))
 CONTROL = FOLDER.parent
@@ -39,7 +40,7 @@ def test_the_check_of_its_syntax_would_find_something() -> None:
 def test_there_is_one_scan_for_the_marker_and_one_atomic_write() -> None:
     """In all of the control plane; whoever needs one of them calls it."""
     texts = {path.relative_to(CONTROL).as_posix(): path.read_text() for path in CONTROL.rglob("*.py")}
-    assert [name for name, text in texts.items() if '/environ"' in text] == ["remote/marker.py"]
+    assert [name for name, text in texts.items() if '/environ"' in text] == ["remote/processes.py"]
     assert [name for name, text in texts.items() if "os.fsync(" in text] == ["remote/files.py"]
 
 
@@ -49,6 +50,7 @@ def test_it_travels_as_a_word_that_every_shell_leaves_alone() -> None:
     assert all(len(word) < LONGEST_WORD // 2 for word in program)
 
 
-def test_each_command_is_a_file() -> None:
-    assert set(__main__.COMMANDS.values()) <= {path.stem for path in FILES}
-    assert all(" main(" in (FOLDER / f"{name}.py").read_text() for name in __main__.COMMANDS.values())
+@pytest.mark.parametrize("command", COMMANDS)
+def test_each_command_names_a_function(command: str) -> None:
+    module, _, function = COMMANDS[command].partition(":")
+    assert callable(getattr(import_module(f"kuiper.cluster.remote.{module}"), function))

@@ -24,7 +24,7 @@ from kuiper.algorithms.non_finite import NonFinitePolicy
 from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.cli.app import app
 from kuiper.cluster.prepare.survey import guarded, unguarded
-from kuiper.cluster.remote.setup import with_setup
+from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.runs.ledger import Job, unit_of
 from kuiper.display.follow import Bar, Lines
 from kuiper.display.output import evaluation_text

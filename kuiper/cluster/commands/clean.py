@@ -18,7 +18,7 @@ from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import code_folder, log_path_of, state_folder
 from kuiper.cluster.prepare.code import is_leased, live_leases
-from kuiper.cluster.remote.inventory import size
+from kuiper.cluster.remote.look import size
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, config_of, is_alive
 from kuiper.cluster.runs.states import JobStatus, State
@@ -154,7 +154,7 @@ def _local_address(log_path: Path) -> Address:
 
 
 def _inventory(address: Address) -> dict[str, Any] | str:
-    """Run remote/inventory.py on a host; a string says why it failed."""
+    """Run the agent's `inventory` on a host; a string says why it failed."""
     base = PurePosixPath(address.base or "/nonexistent")
     folders = (code_folder(Path(base)), base) if address.host == LOCAL else (base / "code", base / "runs")
     try:

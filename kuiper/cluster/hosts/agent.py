@@ -15,11 +15,12 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path, PurePosixPath
 
+from kuiper.cluster.remote.protocol import COMMANDS
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
 FOLDER = Path(__file__).parents[1] / "remote"
-PROVISIONING = ("builds", "builder", "installers", "copies")
+PROVISIONING = ("builds", "copies")
 """Modules that are no part of the agent. Each travels with its own command only, which keeps all commands short."""
 
 LOADER = """
@@ -56,7 +57,7 @@ def sources() -> dict[str, str]:
 def _sources_of(module: str) -> dict[str, str]:
     """Return the files of one module, of those that it imports, and of the entry point."""
     found: dict[str, str] = {}
-    waiting = ["__main__", module]
+    waiting = ["__main__", "protocol", module]
     while waiting:
         if (name := f"{waiting.pop()}.py") not in found:
             found[name] = (FOLDER / name).read_text()
@@ -79,7 +80,8 @@ def _packed(module: str) -> str:
 
 def carried(command: Sequence[str]) -> list[str]:
     """Return what follows `python`, or `python -I`, to run a command of the folder that is not on the host."""
-    return ["-c", LOADER, _packed(command[0] if command and command[0] in PROVISIONING else ""), *command]
+    module = COMMANDS[command[0]].partition(":")[0] if command else ""
+    return ["-c", LOADER, _packed(module if module in PROVISIONING else ""), *command]
 
 
 def agent_folder(address: Address) -> str:

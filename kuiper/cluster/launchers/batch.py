@@ -17,7 +17,7 @@ from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
 from kuiper.cluster.launchers.base import START_TIMEOUT, Check
 from kuiper.cluster.launchers.direct import Direct
-from kuiper.cluster.remote.names import STATE_FILES
+from kuiper.cluster.remote.protocol import STATE_FILES
 from kuiper.cluster.remote.supervisor import HEARTBEAT
 from kuiper.errors import HostError
 

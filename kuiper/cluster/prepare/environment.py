@@ -23,9 +23,8 @@ from kuiper.cluster.prepare.packages import Packages
 from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, environment, survey
 from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
 from kuiper.cluster.prepare.wheels import Wheels
-from kuiper.cluster.remote.builds import ORDER
-from kuiper.cluster.remote.installers import Failed
-from kuiper.cluster.remote.setup import with_setup
+from kuiper.cluster.remote.builds import ORDER, Failed
+from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import PREFIX
 from kuiper.errors import HostError, Unreachable
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
-from kuiper.cluster.remote import memory, probe
+from kuiper.cluster.remote.survey import gpus, memory_limit, torch_installed
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
 from kuiper.config.memory.sizes import Sizes, sizes_of
 from kuiper.errors import HostError, SpecError
@@ -58,8 +58,8 @@ class Capacity:
             number, unit = (asked, "M") if asked.isdigit() else (asked[:-1], asked[-1])
             return cls(int(number) * 1024 ** (1 + "KMGT".index(unit)) or None, has_gpus or bool(spec.slurm_gpus))
         if not facts and address.host == LOCAL:
-            hidden = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or probe.gpus() == 0
-            facts = {"ram": memory.limit(), **({} if hidden else probe.torch_installed())}
+            hidden = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or gpus() == 0
+            facts = {"ram": memory_limit(), **({} if hidden else torch_installed())}
         has_gpus = facts.get("gpus", 0) != 0 and not str(facts.get("torch")).endswith("+cpu")
         return cls(facts.get("ram"), has_gpus, address if has_gpus else None)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.remote.datasets import first_missing
-from kuiper.cluster.remote.nvidia import has_driver
+from kuiper.cluster.remote.survey import has_driver
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command

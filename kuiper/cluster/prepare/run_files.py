@@ -137,7 +137,7 @@ def process_files(
 
 
 def series_files(jobs: Sequence[Job], paths: Mapping[str, str]) -> list[File]:
-    """List series.json of several jobs of a submit on each host (see remote/series.py).
+    """List series.json of several jobs of a submit on each host (see remote/folders.py).
 
     Args:
         jobs: in the order of their positions there.
@@ -172,7 +172,7 @@ def _certificates(
 def agent_order(
     spec: Spec, job: Job, config: Mapping[str, Any], process: PlacedProcess, prepared: PreparedHost, argv: list[str]
 ) -> dict[str, Any]:
-    """Return the contents of agent.json (see remote/folders.py)."""
+    """Return the contents of agent.json."""
     duration = spec.limits.duration
     if duration is not None and process.rank:  # it may start long before the server does
         duration += job.position * (duration + spec.limits.grace)

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.prepare.secrets import login_secrets
-from kuiper.cluster.remote import probe
-from kuiper.cluster.remote.names import OVERDUE, PROCESS_MARKER, RUN_MARKER
-from kuiper.cluster.remote.setup import with_setup
+from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER
+from kuiper.cluster.remote.supervisor import with_setup
+from kuiper.cluster.remote.survey import IMPORT_SECONDS, SURVEY
 from kuiper.errors import HostError
 from kuiper.spec.hostnames import LOCAL
 
@@ -113,7 +113,7 @@ def survey(
     depth = "thorough" if thorough else "quick"
     env = environment(spec)
     env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
-    patience = TIMEOUT + (probe.SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
+    patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
     words = [
         *through,
         "sh",
@@ -177,7 +177,7 @@ def environment(spec: Spec) -> dict[str, str]:
     return {
         **login_secrets(spec.secrets),
         **values,
-        RUN_MARKER: f"{probe.SURVEY}{secrets.token_hex(4)}",
+        RUN_MARKER: f"{SURVEY}{secrets.token_hex(4)}",
         PROCESS_MARKER: "survey",
     }
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.survey import ENDING, after_setup
-from kuiper.cluster.remote.names import OVERDUE
+from kuiper.cluster.remote.protocol import OVERDUE
 from kuiper.errors import SpecError
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem

@@ -25,7 +25,7 @@ from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from kuiper.cluster.files import make_folder
 from kuiper.cluster.prepare.packages import Packages, dependencies
-from kuiper.cluster.remote.installers import Failed
+from kuiper.cluster.remote.builds import Failed
 
 LEGACY_TAGS = {17: "manylinux2014", 12: "manylinux2010", 5: "manylinux1"}
 """Older names of platforms, by the minor version of glibc."""

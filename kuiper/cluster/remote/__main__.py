@@ -7,14 +7,6 @@ import os
 import sys
 import types
 
-COMMANDS = {
-    "start": "start", "look": "look", "stop": "stop", "renew": "renew", "digest": "digest", "trial": "trial",
-    "probe": "probe", "datasets": "datasets", "inventory": "inventory", "unpack": "unpack", "install": "install",
-    "supervise": "supervise", "queue": "queue", "warm": "warm", "withdraw": "withdraw",
-    "batch": "batch", "task": "task", "sweep": "sweep", "inputs": "inputs",
-    "survey": "survey", "builds": "builds", "builder": "builder", "copies": "copies",
-}  # fmt: skip
-"""The module of each command, whose `main` is given the words that follow."""
 UNKNOWN = 2
 
 
@@ -24,12 +16,13 @@ def main(words: list[str]) -> int:
     Returns:
         Its exit code: 1 where a file or a folder could not be used, 2 for an unknown command.
     """
-    name = COMMANDS.get(words[0] if words else "")
-    if name is None:
-        sys.stderr.write("commands: %s\n" % ", ".join(COMMANDS))
+    commands = importlib.import_module("remote.protocol").COMMANDS
+    if not words or words[0] not in commands:
+        sys.stderr.write("commands: %s\n" % ", ".join(commands))
         return UNKNOWN
+    module, _, function = commands[words[0]].partition(":")
     try:
-        code: int = importlib.import_module("remote." + name).main(words[1:])
+        code: int = getattr(importlib.import_module("remote." + module), function)(words[1:])
         return code
     except OSError as error:
         sys.stderr.write("%s\n" % error)

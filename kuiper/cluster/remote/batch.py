@@ -19,8 +19,8 @@ from contextlib import suppress
 from .files import read, say, write, write_bytes
 from .folders import in_hand, plan_of, write_end
 from .look import newest_checkpoint
-from .names import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
 from .processes import alive, boot_id
+from .protocol import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
 from .task import OUTLIVED, end_unsupervised, has, interrupted
 
 SWEEP_SECONDS = 60

@@ -5,17 +5,26 @@ Each build has a folder of its own, WORK, with order.json, log, and state.json: 
 
 from __future__ import annotations
 
+import configparser
+import contextlib
+import fcntl
+import glob
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
+import zipfile
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from .files import read, tail, write
+from .files import read, tail, write, write_bytes
 from .processes import alive, identity, machine, send
+from .survey import RECIPE
+from .unpack import put_in_place
 
 ORDER, STATE, OWNER, LOG = "order.json", "state.json", "owner.json", "log"
 WATCH_SECONDS, CANCEL_SECONDS, TICK = 1.0, 15.0, 0.05
@@ -74,7 +83,7 @@ def cancel(work: str) -> None:
     shutil.rmtree(work, ignore_errors=True)
 
 
-def main(words: list[str]) -> int:
+def builds_command(words: list[str]) -> int:
     """Run `start WORK COMMAND...`, `watch WORK STEP` or `cancel WORK`, and print the answer as JSON."""
     action, work = words[:2]
     answer = {}
@@ -85,4 +94,332 @@ def main(words: list[str]) -> int:
     else:
         cancel(work)
     sys.stdout.write(json.dumps(answer) + "\n")
+    return 0
+
+
+UV_FOLDERS = ("~/.local/bin", "~/.cargo/bin")
+"""Folders of uv's installer. They are often missing from PATH in a shell that is not interactive."""
+REDIRECTING = (
+    "PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "UV_PYTHON", "UV_SYSTEM_PYTHON",
+    "UV_TORCH_BACKEND",
+)  # fmt: skip
+"""Variables that would make an installer look or write outside of the new environment."""
+PIP_TO_UV = {
+    "index-url": "UV_INDEX_URL", "extra-index-url": "UV_EXTRA_INDEX_URL", "find-links": "UV_FIND_LINKS",
+    "trusted-host": "UV_INSECURE_HOST", "cert": "SSL_CERT_FILE",
+}  # fmt: skip
+OFFLINE = re.compile(
+    r"connection broken by|ConnectionError|error sending request|Failed to fetch|[Nn]etwork .*disabled"
+)
+"""Output of pip or uv when an index cannot be reached."""
+STEP = re.compile(r"\s*((?:Collecting|Downloading|Installing collected packages|Building|Resolved|Prepared)[^(:]*)")
+ABOUT = (
+    "import importlib.util, os, sys; print('%d.%d' % sys.version_info[:2], "
+    "all(map(importlib.util.find_spec, ('venv', 'ensurepip'))), os.path.realpath(sys.executable))"
+)
+
+
+class Failed(Exception):
+    """A command failed. The argument is its output."""
+
+    @property
+    def offline(self) -> bool:
+        return bool(OFFLINE.search(self.args[0]))
+
+    def __str__(self) -> str:
+        lines = [line.strip()[:300] for line in self.args[0].splitlines() if line.strip() and not STEP.match(line)]
+        return re.sub(r"://[^/@\s]+@", "://", "\n".join(lines[-6:]))  # an index URL may hold a password
+
+
+def pip_settings() -> dict[str, str]:
+    """Return the settings of pip on this host, from its files and variables. pip itself may be missing."""
+    shared = (os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(os.pathsep)
+    own = os.environ.get("XDG_CONFIG_HOME") or "~/.config"
+    named = os.environ.get("PIP_CONFIG_FILE", "")
+    files = [*(path + "/pip/pip.conf" for path in shared), "/etc/pip.conf", "~/.pip/pip.conf", own + "/pip/pip.conf"]
+    parser = configparser.RawConfigParser(strict=False)
+    with contextlib.suppress(configparser.Error, UnicodeError):
+        parser.read([] if named == os.devnull else [os.path.expanduser(path) for path in (*files, named)])
+    found = [item for section in ("global", "install") if parser.has_section(section) for item in parser.items(section)]
+    found += [(name[4:].lower(), value) for name, value in os.environ.items() if name.startswith("PIP_")]
+    return {name.replace("_", "-"): value for name, value in found}
+
+
+def uv_is_configured() -> bool:
+    """Tell if the user has configured uv's sources, which then take precedence over pip's."""
+    own = os.path.expanduser(os.environ.get("XDG_CONFIG_HOME") or "~/.config")
+    variables = ("UV_INDEX", "UV_DEFAULT_INDEX", "UV_INDEX_URL", "UV_CONFIG_FILE")
+    return any(map(os.environ.get, variables)) or any(map(os.path.exists, (own + "/uv/uv.toml", "/etc/uv/uv.toml")))
+
+
+class Installer:
+    """Installer of one virtual environment.
+
+    Args:
+        work: a folder for the environment, `venv`, and for temporary files: /tmp is often too small for CUDA's wheels.
+        uv: path of uv; None to use venv and pip.
+        report: called with each line of progress.
+    """
+
+    def __init__(self, work: str, uv: str | None, report: Callable[[str], None]) -> None:
+        self.work, self.uv, self.report = work, uv, report
+        self.folder = os.path.join(work, "venv")
+        self.python = os.path.join(self.folder, "bin", "python")
+        self.env = {name: value for name, value in os.environ.items() if name not in REDIRECTING}
+        self.env.update(TMPDIR=work, PYTHONUNBUFFERED="1", NO_COLOR="1")
+        self.uv_options = []
+        if uv and not uv_is_configured():  # uv ignores pip's configuration, where sites name their mirrors
+            settings = pip_settings()
+            for name in PIP_TO_UV.keys() & settings.keys():
+                self.env.setdefault(
+                    PIP_TO_UV[name], ("," if name == "find-links" else " ").join(settings[name].split())
+                )
+            self.env.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")  # as pip searches
+            if settings.get("no-index", "").lower() in ("1", "true", "yes", "on"):
+                self.uv_options.append("--no-index")
+
+    def run(self, argv: Sequence[str]) -> str:
+        """Run a command and return its output.
+
+        Raises:
+            Failed: it did not succeed.
+        """
+        lines = []
+        try:
+            with subprocess.Popen(
+                argv, env=self.env, cwd=self.work,
+                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            ) as child:  # fmt: skip
+                for line in child.stdout or ():
+                    lines.append(line.decode(errors="replace"))
+                    step = STEP.match(lines[-1])
+                    if step and "://" not in lines[-1]:
+                        self.report(step.group(1).strip()[:100])
+        except OSError as error:
+            raise Failed(str(error)) from error
+        if child.returncode:
+            raise Failed("".join(lines) or "%s ended with code %d" % (argv[0], child.returncode))
+        return "".join(lines)
+
+    def create(self, versions: Sequence[str], only_own: bool) -> str:
+        """Create the environment; return "" or the reason why that needs uv.
+
+        Args:
+            versions: acceptable versions of Python, the preferred one first.
+            only_own: the spec chose this interpreter, so take it if its version is acceptable.
+
+        Raises:
+            Failed: venv or uv failed.
+        """
+        own = "%d.%d" % sys.version_info[:2]
+        others = [] if only_own and own in versions else [shutil.which("python" + version) for version in versions]
+        reason = "Python is %s, and the job needs %s to %s" % (own, min(versions), max(versions))
+        python = versions[0]  # uv finds or downloads it
+        for candidate in filter(None, [sys.executable, *others]):
+            try:
+                version, has_venv, path = self.run([candidate, "-I", "-c", ABOUT]).splitlines()[-1].split(" ", 2)
+            except (Failed, ValueError, IndexError):  # such as a shim of pyenv for a version that is not selected
+                continue
+            if version in versions and (self.uv or has_venv == "True"):
+                python = path
+                break
+            if version in versions:
+                reason = "%s cannot create virtual environments: it lacks the module ensurepip" % path
+        else:
+            if not self.uv:
+                return reason
+        shutil.rmtree(self.folder, ignore_errors=True)
+        self.report("creating a virtual environment with %s" % ("uv" if self.uv else "venv"))
+        create = [self.uv, "venv", "--no-project", "--python", python] if self.uv else [python, "-I", "-m", "venv"]
+        try:
+            self.run([*create, self.folder])
+        except Failed as error:
+            if python != versions[0]:
+                raise
+            return "%s; uv could not get it: %s" % (reason, error)
+        return ""
+
+    def install(self, *words: str, impatient: bool = False) -> None:
+        """Install packages. Modules are compiled when they are first imported: a job uses few of them.
+
+        Args:
+            impatient: give up early on an index that does not answer.
+
+        Raises:
+            Failed: the installer failed.
+        """
+        if self.uv:
+            options = [option for option in self.uv_options if option not in words]
+            self.run([self.uv, "pip", "install", "--python", self.python, *options, *words])
+            return
+        quiet = ["--disable-pip-version-check", "--no-input", "--progress-bar=off", "--no-compile", "--no-user"]
+        limits = ["--retries=1", "--timeout=15"] if impatient else []
+        self.run([self.python, "-m", "pip", "install", *quiet, *limits, *words])
+
+
+def find_uv() -> str | None:
+    """Return the path of uv on this host, or None."""
+    return shutil.which("uv", path=os.pathsep.join([os.environ.get("PATH", ""), *map(os.path.expanduser, UV_FOLDERS)]))
+
+
+MARKERS = """
+import json, os, platform, sys
+version = platform.python_version()
+print(json.dumps({
+    "implementation_name": sys.implementation.name, "implementation_version": version, "os_name": os.name,
+    "platform_machine": platform.machine(), "platform_release": platform.release(), "sys_platform": sys.platform,
+    "platform_system": platform.system(), "platform_version": platform.version(), "python_full_version": version,
+    "platform_python_implementation": platform.python_implementation(),
+    "python_version": "%d.%d" % sys.version_info[:2],
+}))
+"""
+"""Prints the values of environment markers (PEP 508), which decide the dependencies of a package."""
+
+
+class Offline(Exception):
+    """The host cannot get the packages by itself."""
+
+
+@contextlib.contextmanager
+def locked(path: str, report: Callable[[str], None]) -> Iterator[None]:
+    """Wait for other builds of the same environment, where the file system has locks."""
+    with open(path, "ab") as file:
+        with contextlib.suppress(OSError):
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                report("waiting for another installation of this environment")
+                fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def sent_uv(work: str) -> str | None:
+    """Unpack uv from a wheel that the submitter has sent; None if there is none."""
+    path = os.path.join(work, "uv")
+    for wheel in glob.glob(os.path.join(glob.escape(work), "tools", "uv-*.whl")):
+        with zipfile.ZipFile(wheel) as archive:
+            for name in archive.namelist():
+                if name.endswith(".data/scripts/uv"):
+                    write_bytes(path, archive.read(name), 0o755, sync=False)
+                    return path
+    return None
+
+
+def install_torch(installer: Installer, order: dict[str, Any]) -> str:
+    """Install the first build of torch that a source has, without its dependencies; return its requirement.
+
+    The configured sources are tried before PyTorch's index. Only torch and torchvision come from that index.
+
+    Raises:
+        Offline: no source has any of the builds.
+    """
+    pins, builds = order["recipe"]["pins"], order["builds"]
+    if not builds:
+        return "torch==" + pins["torch"]
+    reason = ""
+    for from_index in (False, True):
+        for build, index in builds.items():
+            source = ["--no-deps", *(["--index-url", index] if from_index else [])]
+            wanted = "torch==%s+%s" % (pins["torch"], build)
+            installer.report("installing " + wanted)
+            try:
+                installer.install(*source, wanted, impatient=True)
+            except Failed as error:
+                reason = str(error)
+                if error.offline:
+                    break
+                continue
+            if "torchvision" in pins:
+                with contextlib.suppress(Failed):  # kuiper also works with the default build
+                    installer.install(*source, "torchvision==%s+%s" % (pins["torchvision"], build), impatient=True)
+            return wanted
+    raise Offline("no source has torch %s as %s: %s" % (pins["torch"], " or ".join(builds), reason))
+
+
+def install(installer: Installer, order: dict[str, Any]) -> None:
+    """Install all packages: from the wheels that the submitter has sent, or else from the host's sources.
+
+    Raises:
+        Offline: the submitter must send wheels.
+        Failed: the installer failed for another reason.
+    """
+    recipe, sent = order["recipe"], order.get("sent")
+    if not sent and not order["download"]:
+        raise Offline("")
+    wanted = sent or [install_torch(installer, order), *recipe["libraries"], *recipe["requirements"]]
+    pins = ["%s==%s" % pin for pin in recipe["pins"].items()]
+    for name, lines in (("requirements.txt", wanted), ("constraints.txt", pins)):
+        write_bytes(os.path.join(installer.work, name), "\n".join(lines).encode(), sync=False)
+    installer.report("installing packages")
+    source = ["--no-index", "--find-links", os.path.relpath(order["wheels"], installer.work)] if sent else []
+    try:
+        installer.install(*source, "-r", "requirements.txt", "-c", "constraints.txt")
+    except Failed as error:
+        if error.offline and not sent:
+            raise Offline(str(error)) from error
+        raise
+
+
+def relocate(folder: str, target: str) -> None:
+    """Make the scripts of an environment, such as `activate` and `torchrun`, name the folder that it will have."""
+    old, new = (os.fsencode(os.path.relpath(path, os.path.dirname(target))) for path in (folder, target))
+    for entry in os.scandir(os.path.join(folder, "bin")):
+        if entry.is_file(follow_symlinks=False) and entry.stat().st_size < 1 << 20:
+            with open(entry.path, "rb") as file:
+                text = file.read()
+            if old in text and b"\0" not in text:
+                write_bytes(entry.path, text.replace(old, new), entry.stat().st_mode & 0o777, sync=False)
+
+
+def build(work: str, order: dict[str, Any], report: Callable[[str], None]) -> dict[str, Any]:
+    """Build the environment, or return what the submitter must send first: {needs: uv or wheels, why}."""
+    installer, target = Installer(work, find_uv() or sent_uv(work), report), order["folder"]
+    if not os.path.exists(installer.python):  # else an earlier round of this build has made it
+        reason = installer.create(order["pythons"], bool(order["recipe"]["python"]))
+        if reason:
+            return {"needs": "python" if installer.uv else "uv", "why": reason}
+    try:
+        install(installer, order)
+    except Offline as error:
+        markers = json.loads(installer.run([installer.python, "-I", "-c", MARKERS]).splitlines()[-1])
+        return {"needs": "wheels", "why": str(error), "markers": markers}
+    report("importing torch")
+    installer.run([installer.python, "-I", "-c", "import torch"])
+    relocate(installer.folder, target)
+    write_bytes(os.path.join(installer.folder, RECIPE), json.dumps(order["recipe"]).encode(), 0o600)  # URLs have tokens
+    if os.path.isdir(target) and not os.path.exists(os.path.join(target, RECIPE)):  # partly removed
+        os.rename(target, os.path.join(work, "damaged"))
+    put_in_place(installer.folder, target)
+    return {"ready": True}
+
+
+def builder_command(words: list[str]) -> int:
+    """Build the environment that WORK/order.json describes, and write the result to WORK/state.json.
+
+    The order has: folder, recipe, pythons (acceptable versions), builds ({build of torch: its index}), download (the
+    host may do so), wheels (a folder) and, once that is filled, sent (the requirements to install from it).
+    """
+    work = words[0]
+    order = read(os.path.join(work, ORDER)) or {}
+
+    def report(step: str) -> None:
+        write(os.path.join(work, STATE), {"step": step}, sync=False)
+
+    stem = work.rpartition(".")[0]
+    result: dict[str, Any] = {"ready": True}
+    try:
+        with locked(stem + ".lock", report):
+            for other in filter(is_abandoned, glob.glob(glob.escape(stem) + ".*")):
+                if other != work:
+                    shutil.rmtree(other, ignore_errors=True)
+            if not os.path.exists(os.path.join(order["folder"], RECIPE)):
+                result = build(work, order, report)
+            if result.get("ready"):
+                shutil.rmtree(order["wheels"], ignore_errors=True)
+                with contextlib.suppress(OSError):
+                    os.unlink(stem + ".lock")
+    except (Failed, OSError) as error:
+        result = {"error": str(error)}
+        shutil.rmtree(os.path.join(work, "venv"), ignore_errors=True)  # the submitter may be gone
+    write(os.path.join(work, STATE), {"result": result}, sync=False)
     return 0

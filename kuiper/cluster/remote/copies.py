@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, BinaryIO
 
 from .files import write_bytes
-from .probe import in_full
+from .survey import in_full
 
 BLOCK = 4 << 20
 OURS = ".kuiper-"

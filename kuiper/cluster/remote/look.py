@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 import time
+from collections.abc import Iterable
 from typing import Any
 
 from .files import end_of_record, read
-from .folders import away
-from .processes import alive, boot_id
-from .series import run_before
+from .folders import away, run_before
+from .processes import alive, boot_id, marked_runs
+from .protocol import PRIVATE
 
 
-def main(folders: list[str]) -> int:
+def look_command(folders: list[str]) -> int:
     """Print the `report`."""
     print(json.dumps(report(folders)))
     return 0
@@ -59,3 +61,96 @@ def newest_checkpoint(folder: str) -> int | None:
     except OSError:
         return None
     return max((int(step) for step, suffix, rest in names if suffix and not rest and step.isdigit()), default=None)
+
+
+COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*", "pretrained/**"
+"""Files of a process that are brought to the submitter; what wandb has uploaded is not among them."""
+
+
+def digest_command(folders: list[str]) -> int:
+    """Print {folder: {file: [bytes, sha256]}}; no keys, no secrets, no checkpoints."""
+    import hashlib  # slow to import, and `look` does not need it
+
+    report: dict[str, dict[str, list[object]]] = {}
+    for folder in folders:
+        report[folder] = {}
+        patterns = [os.path.join(glob.escape(folder), pattern) for pattern in COLLECTED]
+        for path in sorted(path for pattern in patterns for path in glob.glob(pattern, recursive=True)):
+            name = os.path.relpath(path, folder)
+            if name in PRIVATE or not os.path.isfile(path) or os.path.islink(path):
+                continue
+            with open(path, "rb") as file:
+                data = file.read()
+            report[folder][name] = [len(data), hashlib.sha256(data).hexdigest()]
+    print(json.dumps(report))
+    return 0
+
+
+def size(path: str) -> int:
+    """Return the bytes of a file, or of all files below a folder, without following links; 0 for what is removed."""
+    try:
+        if os.path.islink(path) or not os.path.isdir(path):
+            return os.lstat(path).st_size
+        return sum(size(entry.path) for entry in os.scandir(path))
+    except OSError:
+        return 0
+
+
+def users(runs: str) -> dict[str, set[str]]:
+    """Return {folder of code or of an interpreter: run directories whose processes use it}."""
+    found: dict[str, set[str]] = {}
+    for order in in_runs(runs, "*", "agent.json"):
+        try:
+            with open(order) as file:
+                plan = json.load(file)
+            folders = [plan["cwd"], *(word.rpartition("/bin/")[0] for word in plan.get("argv", [])[:1])]
+        except (OSError, ValueError, KeyError):
+            continue
+        for folder in folders:
+            found.setdefault(folder, set()).add(os.path.dirname(os.path.dirname(order)))
+    return found
+
+
+def in_runs(runs: str, *below: str) -> list[str]:
+    """Return the paths of that pattern in all run directories: JOB/RUN_ID, and STUDY/CELL/RUN_ID."""
+    return [
+        path
+        for job in ("*", os.path.join("*", "*=*"))
+        for path in glob.iglob(os.path.join(runs, job, "*", *below))
+        if "=" not in os.path.basename(path)
+    ]
+
+
+def about(paths: Iterable[str]) -> dict[str, dict[str, Any]]:
+    """Return {path: its bytes, age, and `file`, which is the same only for the same file: hosts may share it}."""
+    found = {}
+    for path in paths:
+        try:
+            status = os.lstat(path)
+        except OSError:  # removed meanwhile
+            continue
+        found[path] = {
+            "bytes": size(path),
+            "age": time.time() - status.st_mtime,
+            "file": [path, status.st_ino, status.st_ctime_ns],
+        }
+    return found
+
+
+def inventory_command(words: list[str]) -> int:
+    """Print the inventory of CODE, the folder of snapshots, and of RUNS, with <job name>/<run id> below it."""
+    folder, runs = (glob.escape(path) for path in words)
+    code = about(glob.glob(os.path.join(folder, "*")) + glob.glob(os.path.join(folder, ".*")))  # half unpacked ones
+    used = users(runs)
+    for path in code:
+        code[path]["users"] = sorted(used.get(path, ()))
+    runs_there = about(in_runs(runs))
+    there = {
+        "code": code,
+        "used": sorted(used),
+        "runs": runs_there,
+        "marked": marked_runs(),
+        "node": os.uname().nodename,
+    }
+    print(json.dumps(there))
+    return 0

@@ -11,15 +11,14 @@ import subprocess
 import sys
 from typing import Any
 
-from .files import read
+from .files import first_error, read
 from .folders import plan_of
-from .log import first_error
-from .names import NOT_REACHED, PORTS_TAKEN, PROCESS_MARKER, PROGRAM, RUN_MARKER
+from .protocol import NOT_REACHED, PORTS_TAKEN, PROCESS_MARKER, PROGRAM, RUN_MARKER
 
 AGENT_SIGNALS = signal.SIGCHLD, signal.SIGTERM
 
 
-def main(folders: list[str]) -> int:
+def start_command(folders: list[str]) -> int:
     """Start the processes of FOLDER...; exit code 0 also for those that are supervised or have ended already."""
     folders = [os.path.abspath(folder) for folder in folders]
     plans = {folder: plan_of(folder) for folder in folders}
@@ -34,7 +33,7 @@ def main(folders: list[str]) -> int:
     begun = {folder: agent_of(folder, plans[folder], dict(os.environ)) for folder in folders if folder not in waiting}
     said = {}
     if waiting:
-        from .entries import enqueue  # most starts do without it
+        from .queue_client import enqueue  # most starts do without it
 
         said = enqueue(waiting)
     for folder, child in begun.items():

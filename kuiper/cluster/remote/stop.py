@@ -10,8 +10,8 @@ from typing import Any
 
 from .files import read, say, write
 from .folders import away, in_hand, write_end
-from .marker import in_session, of_runs, sweep
-from .processes import alive, send
+from .processes import alive, in_session, marked, of_runs, send, sweep
+from .protocol import RUN_MARKER, STATE_FILES
 from .system import HAS_PROC
 from .trial import abandoned
 
@@ -20,7 +20,7 @@ MARGIN = 8.0
 """Seconds that an agent may take on top of `grace`: it KILLs, and then sweeps."""
 
 
-def main(words: list[str]) -> int:
+def stop_command(words: list[str]) -> int:
     """Stop RUN_ID[,RUN_ID...] with GRACE, in FOLDER..."""
     return stop(words[0].split(","), float(words[1]), words[2:])
 
@@ -81,3 +81,24 @@ def at_work_elsewhere(folders: list[str]) -> list[dict[str, Any]]:
     """Return identities of the agents of these folders that are at work on other machines."""
     locks = [read(os.path.join(folder, "agent.lock")) for folder in folders if away(folder)]
     return [who for who in locks if who]
+
+
+def renew_command(words: list[str]) -> int:
+    """Remove, for RUN_ID[,RUN_ID...], what says in FOLDER... that they have ended; exit code 1 when one is alive."""
+    run_ids, folders = words[0].split(","), words[1:]
+    left = of_runs(run_ids, [os.path.basename(folder) for folder in folders]) + at_work_elsewhere(folders)
+    left += [who for who in map(in_hand, folders) if who and who not in left]
+    for folder in folders if not left else ():
+        for name in STATE_FILES:
+            if os.path.exists(os.path.join(folder, name)):
+                os.unlink(os.path.join(folder, name))
+    print(json.dumps({"left": left}))
+    return 1 if left else 0
+
+
+GRACE = 2.0
+
+
+def sweep_command(words: list[str]) -> int:
+    """End all that carries the marker of RUN_ID; exit code 1 if something survives that."""
+    return 1 if sweep(lambda: marked(**{RUN_MARKER: words[0]}), GRACE) else 0

@@ -6,20 +6,19 @@ been started again, KUIPER_QUEUED that its run was queued, KUIPER_LISTENER which
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from .files import read, say, write
-from .folders import make_room, write_end
-from .log import first_error, rotate
-from .marker import default_signals, offspring, sweep
-from .names import ATTEMPT, CANNOT_START, FINISHED, LISTENER, PROCESS_MARKER, QUEUED, RUN_MARKER
-from .processes import boot_id, identity, machine, send, suspended
-from .setup import with_setup
+from .files import first_error, read, rotate, say, write
+from .folders import Taken, claim, make_room, plan_of, sign, write_end
+from .processes import become_subreaper, boot_id, default_signals, identity, machine, offspring, send, suspended, sweep
+from .protocol import ATTEMPT, CANNOT_START, FINISHED, LISTENER, PROCESS_MARKER, QUEUED, RUN_MARKER
 from .system import next_signal, signal_group
 
 TICK, HEARTBEAT, RETRY_PAUSE = 0.25, 2.0, 1.0
@@ -227,3 +226,112 @@ class Supervisor:
                 return status
             if self.child and pid == self.child.pid:
                 status, self.child.returncode = value, 0
+
+
+# $1 says whether the python that the setup commands put first on PATH is to be taken, $2 is their number. Each is
+# evaluated by itself, so that an unbalanced quote in one cannot swallow the next, and without our arguments as its
+# own. They read nothing, and whatever ends the shell before the last (`exit`, `set -u`) counts as a failure, with a
+# code that is nobody else's. Then the command, which is never parsed.
+SETUP = """
+kuiper_failed() { trap - EXIT; echo "setup command failed: $kuiper_line" >&2; exit 1; }
+kuiper_choose=$1; kuiper_setup=("${@:3:$2}"); kuiper_command=("${@:$(($2 + 3))}"); set --
+kuiper_python3=$(type -P python3); kuiper_python=$(type -P python)
+for kuiper_line in "${kuiper_setup[@]}"; do
+  trap kuiper_failed EXIT
+  eval "$kuiper_line" </dev/null || kuiper_failed
+done
+trap - EXIT; set +eu
+if [[ $kuiper_choose ]]; then
+  for kuiper_name in python3 python; do
+    kuiper_before=kuiper_$kuiper_name kuiper_now=$(type -P $kuiper_name)
+    if [[ $kuiper_now && $kuiper_now != "${!kuiper_before}" ]]; then kuiper_command[0]=$kuiper_now; break; fi
+  done
+fi
+exec "${kuiper_command[@]}"
+"""
+
+
+def with_setup(commands: Sequence[str], argv: Sequence[str], choose: bool = False) -> list[str]:
+    """Return a command line that runs the setup commands in one shell, and then becomes `argv`.
+
+    Args:
+        choose: whether the python that they put first on PATH, if they do, takes the place of argv's first word.
+    """
+    if not commands:
+        return list(argv)
+    return ["bash", "-c", SETUP, "kuiper", "1" if choose else "", str(len(commands)), *commands, *argv]
+
+
+def kept(folder: str, plan: dict[str, Any]) -> dict[str, Any]:
+    """Return what is kept for a process until it runs: its secrets, whose file is removed, and its bound socket.
+
+    Returns:
+        {secrets, listener}: the latter the socket's number, None where it does not listen.
+
+    Raises:
+        OSError: "cannot listen: ..."; none of its ports is free.
+    """
+    path = os.path.join(folder, "secrets.json")
+    secrets = read(path) or {}
+    if os.path.exists(path):
+        os.unlink(path)
+    order, number = plan.get("listen"), None
+    if order:
+        from .ports import listen  # workers do without it
+
+        try:
+            number = listen(order["address"], order["ports"]).detach()
+        except OSError as error:
+            raise OSError("cannot listen: %s" % error) from error
+    return {"secrets": secrets, "listener": number}
+
+
+def supervise(folder: str, handed: dict[str, Any] | None = None, kind: type[Supervisor] = Supervisor) -> None:
+    """Take the folder in hand and run the supervisor; prints one line when the process runs or cannot.
+
+    Args:
+        handed: by the queue, if the process has waited there: {queue: its identity, secrets, listener}.
+        kind: how the process is started.
+    """
+    try:
+        lock = claim(folder, handed and handed["queue"])
+        try:
+            plan = plan_of(folder)
+            own = handed or kept(folder, plan)
+            supervisor = kind(folder, plan, own["secrets"], own["listener"])
+            sign(lock)
+            make_room(folder)
+        except OSError as error:  # to who starts it: a full disk has no room in the log either
+            said = str(error)
+            print(
+                said if said.startswith("cannot") else "cannot write in %s: %s" % (folder, error.strerror), flush=True
+            )
+            return
+    except Taken as why:
+        print(why, flush=True)
+        return
+    become_subreaper()
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD, signal.SIGTERM])  # taken by next_signal
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+    def ready() -> None:
+        try:
+            os.write(1, b"ready\n")
+            os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        except OSError:  # who started us is gone; the job goes on
+            pass
+
+    supervisor.run(ready)
+
+
+def supervise_command(words: list[str]) -> int:
+    """Supervise FOLDER; with one more word, what the queue hands over comes as JSON through the standard input."""
+    handed = None
+    if words[1:]:
+        try:
+            handed = json.load(sys.stdin)
+        except ValueError:  # the queue was killed meanwhile, and what it kept is lost
+            return 1
+    supervise(words[0], handed)
+    return 0

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
 
-from .names import PROCESS_TABLE, PROGRAM
+from .protocol import PROCESS_TABLE, PROGRAM
 
 HAS_PROC = os.path.exists("/proc/self/stat")
 SIGNAL_POLL = 0.025

@@ -11,10 +11,10 @@ from collections.abc import Callable
 
 from .files import read
 from .folders import plan_of, write_end
-from .marker import become_subreaper, marked, sweep
-from .names import CANNOT_START, ENDPOINT, FIRST_RANK, PROCESS_MARKER, RANK, RUN_MARKER
+from .processes import become_subreaper, marked, sweep
+from .protocol import CANNOT_START, ENDPOINT, FIRST_RANK, PROCESS_MARKER, RANK, RUN_MARKER
 from .start import agent_of
-from .sweep import GRACE
+from .stop import GRACE
 
 ONE_GPU = "KUIPER_ONE_GPU"
 """Variable that the script of a job sets in place of SLURM_GPUS_PER_TASK, so that Slurm binds no GPU to a task."""

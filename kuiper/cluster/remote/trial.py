@@ -13,9 +13,8 @@ import time
 from typing import Any
 
 from .files import say
-from .marker import become_subreaper, default_signals, environments, offspring, sweep, values
-from .names import CANNOT_START, OVERDUE, TRIAL_MARKER
-from .processes import identity
+from .processes import become_subreaper, default_signals, environments, identity, offspring, sweep, values
+from .protocol import CANNOT_START, OVERDUE, TRIAL_MARKER
 from .system import namespace, next_signal
 
 TICK = 0.02
@@ -96,6 +95,6 @@ def abandoned() -> list[dict[str, Any]]:
     return found
 
 
-def main(words: list[str]) -> int:
+def trial_command(words: list[str]) -> int:
     """Try COMMAND... for SECONDS."""
     return trial(float(words[0]), words[1:])

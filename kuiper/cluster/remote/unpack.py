@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import tarfile
 import tempfile
+
+from .files import write_bytes
 
 KERNELS = os.path.join("kuiper", "aggregation", "kernels")
 
@@ -38,7 +41,7 @@ def put_in_place(made: str, folder: str) -> None:
             raise
 
 
-def main(words: list[str]) -> int:
+def unpack_command(words: list[str]) -> int:
     """Unpack ARCHIVE into FOLDER; KERNELS names the version of the compiled kernels (see `share_kernels`)."""
     archive, folder, version = words
     try:
@@ -52,4 +55,13 @@ def main(words: list[str]) -> int:
             shutil.rmtree(made, ignore_errors=True)  # it is in place, or useless
     finally:
         os.unlink(archive)
+    return 0
+
+
+def install_command(words: list[str]) -> int:
+    """Write all into FOLDER, where others may write the same at once; __main__.py comes last, and then it is whole."""
+    sources: dict[str, str] = sys.modules["remote"].sources
+    os.makedirs(words[0], exist_ok=True)
+    for name in sorted(sources, key=lambda name: (name == "__main__.py", name)):
+        write_bytes(os.path.join(words[0], name), sources[name].encode())
     return 0

@@ -21,8 +21,8 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
-from kuiper.cluster.remote import marker, processes
-from kuiper.cluster.remote.names import RUN_MARKER
+from kuiper.cluster.remote import processes
+from kuiper.cluster.remote.protocol import RUN_MARKER
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
@@ -365,7 +365,7 @@ def is_alive(who: Identity | None) -> bool:
 
 def marked(run_id: str) -> list[Identity]:
     """List the other processes of this machine that are alive and carry the marker of this run."""
-    return cast(list[Identity], marker.marked(**{RUN_MARKER: run_id}))
+    return cast(list[Identity], processes.marked(**{RUN_MARKER: run_id}))
 
 
 def unit_of(job: Job) -> str:

@@ -17,7 +17,7 @@ from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
-from kuiper.cluster.remote.names import NOT_REACHED, PORTS_TAKEN
+from kuiper.cluster.remote.protocol import NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status

@@ -4,6 +4,37 @@ from __future__ import annotations
 
 import os
 
+COMMANDS = {
+    "start": "start:start_command",
+    "look": "look:look_command",
+    "stop": "stop:stop_command",
+    "renew": "stop:renew_command",
+    "withdraw": "queue_client:withdraw_command",
+    "digest": "look:digest_command",
+    "inventory": "look:inventory_command",
+    "trial": "trial:trial_command",
+    "probe": "survey:probe_command",
+    "survey": "survey:survey_command",
+    "builds": "builds:builds_command",
+    "copies": "copies:main",
+    "datasets": "datasets:main",
+    "inputs": "inputs:main",
+    "unpack": "unpack:unpack_command",
+    "install": "unpack:install_command",
+    # Only the agent itself and the scripts of batch schedulers run the following ones.
+    "supervise": "supervisor:supervise_command",
+    "queue": "queue:queue_command",
+    "warm": "warm:warm_command",
+    "builder": "builds:builder_command",
+    "sweep": "stop:sweep_command",
+    "batch": "batch:main",
+    "task": "task:main",
+}
+"""The function of each command, as module:name. Its docstring gives the words that it takes.
+
+The names never change, because stored batch scripts and the queues of earlier releases use them.
+"""
+
 PROGRAM = os.path.dirname(os.path.abspath(__file__))
 """The folder of this program."""
 RUN_MARKER, PROCESS_MARKER, ATTEMPT = "KUIPER_RUN", "KUIPER_PROCESS", "KUIPER_ATTEMPT"

@@ -8,19 +8,21 @@ A request is one JSON object, {env, folders}, and the answer is one line for eac
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
 import os
 import resource
 import socket
+import struct
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
-from .door import address, check_peer
-from .names import PROCESS_MARKER, PROGRAM, RUN_MARKER
-from .system import namespace, usable_cores
+from .protocol import PROCESS_MARKER, PROGRAM, RUN_MARKER
+from .system import HAS_PROC, namespace, socket_folder, usable_cores
 
 PATIENCE = 30.0
 """Seconds that a queue may take to be there and to answer."""
@@ -131,3 +133,50 @@ def read_all(connection: socket.socket) -> bytes:
         if not chunk:
             return bytes(data)
         data += chunk
+
+
+CREDENTIALS = struct.Struct("3i")  # pid, user, group
+
+
+def address(name: str) -> str:
+    """Return the address of the queue of that name."""
+    return "\0kuiper-queue-%s" % name if HAS_PROC else os.path.join(socket_folder(), "queue-%s" % name)
+
+
+def take(name: str) -> socket.socket | None:
+    """Bind the address of a queue for the rest of this process's life; None if another process has it."""
+    path, door = address(name), socket.socket(socket.AF_UNIX)
+    try:
+        if not HAS_PROC:
+            fcntl.flock(os.open(path + ".lock", os.O_RDWR | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with suppress(FileNotFoundError):
+                os.unlink(path)  # of an earlier queue
+        door.bind(path)
+    except OSError:
+        door.close()
+        return None
+    return door
+
+
+def check_peer(connection: socket.socket) -> None:
+    """Make sure that the other end is this user's.
+
+    Raises:
+        OSError: it is another user's.
+    """
+    if HAS_PROC:
+        _, user, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+        if user != os.getuid():
+            raise PermissionError("the queue's name on this host is in use by user %d" % user)
+
+
+def withdraw_command(folders: list[str]) -> int:
+    """Print {withdrawn: those of FOLDER... that waited, which nothing starts now}."""
+    by_queue: dict[str, list[str]] = {}
+    for folder in folders:
+        by_queue.setdefault(name_of(folder), []).append(folder)
+    said: dict[str, str] = {}
+    for name, own in by_queue.items():
+        said.update(zip(own, answers_to(name, {"withdraw": own})))
+    print(json.dumps({"withdrawn": [folder for folder, line in said.items() if line == "withdrawn"]}))
+    return 0
