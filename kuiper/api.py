@@ -138,23 +138,24 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         ConflictError: a job of that name is running.
         HostError, JobFailed: a process did not start; those that had started are stopped.
     """
-    from kuiper.cluster import submit as launch
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.prepare import reuse
     from kuiper.cluster.prepare.compose import composed
+    from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs import ledger
     from kuiper.cluster.runs.studies import of_spec
+    from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.config.load import load as read
 
     whole = read(spec, simulate=simulate)
     simulate = whole.mode == "simulate"
     if whole.study is None:
-        return Submitted(whole.job_name, launch.submit(whole, simulate))
+        return Submitted(whole.job_name, submit_jobs(whole, simulate))
     left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
     if left is not None:
-        launch.submit(left, simulate, reused=reused)
+        submit_jobs(left, simulate, reused=reused)
     elif study := of_spec(whole, reused):
-        launch.record_study(study, absolute(whole.log_path))
+        record_study(study, absolute(whole.log_path))
     return Submitted(whole.job_name, ledger.find(whole.job_name))
 
 

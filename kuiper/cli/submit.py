@@ -95,10 +95,10 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.reuse import CHANGED, Need, remaining, search
+    from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.studies import of_spec
     from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.submit import record_study
     from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)

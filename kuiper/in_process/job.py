@@ -12,19 +12,20 @@ import signal
 import threading
 import time
 from bdb import BdbQuit
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
-from kuiper.cluster import submit
 from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote import files, folders, processes
 from kuiper.cluster.remote.log import first_error
 from kuiper.cluster.remote.supervise import kept
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.start import rollback_on_failure
 from kuiper.cluster.runs.states import parse_events
+from kuiper.cluster.submit import submit
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError
@@ -60,12 +61,9 @@ def stage(spec: Spec, progress: Progress = silent) -> Job:
     ignored = {"setup_commands": spec.setup_commands, "limits.duration": spec.limits.duration}
     for key in filter(ignored.get, ignored):
         progress(f"warning: {key} has no effect on a job that runs in this process")
-
-    def start(jobs: Sequence[Job], *_: object) -> None:
-        record = {**processes.myself(), "attempt": 1, "started": time.time()}
-        files.write(str(_folder(jobs[0]) / "proc.json"), record)
-
-    [job] = submit.submit(spec, True, progress, start=start)
+    [job] = submit(spec, True, progress, start=False)
+    with rollback_on_failure([job], progress):
+        files.write(str(_folder(job) / "proc.json"), {**processes.myself(), "attempt": 1, "started": time.time()})
     return job
 
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster import submit
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.config.load import load
 from kuiper.spec.placement import PlacedProcess
 from tests.cluster.lab import Lab
+from tests.support.stand_in_jobs import launch
 
 IDLE, DEAF = "idle", "deaf"
 ESTABLISHED = "01"
@@ -53,7 +53,7 @@ def submit_idle(path: Path, does: str = IDLE, progress: Progress = silent) -> Jo
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         return [process.python, "-c", PROCESS, str(run_dir), str(process.rank), does, spec.ps_ip[0].host]
 
-    [job] = submit.launch(spec, lambda one, run_id: compose(one, False, run_id), progress, argv)
+    [job] = launch(spec, lambda one: compose(one, False), progress, argv)
     return job
 
 

@@ -6,13 +6,14 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from kuiper.cluster import submit
+from kuiper.cluster.prepare.run_files import process_argv
 from kuiper.cluster.runs import watch
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.job import Spec
 from tests.support import fork_server
 from tests.support.jobs import events, follow, trajectory, write_spec
+from tests.support.stand_in_jobs import launch
 
 CONF = {"dataset": "digits", "model": "softmax", "engine": "sequential", "algorithm": "parameter_server",
         "num_workers": 9, "steps": 8, "eval_interval": 2, "batch_size": 8}
@@ -27,8 +28,8 @@ def test_liars_cost_only_their_own_rows(tmp_path: Path) -> None:
     python = str(fork_server.python())
     attacked = load(write_spec(tmp_path, "attacked", {**CONF, "f": 5}, 6), [])
 
-    def configure(one: Spec, run_id: str) -> dict:
-        config = compose(one, False, run_id)
+    def configure(one: Spec) -> dict:
+        config = compose(one, False)
         for process, nodes in zip(config["processes"][1:], (HONEST, [4], [5], [6], [7], [8]), strict=True):
             process["nodes"] = nodes
         return config
@@ -36,9 +37,9 @@ def test_liars_cost_only_their_own_rows(tmp_path: Path) -> None:
     def argv(process, run_dir: Path) -> list[str]:
         if process.rank > 1:
             return [python, "-m", "tests.integration.hostile", str(run_dir), str(process.rank), str(WIDTH)]
-        return submit.process_argv(replace(process, python=python), run_dir)
+        return process_argv(replace(process, python=python), run_dir)
 
-    [job] = submit.launch(attacked, configure, argv=argv)
+    [job] = launch(attacked, configure, argv=argv)
     deadline = time.monotonic() + 90
     while not (status := watch.observe([job], detailed=True)[0]).state.final:
         assert time.monotonic() < deadline

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster import submit as launch
 from kuiper.cluster.commands.resume import resume
 from kuiper.cluster.remote import marker, processes
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.stop import stop_all
+from kuiper.cluster.submit import submit as submit_jobs
 from kuiper.config.load import load
 from tests.support import forked
 from tests.support.faults import wait_for
@@ -33,7 +33,7 @@ def cells(folder: Path, seeds: list[int], at_once: int, **conf: object) -> Path:
 
 
 def submit(spec: Path) -> list[Job]:
-    return launch.submit(load(spec, simulate=True), simulate=True)
+    return submit_jobs(load(spec, simulate=True), simulate=True)
 
 
 def parent_of(pid: int) -> int:

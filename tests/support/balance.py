@@ -10,12 +10,13 @@ from typing import Any
 from kuiper.cluster.commands.balance import Balancer
 from kuiper.cluster.prepare.code import ENTRY
 from kuiper.cluster.prepare.hosts import PreparedHost
-from kuiper.cluster.prepare.run_files import process_files, run_files, series_files
+from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
+from kuiper.cluster.prepare.run_files import process_files, run_files, series_files, write_files
 from kuiper.cluster.progress import silent
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.runs.start import rollback_on_failure, start_all
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.submit import new_run_ids, start_jobs
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 from tests.support.agents import until as wait_until
@@ -66,7 +67,10 @@ def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
             made += process_files(job, config, {"ps": order}, {"TOKEN": "secret"})
         return made
 
-    start_jobs(jobs, configs, files, silent)
+    with run_directories(jobs, configs[0], silent):
+        write_files(files(), silent)
+    with rollback_on_failure(jobs, silent):
+        start_all(jobs, configs, silent)
     return ledger.find("study")
 
 

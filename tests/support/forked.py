@@ -17,9 +17,9 @@ from socket import create_server, socket
 from types import SimpleNamespace
 
 from kuiper import run as entry
-from kuiper.cluster import submit
 from kuiper.cluster.files import write_json
 from kuiper.cluster.prepare import run_files
+from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids
 from kuiper.cluster.remote import processes
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
@@ -39,9 +39,9 @@ class Forked:
 
     def __init__(self, path: Path, *overrides: str, simulate: bool = False) -> None:
         spec = load(path, list(overrides), simulate=simulate)
-        [run_id] = submit.new_run_ids(1)
+        [run_id] = new_run_ids(1)
         config = compose(spec, simulate, run_id)
-        [job] = submit.draft_jobs(spec, [config], {})
+        [job] = draft_jobs(spec, [config], {})
         certificates = run_files._certificates(job, config, None, 0.0)
         self.run_dir = job.run_dir
         self.listening = [run_files._listen(job, config, process) is not None for process in job.processes]

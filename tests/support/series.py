@@ -8,7 +8,6 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster import submit
 from kuiper.cluster.paths import log_path_of
 from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.ledger import Job
@@ -17,6 +16,7 @@ from kuiper.config.load import load
 from kuiper.spec.job import Spec
 from kuiper.spec.placement import PlacedProcess, assign_processes
 from tests.support.jobs import manager
+from tests.support.stand_in_jobs import launch
 
 
 def says(*arguments: str, code: int = 0) -> Any:
@@ -34,8 +34,8 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
         content["study"] = {"parallel": 1}
     path.write_text(yaml.safe_dump(content))
 
-    def configure(one: Spec, run_id: str) -> dict[str, Any]:
-        return {"job": {"mode": "simulate", "run_id": run_id}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
+    def configure(one: Spec) -> dict[str, Any]:
+        return {"job": {"mode": "simulate"}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
                 "conf": {"num_workers": 1, "ports": None, "threads": 1, "join_timeout": 60, "seed": one.job_conf["seed"]}}
 
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
@@ -43,7 +43,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
             (run_dir / "ps" / "log").mkdir(parents=True)
         return ["sh", "-c", does, job_of(run_dir)]
 
-    return submit.launch(load(path), configure, argv=argv)
+    return launch(load(path), configure, argv=argv)
 
 
 def job_of(run_dir: Path) -> str:

@@ -20,8 +20,9 @@ from kuiper.cluster.prepare.data import follow_copies
 from kuiper.cluster.prepare.findings import Finding, common_findings, dataset_findings, node_findings
 from kuiper.cluster.prepare.hosts import Provisioner, snapshot_of
 from kuiper.cluster.prepare.preflight import REMEDY, folder_problem
+from kuiper.cluster.prepare.run_dirs import REMOVE
+from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.prepare.survey import TIMEOUT, Facts, survey
-from kuiper.cluster.submit import REMOVE, secret_values
 from kuiper.errors import HostError, SpecError
 from kuiper.spec.hostnames import LOCAL, not_reached
 

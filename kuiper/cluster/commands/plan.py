@@ -14,12 +14,13 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.hosts import PreparedHost, assumed_address, inspect_hosts, snapshot_of
 from kuiper.cluster.prepare.memory import Capacity, memory_report
 from kuiper.cluster.prepare.preflight import check_ports
-from kuiper.cluster.prepare.run_files import File
+from kuiper.cluster.prepare.run_dirs import draft_jobs, refuse_duplicates
+from kuiper.cluster.prepare.run_files import File, job_files
+from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.prepare.survey import unguarded
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.submit import draft_jobs, refuse_duplicates, secret_values, staged_files
 from kuiper.config.bounds.privacy import budget
 from kuiper.config.memory.sizes import sizes_of
 from kuiper.errors import SpecError
@@ -82,7 +83,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
     capacities = {name: Capacity.of(spec, each.address, each.facts) for name, each in prepared_hosts.items()}
     made, built = [], dict[str, dict[str, Any]]()
     for one, config, job in zip(spec.each(), configs, draft_jobs(spec, configs, prepared_hosts), strict=True):
-        files = staged_files(one, config, job, prepared_hosts, snapshot, values)
+        files = job_files(one, config, job, prepared_hosts, snapshot, values)
         on = [_on_host(job, prepared, files, there[name]) for name, prepared in (here | prepared_hosts).items()]
         made.append({
             "job_name": job.job_name, "run_dir": str(job.run_dir), "mode": job.mode,

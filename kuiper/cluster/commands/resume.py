@@ -13,13 +13,14 @@ from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.earlier_run import prepare_again, report_changes
 from kuiper.cluster.prepare.preflight import REMEDY, check_ports, folder_problem
+from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.prepare.run_files import process_files, run_files, series_files, write_files
+from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.submit import refuse_duplicates, secret_values
 from kuiper.compat import formats
 from kuiper.errors import ConflictError, HostError, JobFailed, SpecError, Unreachable
 from kuiper.spec.address import Address
@@ -112,7 +113,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
-        start_all(taken, configs, progress)
+        start_all(taken, [configs[job.run_id] for job in taken], progress)
     return taken
 
 

@@ -11,10 +11,12 @@ from kuiper.cluster.commands.resume import RESUME, read_orders
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.earlier_run import EarlierRun, prepare_again, report_changes
 from kuiper.cluster.prepare.hosts import PreparedHost
-from kuiper.cluster.prepare.run_files import File, process_files, run_files, turn
+from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
+from kuiper.cluster.prepare.run_files import process_files, queue_files, run_files, turn, write_files
+from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
-from kuiper.cluster.submit import new_run_ids, order_files, secret_values, start_jobs
+from kuiper.cluster.runs.start import rollback_on_failure, start_all
 
 HOST_FILES = "servers", "workers"
 
@@ -42,15 +44,14 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
         for job, config, run_id in zip(jobs, configs, new_run_ids(len(jobs)), strict=True):
             config["job"]["run_id"] = run_id
             new.append(_new_run(job, run_id, prepared_hosts, new, several=len(jobs) > 1))
-
-        def files() -> list[File]:
-            made = []
+        with run_directories(new, configs[0], progress):
+            files = queue_files(new, prepared_hosts)
             for job, again, run in zip(jobs, new, earlier, strict=True):
-                made += run_files(again, _written(job, again), run.config, run.record, run.hosts)
-                made += process_files(again, run.config, _renamed_orders(job, again, run), secrets)
-            return [*made, *order_files(new, prepared_hosts)]
-
-        start_jobs(new, configs, files, progress)
+                files += run_files(again, _written(job, again), run.config, run.record, run.hosts)
+                files += process_files(again, run.config, _renamed_orders(job, again, run), secrets)
+            write_files(files, progress)
+    with rollback_on_failure(new, progress):
+        start_all(new, configs, progress)
     return new
 
 

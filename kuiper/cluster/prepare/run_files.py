@@ -6,7 +6,7 @@ import json
 import os
 import platform
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
-from kuiper.cluster.prepare.code import SPEC
+from kuiper.cluster.prepare.code import SPEC, Snapshot
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.survey import guarded
 from kuiper.cluster.progress import Progress
@@ -70,6 +70,33 @@ def write_files(files: list[File], progress: Progress) -> None:
             progress("staged", address.host)
 
     in_parallel(put, by_host)
+
+
+def job_files(
+    spec: Spec,
+    config: Mapping[str, Any],
+    job: Job,
+    hosts: Mapping[str, PreparedHost],
+    snapshot: Snapshot,
+    secrets: Mapping[str, str],
+) -> list[File]:
+    """List every file that a new job needs on any host.
+
+    Args:
+        spec: the spec of this one job.
+    """
+    orders = {process.name: agent_order(spec, job, config, process, hosts[process.host]) for process in job.processes}
+    written = {job.paths.spec: spec.document.with_options().encode()}
+    written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
+    return [*run_files(job, written, config, snapshot.record, hosts), *process_files(job, config, orders, secrets)]
+
+
+def queue_files(jobs: Sequence[Job], hosts: Mapping[str, PreparedHost]) -> list[File]:
+    """List the files that tell each host's queue the order of new jobs. A single job needs none."""
+    if not jobs[0].at_once:
+        return []
+    first = {host_run.address.host: job for job in reversed(jobs) for host_run in job.host_runs}
+    return series_files(jobs, {host: series_path(job, hosts[host]) for host, job in first.items()})
 
 
 def run_files(
@@ -170,7 +197,7 @@ def _certificates(
 
 
 def agent_order(
-    spec: Spec, job: Job, config: Mapping[str, Any], process: PlacedProcess, prepared: PreparedHost, argv: list[str]
+    spec: Spec, job: Job, config: Mapping[str, Any], process: PlacedProcess, prepared: PreparedHost
 ) -> dict[str, Any]:
     """Return the contents of agent.json (see remote/folders.py)."""
     duration = spec.limits.duration
@@ -194,11 +221,15 @@ def agent_order(
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
     setup = guarded(spec.setup_commands, env) if on_own_machine else spec.setup_commands
     restarted = process.rank or (len(job.processes) > 1 and registry.rolls_back(config["conf"]))
+    if prepared.environment:
+        process = replace(process, python=f"{prepared.environment}/bin/python")
+    elif process.host != LOCAL:
+        process = replace(process, python=prepared.address.python)
     return {
         "run_id": job.run_id, "process": process.name,
         **turn(job, prepared, env),
         "listen": _listen(job, config, process), "server": _server(job, process),
-        "argv": argv, "env": env, "cwd": str(prepared.code),
+        "argv": process_argv(process, job.at(process).folder.parent), "env": env, "cwd": str(prepared.code),
         "setup_commands": setup, "choose_python": not (spec.python_of(process.host) or prepared.environment),
         "duration": duration, "grace": spec.limits.grace, "join_timeout": config["conf"]["join_timeout"],
         "retry": spec.on_failure["retry"] if restarted else 0,
@@ -206,6 +237,11 @@ def agent_order(
         "secrets": spec.secrets,
         "log_bytes": 64 << 20, "log_keep": 3,
     }  # fmt: skip
+
+
+def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
+    """Return the command of the data plane: python -m kuiper.run <run_dir> <rank>."""
+    return [process.python, "-m", "kuiper.run", str(run_dir), str(process.rank)]
 
 
 def series_path(job: Job, prepared: PreparedHost) -> str:

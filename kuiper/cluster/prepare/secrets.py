@@ -1,15 +1,16 @@
-"""The credential that `wandb login` has stored on this machine, read without importing wandb."""
+"""Read the secrets of a spec from the environment, or from the login that wandb has stored on this machine."""
 
 from __future__ import annotations
 
 import configparser
 import netrc
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from kuiper.errors import SpecError
 from kuiper.files.wandb_run import FROM_LOGIN, KEY
 
 BASE_URL = "WANDB_BASE_URL"
@@ -66,3 +67,17 @@ def login_secrets(names: Collection[str]) -> Mapping[str, str]:
     if login is None:
         return {}
     return {KEY: login.key, FROM_LOGIN: "1", **({} if login.server in CLOUD else {BASE_URL: login.server})}
+
+
+def secret_values(names: Sequence[str]) -> dict[str, str]:
+    """Read secrets from the environment, and wandb's key also from its login.
+
+    Raises:
+        SpecError: one is missing.
+    """
+    values = {**login_secrets(names), **{name: os.environ[name] for name in names if name in os.environ}}
+    missing = [name for name in names if name not in values]
+    if missing:
+        message = f"secrets: {', '.join(missing)} not in the environment"
+        raise SpecError(message, f"export {missing[0]}=... first" + ", or run `wandb login`" * (missing[0] == KEY))
+    return values

@@ -52,13 +52,13 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
         ledger.save(jobs)
 
 
-def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], progress: Progress) -> None:
+def start_all(jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress) -> None:
     """Start the processes of jobs; returns when each of them runs or is queued.
 
     Takes one request per host for all jobs, another for those that connect to a server, and then looks at them.
 
     Args:
-        configs: their configurations by run id.
+        configs: their configurations, in the same order.
 
     Raises:
         HostError, JobFailed: a process did not start.
@@ -66,7 +66,7 @@ def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], pro
     whole = launcher_of(jobs[0].host_runs[0].address).whole
     _start([(job, process) for job in jobs for process in job.processes[: None if whole else 1]], progress)
     if several := [job for job in jobs if len(job.processes) > 1 and not whole]:
-        timeout = float(configs[several[0].run_id]["conf"]["join_timeout"])
+        timeout = float(configs[jobs.index(several[0])]["conf"]["join_timeout"])
         endpoints = _await_endpoints(several, timeout)
         away = [(job, host_run) for job in several for host_run in job.host_runs]
         away = [(job, host_run) for job, host_run in away if host_run.address.host != job.processes[0].host]

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster import submit
 from kuiper.cluster.commands.logs import merge_new, readers
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.remote.processes import myself
@@ -22,11 +21,13 @@ from kuiper.cluster.runs import start as cluster_start
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.stop import stop
+from kuiper.cluster.submit import submit
 from kuiper.config.load import load
 from kuiper.errors import ConflictError, JobFailed, KuiperError, SpecError, UnknownJob
 from kuiper.spec.address import Address
 from kuiper.spec.job import Spec
 from kuiper.spec.placement import PlacedProcess, assign_processes
+from tests.support.stand_in_jobs import launch, stand_ins
 
 # What kuiper.run does as far as the control plane can see: argv is run directory, rank and what to do.
 STAND_IN = """
@@ -67,11 +68,11 @@ def make_spec(folder: Path, name: str, **keys: Any) -> Spec:
     return load(path)
 
 
-def start(spec: Spec, does: str = "work", join_timeout: float = 20.0) -> Job:
-    def configure(one: Spec, run_id: str) -> dict[str, Any]:
+def stand_in(spec: Spec, does: str = "work", join_timeout: float = 20.0):
+    def configure(one: Spec) -> dict[str, Any]:
         processes = assign_processes(spec, 4, 1, simulate=False, device="cpu")
         return {
-            "job": {"mode": "cluster", "run_id": run_id},
+            "job": {"mode": "cluster"},
             "processes": [one.record() for one in processes],
             "conf": {"num_workers": 4, "ports": None, "threads": 1, "security": "tls",
                      "join_timeout": join_timeout, "algorithm": {"_server_": True}},
@@ -80,8 +81,12 @@ def start(spec: Spec, does: str = "work", join_timeout: float = 20.0) -> Job:
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         return [process.python, "-c", STAND_IN, str(run_dir), str(process.rank), does]
 
-    [job] = submit.launch(spec, configure, argv=argv)
-    return job
+    return stand_ins(configure, argv)
+
+
+def start(spec: Spec, *arguments: Any, **keywords: Any) -> Job:
+    with stand_in(spec, *arguments, **keywords):
+        return submit(spec)[0]
 
 
 def test_a_job_from_start_to_stop(spec: Spec) -> None:
@@ -144,15 +149,16 @@ def test_of_two_concurrent_submits_one_wins(spec: Spec) -> None:
 
     def attempt() -> None:
         try:
-            won.append(start(spec))
+            won.append(submit(spec)[0])
         except ConflictError as error:
             lost.append(error)
 
     threads = [threading.Thread(target=attempt) for _ in range(2)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with stand_in(spec):
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
     assert (len(won), len(lost)) == (1, 1)
     stop(won[0])
 
@@ -187,11 +193,11 @@ def test_a_worker_that_fails_is_named_and_its_error_found(spec: Spec) -> None:
 
 
 def test_nothing_is_made_of_a_wrong_configuration(spec: Spec) -> None:
-    def configure(one: Spec, run_id: str) -> dict[str, Any]:
+    def configure(one: Spec) -> dict[str, Any]:
         raise SpecError("wrong")
 
     with pytest.raises(SpecError):
-        submit.launch(spec, configure)
+        launch(spec, configure)
     assert ledger.jobs() == [] and not Path(spec.log_path).exists()
 
 

@@ -1,0 +1,164 @@
+"""Create the run directories and ledger records of new jobs."""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper.cluster.files import make_folder, names_locked
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.paths import RunPaths
+from kuiper.cluster.prepare.compose import spec_hash
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.preflight import check_ports
+from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.remote.processes import alive
+from kuiper.cluster.remote.system import usable_cores
+from kuiper.cluster.runs import ledger, studies, watch
+from kuiper.cluster.runs.ledger import HostRun, Job, myself
+from kuiper.cluster.runs.start import START_TIMEOUT
+from kuiper.cluster.runs.states import State
+from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.errors import ConflictError, HostError, KuiperError
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.placement import recorded
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+
+REMOVE = 'rm -rf -- "$1"; rmdir -- "${1%/*}" 2> /dev/null'
+"""Shell command that removes a run directory, and the job's folder above it if that is then empty."""
+
+
+def new_run_ids(count: int) -> list[str]:
+    """Return distinct run ids, each made of the current time and a number."""
+    first = secrets.randbelow(65536)
+    return [f"{time.strftime('%Y%m%d-%H%M%S')}-{(first + index) % 65536:04x}" for index in range(count)]
+
+
+def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[str, PreparedHost]) -> list[Job]:
+    """Return the ledger records of a spec's jobs, without writing anything."""
+    jobs: list[Job] = []
+    first_on_hosts: dict[tuple[str, ...], str] = {}
+    for position, (one, config) in enumerate(zip(spec.each(), configs, strict=True)):
+        run_id = config["job"]["run_id"]
+        folder = RunPaths.of(spec.log_path, one.job_name, run_id).folder
+        names = tuple(dict.fromkeys(process["host"] for process in config["processes"]))
+        job = Job(
+            run_dir=folder,
+            job_name=one.job_name,
+            run_id=run_id,
+            mode=config["job"]["mode"],
+            created=time.time(),
+            grace=spec.limits.grace,
+            processes=recorded(one, config),
+            host_runs=[HostRun(hosts[name].address, hosts[name].run_dir(folder)) for name in names if name in hosts],
+            series=spec.job_name if one.cell else "",
+            position=position,
+            first=first_on_hosts.setdefault(names, str(folder)),
+            at_once=runs_at_once(spec, config) if len(configs) > 1 else 0,
+            submitter=myself(),
+            spec_hash=spec_hash(one, config),
+            smoke=spec.smoke_test,
+            cell=one.cell.labels if one.cell else {},
+        )
+        jobs.append(job)
+    return jobs
+
+
+def runs_at_once(spec: Spec, config: Mapping[str, Any]) -> int:
+    """Return how many jobs of a study may run on a host at once. 0 leaves that to the scheduler."""
+    if spec.launcher:
+        return spec.study.parallel or 0 if spec.study else 0
+    if spec.study and spec.study.on_workers:
+        host = config["processes"][0]["host"]
+        return (spec.study.parallel or 1) * sum(entry.processes for entry in spec.worker_ips if entry.host == host)
+    if spec.study and spec.study.parallel:
+        return spec.study.parallel
+    conf = config["conf"]
+    threads = conf["threads"] * (conf["pool"] or 1)
+    return max(1, len(usable_cores()) // threads) if len(config["processes"]) == 1 else 1
+
+
+@contextmanager
+def run_directories(
+    jobs: Sequence[Job], config: Mapping[str, Any], progress: Progress, study: StudyRecord | None = None
+) -> Iterator[None]:
+    """Create and record the run directories of jobs. They are removed from all hosts if the `with` block fails.
+
+    Args:
+        config: the configuration of the first job.
+        study: the new record of the study that the jobs belong to.
+
+    Raises:
+        ConflictError: a job of the same name is running, or the ports are taken.
+        KuiperError: a directory cannot be created.
+    """
+    created: list[Job] = []
+    try:
+        with names_locked({job.lock for job in jobs}):
+            refuse_duplicates([study.name] if study else [job.job_name for job in jobs])
+            check_ports(config, len(jobs))
+            ledger.register(make_folder(jobs[0].paths.log_path))
+            for job in jobs:
+                _create(job)
+                created.append(job)
+            ledger.save(jobs)
+            if study:
+                record_study(study, jobs[0].paths.log_path, progress)
+        yield
+    except BaseException:
+        for job in created:
+            in_parallel(_remove, (host_run for host_run in job.host_runs if host_run.address.host != LOCAL))
+            shutil.rmtree(job.run_dir, ignore_errors=True)
+            studies.remove_empty(job.run_dir)
+        raise
+
+
+def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent) -> None:
+    """Save the record of a study, and report earlier jobs that are no longer in its grid. Their runs are kept."""
+    ledger.register(log_path)
+    folder = make_folder(log_path / study.name)
+    left = studies.left_grid(folder, study)
+    study.save(folder)
+    if left:
+        progress(left)
+
+
+def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
+    """Raise ConflictError if a job or study with one of these names is running. Run ids in `but` are ignored."""
+    same = [job for job in ledger.of_names(names) if job.final is None and job.run_id not in but]
+    for job, status in zip(same, watch.observe(same), strict=True):
+        # Until a resume has submitted its job, the scheduler still reports the previous attempt.
+        state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
+        if status.alive or not state.final:
+            name = next(name for name in names if name in (job.job_name, job.series))
+            raise ConflictError(
+                f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}",
+                f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
+                "or give this job another job_name",
+            )
+
+
+def _remove(host_run: HostRun) -> None:
+    with suppress(HostError):
+        connect(host_run.address).run(["sh", "-c", REMOVE, "sh", host_run.run_dir], START_TIMEOUT)
+
+
+def _create(job: Job) -> None:
+    """Create the run directory of a job on this machine. It must not exist yet."""
+    make_folder(job.run_dir.parent)
+    try:
+        job.run_dir.mkdir()
+    except FileExistsError:
+        raise ConflictError(f"the run directory {job.run_dir} exists", "submit again") from None
+    except OSError as error:
+        message = f"cannot make the run directory {job.run_dir}: {error.strerror}"
+        raise KuiperError(message, "choose a log_path that this user may write to") from error
