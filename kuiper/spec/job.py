@@ -172,11 +172,6 @@ class Spec:
         """The address of this machine for processes of this spec."""
         return Address(LOCAL, launcher=next(iter(self.launcher), ""))
 
-    @property
-    def slurm_gpus(self) -> int:
-        """GPUs that Slurm gives each worker process or simulation."""
-        return int(self.launcher.get("slurm", {}).get("gpus") or 0)
-
     def address(self, host: str, **known: str) -> Address:
         """Return the address of a host of this spec; `known` overrides parts of it."""
         entries = [entry for entry in (*self.ps_ip, *self.worker_ips) if entry.host == host]

@@ -55,6 +55,11 @@ def read(
     return {name: reader.table((BLOCK, name), keys, options)} if keys else {}, target
 
 
+def gpu_key(block: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return the key of a launcher block that requests a GPU for each worker; "" if none does."""
+    return "launcher.slurm.gpus" if block.get("slurm", {}).get("gpus") else ""
+
+
 def _slurm_time(reader: Reader, given: Any) -> Any:
     """Convert sbatch's [hours:]minutes:seconds and days-hours[:minutes[:seconds]] to seconds; keep other values."""
     text, path = str(given).strip(), (BLOCK, "slurm", "time")

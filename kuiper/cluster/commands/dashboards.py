@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from kuiper.cluster.files import read_json
+from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.secrets import BASE_URL, CLOUD, Login, login_secrets, own_server, stored_login
 from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import HostError
@@ -84,9 +85,8 @@ def _online(run: WandbRun, environ: Mapping[str, str], host: str, later: str) ->
 
 def _environment(config: Mapping[str, Any], secrets: Sequence[str], host: str) -> dict[str, str]:
     """Return the variables that rank 0 gets from this machine."""
-    inherited = dict(os.environ) if host == LOCAL else {}
-    if "slurm" in config["job"].get("launcher", ()):
-        inherited.pop(KEY, None)
+    withheld = request_of(config["job"].get("launcher", {})).withheld
+    inherited = {name: value for name, value in os.environ.items() if host == LOCAL and name not in withheld}
     named = {name: os.environ[name] for name in secrets if name in os.environ}
     return {**inherited, **login_secrets(secrets), **named}
 

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.remote.names import STATE_FILES
 from kuiper.cluster.remote.supervisor import HEARTBEAT
@@ -136,6 +136,14 @@ class Batch(Direct):
     def ask(self, host: Host, *words: str) -> str:
         """Run a command of the scheduler on the host and return its output; see `ask`."""
         return ask(self.name, host, *words)
+
+    def _request(self, options: Mapping[str, Any]) -> Request:
+        """Describe the resources that the launcher's options request, as far as their names tell."""
+        words = [*(key for key, value in options.items() if value), *(options.get("extra") or ())]
+        return Request(
+            may_have_gpus=any("gpu" in str(word) for word in words),
+            node_kind={key: options.get(key) for key in ("partition", "constraint", "extra")},
+        )
 
     def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
         [options] = config["job"]["launcher"].values()

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import importlib.util
 import sys
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import locked, read_json, write_json
-from kuiper.cluster.launchers.base import Launcher
+from kuiper.cluster.launchers.base import Launcher, Request
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.launchers.slurm import Slurm
@@ -41,6 +42,14 @@ def launcher_of(address: Address) -> Launcher:
         except SpecError as error:
             raise HostError(f"{address.host}: {error.message}", error.remedy) from error
     return LAUNCHERS[name]
+
+
+def request_of(block: Mapping[str, Mapping[str, Any]]) -> Request:
+    """Return the resources that the `launcher` block of a spec or of a stored configuration requests."""
+    for name, options in block.items():
+        launcher = LAUNCHERS.get(name)
+        return (launcher if isinstance(launcher, Batch) else Batch())._request(options)
+    return Request()
 
 
 def use(spec: Spec) -> None:

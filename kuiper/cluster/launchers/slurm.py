@@ -12,13 +12,14 @@ from typing import Any
 
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry
 from kuiper.cluster.launchers.sbatch_lines import arguments, directive
 from kuiper.cluster.launchers.slurm_jobs import ask, clean, jobs, queue, recorded
 from kuiper.cluster.launchers.slurm_partitions import check_partitions, partitions
 from kuiper.cluster.remote.task import ONE_GPU
 from kuiper.errors import HostError
+from kuiper.files.wandb_run import KEY as WANDB_KEY
 
 WARNING = 90
 """Seconds before the time limit at which Slurm signals the script, which then has the job queued again."""
@@ -49,6 +50,18 @@ class Slurm(Batch):
     """Has Slurm start the agents of a run on its nodes; see `Launcher`."""
 
     name = "Slurm"
+
+    def _request(self, options: Mapping[str, Any]) -> Request:
+        memory = str(options["memory"] or 0)
+        number, unit = (memory, "M") if memory.isdigit() else (memory[:-1], memory[-1])
+        guessed = super()._request(options)
+        return guessed._replace(
+            ram=int(number) * 1024 ** (1 + "KMGT".index(unit)) or None,
+            ram_key="launcher.slurm.memory",
+            gpu_per_worker=bool(options.get("gpus")),
+            gpu_remedy="write `gpus: 1` in launcher.slurm",
+            withheld=(WANDB_KEY,),
+        )
 
     def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
         return {SCRIPT: script(config, python, agent, folders).encode()}

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.launchers.choice import launcher_of, request_of
 from kuiper.cluster.prepare.data import Session, Source, ask, copy
 from kuiper.cluster.prepare.packages import Packages
 from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, environment, survey
@@ -53,17 +53,15 @@ class HostEnvironment:
 
     def __init__(self, spec: Spec, config: Mapping[str, Any], packages: Packages, host: Host, facts: Facts) -> None:
         self._spec, self._config, self._packages, self._host, self._facts = spec, config, packages, host, facts
-        options = next(iter(spec.launcher.values()), {})
-        requested = [*(key for key, value in options.items() if value), *(options.get("extra") or ())]
-        wants_gpus = config["conf"]["device"] == "cuda" or any("gpu" in str(word) for word in requested)
+        request = request_of(spec.launcher)
+        wants_gpus = config["conf"]["device"] == "cuda" or request.may_have_gpus
         # A login node's driver says nothing about the compute nodes, and asking one takes a job. So the recipe names
         # the nodes, and one is asked only when the environment is built.
         self._asks_node = bool(spec.launcher and wants_gpus and spec.environment.torch == "auto")
-        nodes = {key: options.get(key) for key in ("partition", "constraint", "extra")}
         self._recipe = {
             "system": facts["system"],
             "python": facts["executable"] if chooses_python(spec, host.name, facts) else "",
-            "torch": nodes if self._asks_node else self._builds(None if spec.launcher else facts["nvidia"]),
+            "torch": request.node_kind if self._asks_node else self._builds(None if spec.launcher else facts["nvidia"]),
             "requirements": packages.requirements,
             "libraries": packages.libraries,
             "pins": packages.pins,

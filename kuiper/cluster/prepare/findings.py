@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import MIN_FREE, MIN_FREE_PER_PROCESS
 from kuiper.cluster.prepare.survey import ENDING, Facts, after_setup, environment, guarded
 from kuiper.config.bounds import client_data
@@ -96,12 +97,13 @@ def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[
     else:
         remedy = "activate one environment on all of them in setup_commands"
         yield Finding(name, "node versions", "warning", f"{there}; on the login node {here}", remedy)
-    if spec.slurm_gpus or spec.job_conf.get("device") == "cuda":
+    request = request_of(spec.launcher)
+    if request.gpu_per_worker or spec.job_conf.get("device") == "cuda":
         found = f"torch {node['torch']} finds {node['gpus']} in a worker's task"
         if node["gpus"]:
             yield Finding(name, "node gpus", "ok", found)
         else:
-            remedy = "install a CUDA build of torch" if spec.slurm_gpus else "write `gpus: 1` in launcher.slurm"
+            remedy = "install a CUDA build of torch" if request.gpu_per_worker else request.gpu_remedy
             yield Finding(name, "node gpus", "wrong", found, f"{remedy}, or ask for no GPUs")
 
 

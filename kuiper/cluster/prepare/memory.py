@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.cluster.remote import memory, probe
@@ -51,12 +52,10 @@ class Capacity:
 
     @classmethod
     def of(cls, spec: Spec, address: Address, facts: Mapping[str, Any]) -> Capacity:
-        """Return the capacity of a host from its survey, which may be empty, or what the spec asks of Slurm."""
+        """Return the capacity of a host from its survey, which may be empty, or what the spec asks of a scheduler."""
         if spec.launcher:  # the host is only the login node
-            slurm = spec.launcher.get("slurm", {})
-            asked, has_gpus = str(slurm.get("memory") or 0), any("gpu" in line for line in slurm.get("extra", ()))
-            number, unit = (asked, "M") if asked.isdigit() else (asked[:-1], asked[-1])
-            return cls(int(number) * 1024 ** (1 + "KMGT".index(unit)) or None, has_gpus or bool(spec.slurm_gpus))
+            request = request_of(spec.launcher)
+            return cls(request.ram, request.may_have_gpus)
         if not facts and address.host == LOCAL:
             hidden = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or probe.gpus() == 0
             facts = {"ram": memory.limit(), **({} if hidden else probe.torch_installed())}
@@ -187,9 +186,10 @@ def _worst(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes
 def _exceeded(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> Iterator[_Demand]:
     """Yield the hosts and GPUs whose memory is below the estimate."""
     shared: dict[tuple[str, str, bool], list[Peak]] = {}
+    ram_key = request_of(spec.launcher).ram_key
     for peak in _peaks(config, capacities, sizes):
         # A scheduler may give each process a node of its own, and an unnumbered GPU may be any of the host's.
-        node = f"a Slurm node (launcher.slurm.memory) for {peak.name}" if spec.launcher else f"host {peak.host}"
+        node = f"a compute node ({ram_key}) for {peak.name}" if spec.launcher else f"host {peak.host}"
         shared.setdefault((peak.host, node, False), []).append(peak)
         if peak.on_gpu:
             gpu = f"GPU {peak.device[5:]}" if ":" in peak.device else f"the GPU of {peak.name}"
@@ -213,7 +213,7 @@ def _problem(spec: Spec, config: Config, demand: _Demand, sizes: Sizes) -> Probl
         message += f", for a model of {sizes.parameters:,} parameters"
     if spec.cell:
         message += f" (in {spec.cell.name})"
-    remedy = part.remedy + (", or raise launcher.slurm.memory" if spec.launcher else "")
+    remedy = part.remedy + (f", or raise {request_of(spec.launcher).ram_key}" if spec.launcher else "")
     if not part.key:
         key = "launcher" if spec.launcher else "worker_ips" if count > 1 else "job_conf"
         return Problem(spec.location(key), key, message, remedy)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
+from kuiper.spec.launcher_block import gpu_key
 
 if TYPE_CHECKING:
     from kuiper.config.sizes import Report
@@ -38,7 +39,7 @@ def pool(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> No
 
 
 def device(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that the device agrees with the GPUs that hosts name or Slurm gives."""
+    """Check that the device agrees with the GPUs that hosts name or a scheduler gives."""
     named = [entry.host for entry in (*spec.ps_ip, *spec.worker_ips) if entry.gpus]
     if conf["device"] == "cpu" and named and not simulate:
         report(
@@ -46,9 +47,9 @@ def device(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             f"is cpu, and ps_ip or worker_ips name GPUs of {named[0]}",
             "leave device out, or write host:n for n processes without GPUs of their own",
         )
-    if spec.slurm_gpus and default_device(conf) == "cpu":
+    if (requested := gpu_key(spec.launcher)) and default_device(conf) == "cpu":
         key = "device" if conf["device"] == "cpu" else "pool"
-        report(key, f"is {conf[key]}, which uses no GPU, and launcher.slurm.gpus is 1", "leave one of the two out")
+        report(key, f"is {conf[key]}, which uses no GPU, and {requested} is 1", "leave one of the two out")
 
 
 def ports(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
