@@ -118,6 +118,9 @@ class Jobs:
         """Check LoRA on a tiny Llama from a folder; transformers has kernels on the Hub for its layers."""
         if missing := [name for name in registry.table("model")["pretrained"]["_requires_"] if not find_spec(name)]:
             raise Skipped(f"{missing[0]} is not installed here: pip install -e '.[pretrained]'")
+        builds = self._hosts.spec and self._hosts.spec.environment.mode == "auto"
+        if not (builds or all(each["packages"].get("peft") for each in self._hosts.found.values())):
+            raise Skipped("a host lacks the extra `pretrained`: install it there, or write `environment: auto`")
         data = self._hosts.data
         _write_llama(Path(expanded(data)))
         capabilities = [float(each["gpu"]["capability"]) for each in self._hosts.found.values() if "gpu" in each]
@@ -134,7 +137,10 @@ class Jobs:
         run_dir, details = self._compared(name, conf | {"optimizer": {"sgd": {"lr": 0.005}}}, TF32, **keys)
         times = [step["time"] for step in events(run_dir, "step")]
         seconds = statistics.median(after - before for before, after in pairwise(times[1:]))
-        return run_dir, f"{details}; {conf['model']} at {self._batch} images per worker: {1000 * seconds:.1f} ms per step"
+        return (
+            run_dir,
+            f"{details}; {conf['model']} at {self._batch} images per worker: {1000 * seconds:.1f} ms per step",
+        )
 
     def _complete(self, conf: dict[str, Any]) -> dict[str, Any]:
         defaults = {"algorithm": "parameter_server", "num_workers": self._hosts.workers, "steps": COMPARED}
@@ -166,13 +172,17 @@ class Jobs:
             raise RuntimeError(f"a loss is not finite: {found}")
         off = max(abs(ours / theirs - 1) for ours, theirs in zip(found, expected, strict=True))
         if off > tolerance:
-            raise RuntimeError(f"losses differ from the CPU's by {off:.1e}, more than {tolerance:.0e}: {found}, {expected}")
+            raise RuntimeError(
+                f"losses differ from the CPU's by {off:.1e}, more than {tolerance:.0e}: {found}, {expected}"
+            )
         return run_dir, f"{conf['num_workers']} nodes, losses within {off:.1e} of the CPU's"
 
 
 def _output(folder: Path) -> str:
     """Return the log and the printed output of a process."""
-    return "".join(file.read_text(errors="replace") for file in map(folder.joinpath, ("log", "stdout")) if file.exists())
+    return "".join(
+        file.read_text(errors="replace") for file in map(folder.joinpath, ("log", "stdout")) if file.exists()
+    )
 
 
 def _write_llama(folder: Path) -> None:
@@ -185,7 +195,9 @@ def _write_llama(folder: Path) -> None:
     torch.manual_seed(0)
     with quiet():
         transformers.LlamaForCausalLM(config).bfloat16().save_pretrained(folder / "llama")
-        transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token=WORDS[0]).save_pretrained(folder / "llama")
+        transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token=WORDS[0]).save_pretrained(
+            folder / "llama"
+        )
     texts = (" ".join(WORDS[1 + row % 5 : 8 + row % 7]) for row in range(4096))
     (folder / "texts.jsonl").write_text("".join(json.dumps({"text": text}) + "\n" for text in texts))
 

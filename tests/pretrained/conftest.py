@@ -24,7 +24,7 @@ def peft() -> Any:
 
 @pytest.fixture(scope="session")
 def models(hf: Any, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with bert (a masked LM, so without pooler), gpt2 (bfloat16, no padding token), vit and timm."""
+    """A folder with bert (a masked LM, so without pooler), gpt2 (bfloat16, no padding token), llama (float16), vit and timm."""
     import timm
     import tokenizers
 
@@ -44,6 +44,11 @@ def models(hf: Any, tmp_path_factory: pytest.TempPathFactory) -> Path:
     config = hf.GPT2Config(vocab_size=end + 4, n_positions=16, n_embd=16, n_layer=1, n_head=2, bos_token_id=end,
                            eos_token_id=end, initializer_range=0.3)
     hf.GPT2LMHeadModel(config).bfloat16().save_pretrained(root / "gpt2")
+
+    hf.PreTrainedTokenizerFast(tokenizer_object=words, eos_token="<end>").save_pretrained(root / "llama")
+    config = hf.LlamaConfig(vocab_size=end + 1, hidden_size=16, intermediate_size=32, num_hidden_layers=2,
+                            num_attention_heads=2, initializer_range=0.3)
+    hf.LlamaForCausalLM(config).half().save_pretrained(root / "llama")
 
     hf.ViTForImageClassification(hf.ViTConfig(image_size=16, patch_size=8, num_labels=7, **size)).save_pretrained(
         root / "vit")

@@ -10,18 +10,13 @@ import pickle
 import re
 import shutil
 import struct
-import subprocess
-import sys
 import threading
-import venv
-import zipfile
 from collections.abc import Iterator
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import numpy as np
-import pip
 import pytest
 from typer.testing import CliRunner
 

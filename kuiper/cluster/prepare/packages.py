@@ -22,8 +22,8 @@ from kuiper.cluster.prepare.code import PACKAGE
 from kuiper.cluster.prepare.findings import MIN_PYTHON, Finding
 from kuiper.cluster.prepare.own_modules import locate
 from kuiper.cluster.prepare.survey import Facts
-from kuiper.config import modules, targets
 from kuiper.cluster.prepare.torch_builds import OF_TORCH_BUILD
+from kuiper.config import modules, targets
 from kuiper.errors import SpecError
 from kuiper.spec.schema import TRACKERS
 
