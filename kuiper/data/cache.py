@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import json
 import logging
 import os
@@ -17,6 +16,7 @@ from typing import Any
 
 import numpy as np
 
+from kuiper.cluster.remote.fingerprint import cache_digests
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
 from kuiper.errors import SpecError
@@ -131,17 +131,17 @@ def file_state(files: Sequence[str | Path]) -> tuple[str, str]:
     Raises:
         SpecError: a file is missing.
     """
-    sizes, state = hashlib.blake2b(digest_size=16), hashlib.blake2b(digest_size=16)
+    return cache_digests(_statuses(files))
+
+
+def _statuses(files: Sequence[str | Path]) -> Iterator[tuple[str, os.stat_result]]:
     progress = Progress("checking files", len(files))
     for file in files:
         try:
-            found = os.stat(file)
+            yield str(file), os.stat(file)
         except OSError as error:
             raise SpecError(f"dataset: {file} cannot be read: {error.strerror}", "restore the file") from error
-        sizes.update(b"%d " % found.st_size)
-        state.update(b"%b %d %d\0" % (os.fsencode(file), found.st_size, found.st_mtime_ns))
         progress.advance(1)
-    return sizes.hexdigest(), state.hexdigest()
 
 
 def array_digest(array: np.ndarray) -> str:

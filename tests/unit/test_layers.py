@@ -44,7 +44,7 @@ LAYERS: dict[str, str] = {
     "privacy": _MATHS,
     "models": f"{_MATHS} files.user_paths",
     "tasks": f"{_MATHS} score data",
-    "data": f"{_MATHS} files models._torchvision models._shapes models.pretrained.preprocessor",  # how to import torchvision; what models pass over
+    "data": f"{_MATHS} files models._torchvision models._shapes models.pretrained.preprocessor cluster.remote.fingerprint",  # how to import torchvision; what models pass over
     # the machinery below the algorithms: each knows pure packages, none of the three knows another
     "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks score attacks.adversary attacks.poisoning aggregation.sums",  # and on labels

@@ -24,7 +24,7 @@ from kuiper.cluster.prepare.packages import LIBRARIES, Imports, Packages, import
 from kuiper.cluster.prepare.torch_builds import cuda_builds
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.progress import silent
-from kuiper.cluster.remote.copies import BLOCK
+from kuiper.cluster.remote.fingerprint import BLOCK
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, SpecError, Unreachable

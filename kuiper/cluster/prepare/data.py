@@ -19,8 +19,8 @@ from kuiper.cluster.hosts.parallel import in_batches, in_parallel
 from kuiper.cluster.prepare.findings import Finding
 from kuiper.cluster.prepare.preflight import missing_data
 from kuiper.cluster.progress import Progress
-from kuiper.cluster.remote import copies
-from kuiper.cluster.remote.copies import OURS, versions
+from kuiper.cluster.remote.copies import PARTIAL, partial_name
+from kuiper.cluster.remote.fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versions_digest
 from kuiper.errors import HostError, SpecError, Unreachable
 from kuiper.files.user_paths import expanded
 from kuiper.spec.hostnames import LOCAL
@@ -148,17 +148,17 @@ class Source:
     @classmethod
     def of_files(cls, label: str, root: str, files: Sequence[Path]) -> Source:
         """Return files that go into one folder."""
-        versions = {file.name: copies.version_of(file.stat()) for file in files}
+        versions = {file.name: version_of(file.stat()) for file in files}
         return cls(label, root, "", {file.name: str(file) for file in files}, versions)
 
     @cached_property
     def digest(self) -> str:
-        return copies.digest_of(self.versions)
+        return versions_digest(self.versions)
 
     def hashes(self, name: str) -> list[str]:
         """Return the hashes of a file's blocks."""
         if name not in self._hashes:
-            self._hashes[name] = copies.block_hashes(self.paths[name])
+            self._hashes[name] = block_hashes(self.paths[name])
         return self._hashes[name]
 
     def block(self, name: str, index: int) -> bytes:
@@ -168,9 +168,9 @@ class Source:
             SpecError: the file has changed since it was listed.
         """
         with open(self.paths[name], "rb") as file:
-            file.seek(index * copies.BLOCK)
-            data = file.read(copies.BLOCK)
-            if copies.version_of(os.fstat(file.fileno())) != self.versions[name]:
+            file.seek(index * BLOCK)
+            data = file.read(BLOCK)
+            if version_of(os.fstat(file.fileno())) != self.versions[name]:
                 raise SpecError(f"{self.paths[name]} changed while it was copied", "try again once it is complete")
         return data
 
@@ -264,13 +264,13 @@ def _difference(host: Host, source: Source, listing: Mapping[str, Any]) -> Diffe
     if listing["same"]:
         return found
     other, found.removed = _candidates(source, listing)
-    ours, begun = set(listing["ours"]), {f"{copies.PARTIAL}/{name}" for name in listing["partial"]}
-    partials = {name: f"{copies.PARTIAL}/{copies.partial_name(name, source.versions[name])}" for name in other}
+    ours, begun = set(listing["ours"]), {f"{PARTIAL}/{name}" for name in listing["partial"]}
+    partials = {name: f"{PARTIAL}/{partial_name(name, source.versions[name])}" for name in other}
     there: dict[str, list[str]] = {}
     for some in in_batches([*filter(listing["files"].__contains__, other), *begun.intersection(partials.values())]):
         there |= ask(host, ["copies", "hash", found.root, *some], f"read {source.label}", COPY_TIMEOUT)
     for name in other:
-        blocks = range(-(-source.versions[name][0] // copies.BLOCK))
+        blocks = range(-(-source.versions[name][0] // BLOCK))
         if name in there and there[name] == source.hashes(name):
             found.equal.append(name)
         elif name in there and name not in ours:
@@ -303,7 +303,7 @@ def _changes(source: Source, found: Difference) -> Iterator[tuple[dict[str, Any]
 def _send(host: Host, source: Source, found: Difference, session: Session) -> int:
     """Send the changes in packs; return the number of bytes of files that were sent."""
     total = sum(
-        min(copies.BLOCK, source.versions[name][0] - index * copies.BLOCK)
+        min(BLOCK, source.versions[name][0] - index * BLOCK)
         for name, (blocks, _) in found.changed.items()
         for index in blocks
     )
@@ -313,7 +313,7 @@ def _send(host: Host, source: Source, found: Difference, session: Session) -> in
     def flush() -> None:
         nonlocal sent
         session.report(f"{source.label}: {sent / 1e6:.0f} of {total / 1e6:.0f} MB sent", host.name)
-        path = PurePosixPath(found.root, copies.PARTIAL, f"pack-{secrets.token_hex(8)}")
+        path = PurePosixPath(found.root, PARTIAL, f"pack-{secrets.token_hex(8)}")
         host.put(json.dumps(changes).encode() + b"\n" + content, path, 0o600)
         ask(host, ["copies", "apply", found.root, str(path)], f"copy {source.label}", COPY_TIMEOUT)
         sent += len(content)

@@ -229,7 +229,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
 
 
 def _ask(spec: Spec, setup: Sequence[str], order: dict[str, Any], host: tuple[str, str]) -> dict[str, Any] | str:
-    """Run remote/datasets.py on a host after the setup commands; a string says why it failed."""
+    """Run remote/inputs.py on a host after the setup commands; a string says why it failed."""
     name, python = host
     words = [python, "-I", *carried(["datasets", json.dumps(order)])]
     try:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.paths import absolute
-from kuiper.cluster.remote.datasets import first_missing
+from kuiper.cluster.remote.inputs import first_missing
 from kuiper.cluster.remote.survey import has_driver
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.config.bounds import client_data

@@ -9,70 +9,23 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import hashlib
 import json
 import os
 import shutil
-import stat
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, BinaryIO
 
 from .files import write_bytes
+from .fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versions_digest
 from .survey import in_full
 
-BLOCK = 4 << 20
-OURS = ".kuiper-"
 JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
-SKIPPED = (".DS_Store", ".git", "__pycache__")
-
-
-def version_of(status: os.stat_result) -> list[int]:
-    """Return the version of a file."""
-    return [status.st_size, status.st_mtime_ns]
-
-
-def versions(root: str, only: str = "") -> dict[str, list[int]]:
-    """Return the version of each regular file below a folder, by its relative path. Links are followed.
-
-    Args:
-        only: list just the entry of this name.
-    """
-
-    def walk(name: str, above: tuple[tuple[int, int], ...]) -> Iterator[tuple[str, list[int]]]:
-        path = os.path.join(root, name)
-        try:
-            status = os.stat(path)
-        except FileNotFoundError:  # a dangling link, or a folder that is not there yet
-            return
-        place = status.st_dev, status.st_ino
-        if stat.S_ISREG(status.st_mode):
-            yield name, version_of(status)
-        elif stat.S_ISDIR(status.st_mode) and place not in above:
-            for entry in sorted(os.listdir(path)):
-                if not entry.startswith(OURS) and entry not in SKIPPED:
-                    yield from walk(os.path.join(name, entry), (*above, place))
-
-    return dict(walk(only, ()))
-
-
-def digest_of(files: Mapping[str, Sequence[int]]) -> str:
-    """Return a digest of names and versions."""
-    return hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()
-
-
-def block_hashes(path: str) -> list[str]:
-    """Return the hash of each block of a file; [] if it does not exist."""
-    try:
-        with open(path, "rb") as file:
-            return [hashlib.sha256(block).hexdigest()[:32] for block in iter(lambda: file.read(BLOCK), b"")]
-    except FileNotFoundError:
-        return []
 
 
 def partial_name(name: str, version: Sequence[int]) -> str:
     """Return the name under which a version of a file is assembled."""
-    return digest_of({name: version})[:32]
+    return versions_digest({name: version})[:32]
 
 
 def journal(root: str) -> dict[str, list[list[int]]]:
@@ -91,7 +44,7 @@ def listing(root: str, only: str, digest: str) -> dict[str, Any]:
     files, entries = versions(root, only), journal(root)
     ours = [name for name, version in files.items() if name in entries and entries[name][0] == version]
     files.update({name: entries[name][1] for name in ours})
-    if digest_of(files) == digest:
+    if versions_digest(files) == digest:
         return {"root": root, "same": True}
     partial = list(versions(os.path.join(root, PARTIAL)))
     return {"root": root, "same": False, "files": files, "ours": ours, "partial": partial}

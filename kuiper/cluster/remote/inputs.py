@@ -1,27 +1,24 @@
-"""Fingerprints of the files that a job reads. A process records them, and a later submit compares them on its host.
+"""The files that a job reads on this host: its data set, and every other path that job_conf names.
 
-Each parameter that names a file or folder has one fingerprint. Tables, labels, traces and small files count by content.
-Beyond a budget, files count by name, size and modification time.
+Before a start, the submitter compares the data set between hosts. A process records the fingerprint of each input, and
+a later submit compares that record before it reuses the run.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
+import pwd
+import re
 import stat
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from .datasets import EACH, Late, expanded, in_time, is_data, paths_of
+from .fingerprint import File, Late, content_digest, dataset_files, input_digest, input_files, is_data
 
 RECORD = "inputs.json"
-HASHED_FILES, HASHED_BYTES = 1000, 1 << 30
-"""The budget of one fingerprint for reading contents. Tables come first."""
-SMALL_BYTES = 1 << 24
-TABLES = (".csv", ".tsv", ".json", ".jsonl", ".parquet", ".pkl", ".txt")
 SECONDS = 30.0
 """Time limit of one fingerprint."""
 MISSING, UNKNOWN = "missing", "unknown"
@@ -29,6 +26,32 @@ MISSING, UNKNOWN = "missing", "unknown"
 IN_CONFIG = ("init_from", "topology.path")
 """Files that the submitter reads: the resolved configuration already covers their content."""
 PATH_STARTS = ("/", "~/", "$HOME", "${HOME}")
+EACH = "/*"
+"""End of a path in `_files_` that stands for every folder in a folder, such as one per class."""
+
+
+def expanded(path: str) -> str:
+    """Expand ~, $HOME and $USER as kuiper.files.user_paths does for processes on this host."""
+    try:
+        name = pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # a container's user may be missing from /etc/passwd
+        name = str(os.getuid())
+    values = {"HOME": os.path.expanduser("~"), "USER": os.environ.get("USER") or name}
+    variable = re.compile(r"\$(?:(HOME|USER)\b|\{(HOME|USER)\})")
+    return os.path.expanduser(variable.sub(lambda found: values[found.group(1) or found.group(2)], path))
+
+
+def paths_of(entry: str | Sequence[str]) -> Sequence[str]:
+    """Return the paths of an entry of `_files_`. A data set needs all paths of any one entry."""
+    return [entry] if isinstance(entry, str) else entry
+
+
+def _base(path: str) -> str:
+    return expanded(path[: -len(EACH)] if path.endswith(EACH) else path)
+
+
+def _root(given: str | None, default: str) -> str:
+    return expanded((os.environ.get("KUIPER_DATA") or default) if given is None else given)
 
 
 def sources(conf: Any, key: str = "") -> dict[str, dict[str, Any]]:
@@ -59,60 +82,81 @@ def sources(conf: Any, key: str = "") -> dict[str, dict[str, Any]]:
 
 def fingerprint(source: Mapping[str, Any], default_root: str) -> dict[str, Any]:
     """Return {name, digest, modified} of one of `sources` on this host. `name` is for messages."""
-    root = expanded(source["path"] or os.environ.get("KUIPER_DATA") or default_root)
-    below = [part[: -len(EACH)] if part.endswith(EACH) else part for part in source["below"]]
-    places = [os.path.normpath(os.path.join(root, expanded(part))) for part in below or ["."]]
+    root = _root(source["path"] or None, default_root)
+    places = [os.path.normpath(os.path.join(root, _base(part))) for part in source["below"] or ["."]]
     named = places if len(places) <= 2 else [os.path.commonpath(places)]
     found = {"name": " or ".join(map(os.path.basename, named)), "digest": UNKNOWN, "modified": 0.0}
     with suppress(Late):
         deadline = time.monotonic() + SECONDS
-        files = [file for index, place in enumerate(places) for file in _files(place, str(index), set(), deadline)]
-        found["modified"] = max((status.st_mtime for _, _, status in files), default=0.0)
-        found["digest"] = _digest(files) if files else MISSING
+        files = [file for index, place in enumerate(places) for file in input_files(place, str(index), deadline)]
+        found["modified"] = max((file.status.st_mtime for file in files), default=0.0)
+        found["digest"] = input_digest(files) if files else MISSING
     return found
 
 
-def _files(path: str, name: str, seen: set[str], deadline: float) -> Iterator[tuple[str, str, os.stat_result]]:
-    """Yield the name, path and status of a file, or of all files below a folder. Links are followed."""
-    in_time(deadline)
-    try:
-        status = os.stat(path)
-        entries = sorted(os.listdir(path)) if stat.S_ISDIR(status.st_mode) else []
-    except (OSError, ValueError):  # the job cannot read it either
-        return
-    if stat.S_ISREG(status.st_mode):
-        yield name, path, status
-    is_output = seen and (".code" in entries or {"config.yaml", "ps"} <= set(entries))  # a log_path, a run directory
-    if entries and not is_output and os.path.realpath(path) not in seen:
-        seen.add(os.path.realpath(path))
-        for entry in filter(is_data, entries):
-            yield from _files(os.path.join(path, entry), f"{name}/{entry}", seen, deadline)
-
-
-def _digest(files: Sequence[tuple[str, str, os.stat_result]]) -> str:
-    def is_table(path: str) -> bool:
-        return len(files) <= 2 or os.path.splitext(path)[1].lower() in TABLES
-
-    digest, files_left, bytes_left = hashlib.sha256(), HASHED_FILES, HASHED_BYTES
-    for name, path, status in sorted(files, key=lambda file: (not is_table(file[1]), file[0].count("/"), file[0])):
-        version, size = str(status.st_mtime_ns), status.st_size
-        if files_left and size <= bytes_left and (size <= SMALL_BYTES or is_table(path)):
-            files_left, bytes_left = files_left - 1, bytes_left - size
-            with suppress(OSError):
-                version = _content(path)
-        digest.update(os.fsencode(f"{name}\0{size}\0{version}\0"))
-    return digest.hexdigest()[:20]
-
-
-def _content(path: str) -> str:
-    digest = hashlib.sha256()
-    with open(path, "rb") as file:
-        for chunk in iter(lambda: file.read(1 << 20), b""):
-            digest.update(chunk)
-    return digest.hexdigest()
-
-
-def main(words: list[str]) -> int:
+def inputs_command(words: list[str]) -> int:
     """Print the fingerprint of SOURCE, which is JSON; DEFAULT_ROOT is the data folder without $KUIPER_DATA."""
     print(json.dumps(fingerprint(json.loads(words[0]), words[1])))
+    return 0
+
+
+def first_missing(root: str, entry: str | Sequence[str]) -> str:
+    """Return the first missing path of an entry, or its folder if that is missing too; "" if all exist."""
+    for path in paths_of(entry):
+        base = _base(path)
+        for each in (os.path.dirname(base), base) if path != entry else (base,):
+            if each and not os.path.exists(os.path.normpath(os.path.join(root, each))):
+                return each
+    return ""
+
+
+def _files_of(root: str, entry: str | Sequence[str], suffixes: Sequence[str], deadline: float) -> list[File]:
+    """List the files of an entry. Each of several paths, and each class folder, must have some."""
+    if isinstance(entry, str):
+        return dataset_files(os.path.normpath(os.path.join(root, entry)), "", suffixes, deadline)
+    found = []
+    for path in entry:
+        for each in _class_folders(root, _base(path)) if path.endswith(EACH) else [path]:
+            files = dataset_files(os.path.join(root, expanded(each)), each, suffixes, deadline)
+            if not files:
+                raise OSError(f"{each} has no file that the data set reads")
+            found += files
+    return found
+
+
+def _class_folders(root: str, path: str) -> list[str]:
+    names = [os.path.join(path, name) for name in sorted(filter(is_data, os.listdir(os.path.join(root, path))))]
+    folders = [name for name in names if stat.S_ISDIR(os.stat(os.path.join(root, name)).st_mode)]
+    if not folders:
+        raise OSError(f"{path} has no folder of a class")
+    return folders
+
+
+def datasets_command(words: list[str]) -> int:
+    """Print the location, size and digest of a data set.
+
+    Args:
+        words: ORDER, as JSON. given: its folder or file, or null for $KUIPER_DATA; default: the folder without that
+            variable; files, suffixes: its `_files_` and `_suffixes_`; compare: compute the digest; seconds: time limit.
+    """
+    order = json.loads(words[0])
+    deadline = time.monotonic() + order["seconds"]
+    root = _root(order["given"], order.get("default", ""))
+    missing = [first_missing(root, entry) for entry in order["files"]]
+    complete = [entry for entry, path in zip(order["files"], missing) if not path]
+    answer: dict[str, Any] = {"place": None, "bytes": 0, "digest": "", "unreadable": ""}
+    answer["looked"] = [os.path.normpath(os.path.join(root, path)) for path in missing]
+    answer["relative"] = not os.path.isabs(root)
+    if complete:
+        paths = [os.path.normpath(os.path.join(root, expanded(path))) for path in paths_of(complete[0])]
+        answer["place"] = os.path.commonpath(paths)
+        try:
+            files = _files_of(root, complete[0], order["suffixes"], deadline)
+            answer["bytes"] = sum(file.status.st_size for file in files)
+            answer["digest"] = content_digest(files, deadline) if order["compare"] else ""
+        except Late:
+            pass
+        except (OSError, EOFError) as error:
+            answer["unreadable"] = str(error)
+    print(json.dumps(answer))
     return 0

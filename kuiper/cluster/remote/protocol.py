@@ -17,8 +17,8 @@ COMMANDS = {
     "survey": "survey:survey_command",
     "builds": "builds:builds_command",
     "copies": "copies:main",
-    "datasets": "datasets:main",
-    "inputs": "inputs:main",
+    "datasets": "inputs:datasets_command",
+    "inputs": "inputs:inputs_command",
     "unpack": "unpack:unpack_command",
     "install": "unpack:install_command",
     # Only the agent itself and the scripts of batch schedulers run the following ones.

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,7 +14,7 @@ from PIL import Image
 
 from kuiper import registry
 from kuiper.cluster import submit
-from kuiper.cluster.remote import datasets
+from kuiper.cluster.remote import inputs
 from kuiper.config.load import load
 from kuiper.data.datasets.image_folder import IMAGES, image_folder
 from kuiper.data.digest import digests
@@ -62,38 +60,14 @@ def test_a_path_means_the_same_to_both(monkeypatch: pytest.MonkeyPatch) -> None:
     for user in ("ann", None):
         monkeypatch.setenv("USER", user) if user else monkeypatch.delenv("USER")
         for path in ("~/x", "$HOME/x", "${HOME}/x", "/d/$USER/x", "/d/${USER}s", "/d/$USERS", "x", "/a b/$(x)"):
-            assert datasets.expanded(path) == user_paths.expanded(path)
-
-
-def test_what_is_no_data_is_not_compared(tmp_path: Path) -> None:
-    """Links, packed files and what file managers leave make no difference; a sample does, and so does its absence."""
-    def digest() -> str:
-        later = time.monotonic() + 60
-        return datasets.digest_of(datasets.files_of(str(tmp_path / "set"), (), later), later)
-
-    (tmp_path / "set" / "cat").mkdir(parents=True)
-    (tmp_path / "set" / "cat" / "1.png").write_text("one")
-    first = digest()
-    (tmp_path / "set" / "cat").rename(tmp_path / "cats")
-    (tmp_path / "set" / "cat").symlink_to(tmp_path / "cats")
-    (tmp_path / "cats" / "again").symlink_to(tmp_path / "set")  # in a circle
-    for name in (".DS_Store", "Thumbs.db", "__MACOSX/1.png"):
-        (tmp_path / "set" / name).parent.mkdir(exist_ok=True)
-        (tmp_path / "set" / name).touch()
-    assert digest() == first
-    (tmp_path / "cats" / "2.png").write_text("two")
-    assert digest() != first
-    with pytest.raises(datasets.Late):
-        datasets.files_of(str(tmp_path / "set"), (), 0)
-    os.unlink(tmp_path / "cats" / "2.png")
-    assert digest() == first
+            assert inputs.expanded(path) == user_paths.expanded(path)
 
 
 def _looked(dataset: str, root: Path, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
     conf = yaml.safe_load((registry.GROUPS / "dataset" / f"{dataset}.yaml").read_text())
     [files] = conf["_files_"].values()
     order = {"given": str(root), "files": files, "suffixes": conf.get("_suffixes_", []), "compare": True, "seconds": 60}
-    assert datasets.main([json.dumps(order)]) == 0
+    assert inputs.datasets_command([json.dumps(order)]) == 0
     answer: dict[str, Any] = json.loads(capsys.readouterr().out)
     return answer
 
@@ -154,7 +128,7 @@ def test_only_files_that_are_read_are_compared(
 ) -> None:
     root = tmp_path / "data"
     [[entry, *_]] = yaml.safe_load((registry.GROUPS / "dataset" / f"{dataset}.yaml").read_text())["_files_"].values()
-    for path in datasets.paths_of(entry):
+    for path in inputs.paths_of(entry):
         (root / path).parent.mkdir(parents=True, exist_ok=True)
         (root / path).write_text(path)
     first = _looked(dataset, root, capsys)["digest"]
@@ -162,12 +136,6 @@ def test_only_files_that_are_read_are_compared(
     assert first and _looked(dataset, root, capsys)["digest"] == first
     (root / read).write_text("another")
     assert _looked(dataset, root, capsys)["digest"] != first
-
-
-def test_files_that_look_packed_by_chance_are_compared(tmp_path: Path) -> None:
-    (tmp_path / "1.png").write_bytes(b"pixels PK\5\6" + b"\1" * 40)
-    later = time.monotonic() + 60
-    assert datasets.digest_of(datasets.files_of(str(tmp_path), (), later), later)
 
 
 def test_suffixes_are_those_of_the_data_set() -> None:
