@@ -7,7 +7,7 @@ and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from inspect import cleandoc
 from pathlib import Path
 from typing import Any
@@ -15,10 +15,8 @@ from typing import Any
 import typer
 import yaml
 
-from kuiper import registry
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
-from kuiper.config.metadata import MISSING
 from kuiper.spec import schema
 
 FOLDER = Path(__file__).parent
@@ -85,13 +83,11 @@ def verb(name: str, command: Any) -> str:
 
 
 def keys(name: str) -> str:
-    """Return the table of the keys of one name in schema.py."""
-    defaults: Mapping[str, Any] = yaml.safe_load((registry.GROUPS / "config.yaml").read_text())
+    """Return the reference table of one table of keys in schema.py."""
     rows = []
     for key, one in getattr(schema, name).items():
-        default = defaults[key] if name == "VALUES" else one.default
-        shown = "required" if one.required or default == MISSING else f"`{written(default)}`"
-        rows.append([f"`{key}`", one.doc, schema.expects(one), shown])
+        default = "required" if one.required else f"`{written(one.default)}`"
+        rows.append([f"`{key}`" + ("" if one.identity else " †"), one.doc, schema.expects(one), default])
     return "\n" + table(["Key", "Description", "Allowed values", "Default"], rows) + "\n\n"
 
 

@@ -44,13 +44,6 @@ def table(group: str) -> dict[str, dict[str, Any]]:
     return {file.stem: {"_name_": file.stem} | (parse(file.read_bytes()) or {}) for file in files}
 
 
-@cache
-def values() -> dict[str, Any]:
-    """Return the default of each value of a job: the content of groups/config.yaml."""
-    content = parse((GROUPS / "config.yaml").read_bytes())
-    return {name: value for name, value in content.items() if name != "defaults"}
-
-
 def default(choices: Mapping[str, Conf]) -> str | None:
     """Return the choice of a group that a spec without one takes; None where a spec must name one."""
     return next((name for name, conf in choices.items() if conf.get("_default_")), None)

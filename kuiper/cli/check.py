@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper.compat.keys import without_own_groups
+from kuiper.compat.keys import with_defaults
 from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
@@ -152,7 +152,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         f = expected(conf, f, arriving.rows)
         needs = f"needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
         rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
-    values = without_own_groups(conf)
+    values = with_defaults(conf)
     trained_by = values["local_update"] or values["train_step"] or conf["loss"]
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),

@@ -15,7 +15,8 @@ from kuiper.cluster.checks.trial_build import weights_fit
 from kuiper.cluster.launchers.choice import use
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.provision.data import follow_copies
-from kuiper.compat.keys import without_own_groups
+from kuiper.compat.keys import with_defaults
+from kuiper.identity.configuration import hashed_sections
 from kuiper.score.names import named_metric
 from kuiper.spec.schema import InvalidSpec, Problem
 
@@ -85,7 +86,7 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         return
     by, location = named[0], spec.location("study", "tune", "by")
     for config in configs:
-        if remedy := unknown_metric(without_own_groups(config["conf"]), by.removeprefix("validation_")):
+        if remedy := unknown_metric(with_defaults(config["conf"]), by.removeprefix("validation_")):
             message = f"is {by!r}, which neither the task nor `metrics` produces"
             raise InvalidSpec([Problem(location, "study.tune.by", message, remedy)])
     if by.startswith("validation_") and not all(config["conf"]["validation"] for config in configs):
@@ -129,14 +130,10 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
             raise InvalidSpec([Problem(one.location("study"), "study", message, remedy)])
 
 
-NAMES = "run_id", "spec_folder", "job_name", "series", "cell", "launcher", "wandb"
-"""Keys of a resolved configuration that say what a job is called, what starts it, and where it is shown."""
-
-
 def spec_hash(spec: Spec, config: Mapping[str, Any]) -> str:
-    """Digest of everything that determines what a job computes and on which hosts; equal for equal jobs of any name."""
-    about = {key: value for key, value in config["job"].items() if key not in NAMES}
+    """Return the digest of a job's identity: what it computes, and on which hosts."""
+    job, conf = hashed_sections(config)
     beside = str(spec.path.parent) if spec.allow else ""
     processes = config["processes"] if config["job"]["mode"] == "cluster" else []  # wherever it is simulated
-    whole = [about, processes, config["conf"], spec.setup_commands, beside, *spec.environment.requirements]
+    whole = [job, processes, conf, spec.setup_commands, beside, *spec.environment.requirements]
     return hashlib.sha256(json.dumps(whole, sort_keys=True).encode()).hexdigest()[:20]

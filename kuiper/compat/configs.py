@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
-from kuiper.compat.keys import as_stored
+from kuiper.compat.keys import as_stored, without_new_defaults
 from kuiper.compat.names import current_target
+from kuiper.spec.job_conf import DEFAULTS
 
 OLD_METADATA = ("_family_", "_peers_", "_rule_")
 FAMILIES = {
@@ -53,14 +54,14 @@ def _implied(conf: Mapping[str, Any]) -> dict[str, Any]:
 
 def upgraded_config(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved configuration of 0.1.0 that today's code can run: every value kept, new ones at defaults."""
-    conf = registry.values() | {key: _upgraded_choice(key, value) for key, value in config["conf"].items()}
+    conf = DEFAULTS | {key: _upgraded_choice(key, value) for key, value in config["conf"].items()}
     conf["byzantine_timing"] = "first"  # what 0.1.0 did for every attack
     used = conf["algorithm"]["_uses_"]
     for group in ("task", *used):
         if group not in conf and (name := registry.default(registry.table(group))):
             conf[group] = registry.table(group)[name]
     conf = {key: value for key, value in conf.items() if key in used or key not in ("aggregator", "selector")}
-    return {**config, "job": {"series": "", "cell": {}, **config["job"]}, "conf": conf}
+    return {**config, "job": {"series": "", "cell": {}, **config["job"]}, "conf": without_new_defaults(conf)}
 
 
 def _upgraded_choice(group: str, value: Any) -> Any:

@@ -1,11 +1,17 @@
-"""Keys that were added after release 0.3.0. They leave users' folders, groups and stored runs their meaning."""
+"""Compatibility rules for new spec keys.
+
+A new key must not change the meaning of a user's folder or group with its name, nor the resolved configuration and
+hash of a spec that does not set it. The lists in this module are frozen: a new key is one that they do not name.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
+from kuiper.spec.job_conf import DEFAULTS
 
 RESERVED_SECTIONS = frozenset({
     "allow", "auth", "exp_path", "job_conf", "job_name", "launcher", "limits", "log_path", "mode", "on_failure",
@@ -25,6 +31,18 @@ RESERVED_KEYS = frozenset({
     "transport", "unused_parameters", "validation", "worker_momentum",
 })  # fmt: skip
 """The keys of job_conf in 0.3.0. Any other name may be a user's folder or group already. Do not add names here."""
+ALWAYS_STORED = RESERVED_KEYS | {
+    "client_dataset", "evaluate", "local_update", "metrics", "primary_metric", "self_check", "train_step",
+}  # fmt: skip
+"""The keys of job_conf that config.yaml holds even at their defaults. It holds any other only if a spec changes it."""
+RELEASED_SETTINGS = RESERVED_SECTIONS | {
+    "auth.ssh_private_key", "auth.ssh_user", "data", "environment.download", "environment.torch",
+    "environment.torch_index", "limits.duration", "limits.grace", "on_failure.retry", "on_failure.tolerate",
+    "requirements",
+}  # fmt: skip
+"""The top-level keys of 0.3.0. config.yaml holds any other under `job.settings` if a spec changes it."""
+_BEFORE_THE_KEY = {"unused_parameters": "zero", "client_state_memory": math.inf, "self_check": False}
+"""The behaviour of runs that are older than these keys, where it differs from today's default."""
 ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "class_ratios", "long_tail"))
 """The targets that have the parameter `rounding`. Its default corrects what they did up to 0.3.0."""
 
@@ -46,13 +64,27 @@ def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
 
 def added_values() -> dict[str, Any]:
     """Return the default of each value of job_conf that 0.3.0 did not have."""
-    return {key: default for key, default in registry.values().items() if key not in RESERVED_KEYS}
+    return {key: default for key, default in DEFAULTS.items() if key not in RESERVED_KEYS}
 
 
-def without_own_groups(conf: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `conf` as kuiper's own code must see it: a newer key that names a user's group is at its default."""
-    own = {key: default for key, default in added_values().items() if _is_group_file(conf.get(key))}
-    return {**conf, **own}
+def without_new_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `conf` as config.yaml stores it: without the new keys that are at their defaults."""
+    unset = {key for key in DEFAULTS.keys() - ALWAYS_STORED if conf.get(key) == DEFAULTS[key]}
+    return {key: value for key, value in conf.items() if key not in unset}
+
+
+def with_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a resolved `conf` of any release with a value for every declared key.
+
+    A key that `conf` lacks gets its default. So does a newer key whose name the user has given to a group.
+    """
+    missing = {key: _BEFORE_THE_KEY.get(key, default) for key, default in DEFAULTS.items() if key not in conf}
+    return {**conf, **missing} | {key: DEFAULTS[key] for key in own_groups(conf)}
+
+
+def own_groups(conf: Mapping[str, Any]) -> list[str]:
+    """Return the newer keys that hold a choice from the user's group of the same name."""
+    return [key for key in added_values() if _is_group_file(conf.get(key))]
 
 
 def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import yaml
 
 from kuiper import registry
 from kuiper.compat import formats
-from kuiper.compat.keys import added_values, without_own_groups
+from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
 from kuiper.config.bounds import client_data, metrics, own_step
 from kuiper.config.bounds.cross_check import cross_check
@@ -27,14 +27,9 @@ from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
 from kuiper.spec.placement import assign_processes
-from kuiper.spec.schema import (
-    EVERY_JOB,
-    VALUES,
-    InvalidSpec,
-    Key,
-    Problem,
-)
+from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
+from kuiper.spec.validation import default_of
 from kuiper.spec.weights import weights_record
 
 if TYPE_CHECKING:
@@ -73,10 +68,23 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
             **({"weights": weights} if weights else {}),
             **({"launcher": spec.launcher} if spec.launcher else {}),
             **composer.tracker_options,
+            **({"settings": settings} if (settings := _new_settings(spec)) else {}),
         },
         "processes": [process.record() for process in processes],
-        "conf": conf,
+        "conf": without_new_defaults(conf),
     }
+
+
+def _new_settings(spec: Spec) -> dict[str, Any]:
+    """Return the top-level keys that are newer than 0.3.0 and differ from their defaults, by dotted name."""
+    changed = {}
+    for name in sorted(schema.SETTINGS.keys() - RELEASED_SETTINGS):
+        value: Any = spec
+        for part in name.split("."):
+            value = value.get(part) if isinstance(value, dict) else getattr(value, part)
+        if value != default_of(schema.SETTINGS[name]):
+            changed[name] = value
+    return changed
 
 
 def problems(spec: Spec, simulate: bool = False) -> list[Problem]:
@@ -172,7 +180,7 @@ class _Composer:
         conf = self.compose(known, values)
         if conf is None:
             return {}
-        cross_check(without_own_groups(conf), self.good, self.spec, self.simulate, self.report)
+        cross_check(with_defaults(conf), self.good, self.spec, self.simulate, self.report)
         return conf if self.problems else self.settled(conf)
 
     def read(self, known: Catalogue) -> dict[str, Any]:
@@ -443,7 +451,7 @@ class _Composer:
             conf["quorum"] = conf["num_workers"] - conf["f"]
         conf["loss"] = conf["loss"] or next(iter(conf["task"]["_losses_"]), None)
         if conf["engine"] == "auto":
-            values = without_own_groups(conf)
+            values = with_defaults(conf)
             one_by_one = conf["grad_accumulation"] > 1 or values["train_step"] or values["local_update"]
             conf["engine"] = "sequential" if one_by_one else conf["model"]["_engine_"]
         if conf["clock"] == "auto":

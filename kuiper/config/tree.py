@@ -16,9 +16,11 @@ from omegaconf.errors import OmegaConfBaseException
 from kuiper import registry
 from kuiper.compat.configs import upgraded_group
 from kuiper.compat.keys import as_composed
+from kuiper.config.metadata import MISSING
 from kuiper.config.reserved import is_built_in, is_reserved
 from kuiper.files.yaml_text import parse
 from kuiper.spec import repository, source
+from kuiper.spec.job_conf import VALUES
 
 Tree = dict[str, Any]
 _REFERENCE = re.compile(r"\$\{(oc\.select:)?\w[\w.,]*\}")
@@ -59,8 +61,11 @@ class _Composition:
 
     def read(self, name: str, seen: dict[Path, bytes | None]) -> tuple[Any, str] | None:
         file = f"{name.removesuffix('.yaml')}.yaml"
+        if file == "config.yaml":  # Hydra's primary config: the declared defaults
+            values = {name: MISSING if key.required else key.default for name, key in VALUES.items()}
+            return {"defaults": ["_self_"], **values}, ""
         group, _, choice = file.removesuffix(".yaml").rpartition("/")
-        own = None if self.folder is None or file == "config.yaml" or is_reserved(group, choice) else self.folder / file
+        own = None if self.folder is None or is_reserved(group, choice) else self.folder / file
         if own is None or seen.setdefault(own, _content(own)) is None:
             built_in = _content(registry.GROUPS / file)
             return (parse(built_in), "") if built_in else None

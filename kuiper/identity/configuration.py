@@ -1,4 +1,7 @@
-"""The definition of "the same configuration" that plots, tables, reports and the reuse of runs share."""
+"""The identity of a run: the definition of "the same configuration" for the reuse of runs, plots, tables and reports.
+
+Every spec key is part of it unless its declaration says `identity=False`.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,41 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from kuiper.compat.keys import comparable
+from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, own_groups
+from kuiper.spec.schema import SETTINGS, VALUES
+
+_LABELS = ("run_id", "spec_folder", "series", "cell", "wandb")
+"""Entries of the `job` section that are not spec keys and only name, locate or display a run."""
 
 
 def effective(conf: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a resolved job_conf for comparisons. `join_timeout` is left out: it affects only degraded runs."""
-    return {key: value for key, value in comparable(conf).items() if key != "join_timeout"}
+    """Return a resolved job_conf for comparisons, without the keys that are not part of the identity."""
+    ignored = _ignored_values(conf)
+    return {key: value for key, value in comparable(conf).items() if key not in ignored}
+
+
+def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the `job` and `conf` sections of a resolved configuration, reduced to what `spec_hash` covers."""
+    ignored = {
+        *_LABELS,
+        "settings",
+        *(name for name in RELEASED_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
+    }
+    job = {key: value for key, value in config["job"].items() if key not in ignored}
+    if settings := new_settings(config):
+        job["settings"] = settings
+    ignored = _ignored_values(config["conf"]) - ALWAYS_STORED  # The hashes of stored runs cover all of these.
+    return job, {key: value for key, value in config["conf"].items() if key not in ignored}
+
+
+def new_settings(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the entries of `job.settings` that are part of the identity. An unknown key counts."""
+    settings = config.get("job", {}).get("settings", {})
+    return {name: value for name, value in settings.items() if name not in SETTINGS or SETTINGS[name].identity}
+
+
+def _ignored_values(conf: Mapping[str, Any]) -> set[str]:
+    return {name for name, key in VALUES.items() if not key.identity}.difference(own_groups(conf))
 
 
 def placement(config: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -23,11 +55,11 @@ def placement(config: Mapping[str, Any]) -> list[dict[str, Any]]:
 def configuration_key(config: Mapping[str, Any]) -> str:
     """Return a text that is equal for two resolved configurations exactly if they describe the same experiment.
 
-    It covers job_conf without the seed, the mode, the contents of `init_from` and the placement of real processes.
-    Names, folders, launchers, trackers' projects and the digest of the packed files are not part of it.
+    It covers job_conf except for the seed, `job.settings`, the mode, the contents of `init_from` and the placement of
+    real processes. Names, folders, launchers, trackers' projects and the digest of the code are not part of it.
     """
     job, conf = config["job"], effective(config["conf"])
     conf.pop("seed", None)
     conf.setdefault("task", job.get("task"))  # release 0.1.0 has it there
-    parts = [conf, job.get("mode"), (job.get("weights") or {}).get("digest"), placement(config)]
+    parts = [conf, job.get("mode"), (job.get("weights") or {}).get("digest"), placement(config), new_settings(config)]
     return json.dumps(json.loads(json.dumps(parts, default=str), parse_int=float), sort_keys=True)  # 1 equals 1.0

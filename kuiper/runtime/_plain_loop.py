@@ -23,7 +23,8 @@ from kuiper.learner._own_engines import label_counts
 from kuiper.learner.flat import _micro_batches
 from kuiper.learner.probe import eager
 from kuiper.learner.tensors import TrainingModes, named_tensors
-from kuiper.runtime.build import Builder, offered
+from kuiper.runtime.build import Builder
+from kuiper.runtime.build_model import offered
 from kuiper.runtime.torch_objects import is_torch_optimizer, plain_optimizers
 from kuiper.tasks.calling import call_module
 

@@ -16,7 +16,7 @@ import torch
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
-from kuiper.compat.keys import as_stored, without_own_groups
+from kuiper.compat.keys import as_stored, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
@@ -37,6 +37,7 @@ from kuiper.files.preprocessing import read_preprocessing
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.spec.job_conf import VALUES, JobConf
 
 log = logging.getLogger(__name__)
 _THIS_MACHINE = "localhost"
@@ -49,19 +50,21 @@ class DataBuilder:
         config: as written to config.yaml by the submitter.
 
     Attributes:
+        conf: the job_conf, with a default for each key that config.yaml lacks. Read groups from it.
+        values: the plain values of `conf` as typed attributes.
         digests: of the data set that was loaded, by its parts; before any sample is held out.
         form: shape and classes of its samples, as a line.
     """
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         self.config = config
-        if config["job"]["allow"] and config["job"]["spec_folder"] not in sys.path:
-            sys.path.append(config["job"]["spec_folder"])  # modules of the user's own, beside the spec
-        self.conf = without_own_groups(config["conf"])
-        self.seed: int = self.conf["seed"]
-        self.n: int = self.conf["num_workers"]
-        declared = self.conf["f"]
-        self.f: int = self.conf["num_byzantine"] if declared is None else declared
+        self._allow: list[str] = config["job"]["allow"]
+        if self._allow and config["job"]["spec_folder"] not in sys.path:
+            sys.path.append(config["job"]["spec_folder"])  # the user's modules are beside the spec
+        self.conf = with_defaults(config["conf"])
+        self.values = values = JobConf(**{name: self.conf[name] for name in VALUES})
+        self.seed, self.n = values.seed, values.num_workers
+        self.f = values.num_byzantine if values.f is None else values.f
         self.servers = np.arange(self.n, self.n + registry.servers(self.conf))
         self.digests: dict[str, str] = {}
         self.form = ""
@@ -75,19 +78,21 @@ class DataBuilder:
         return self.factory(group)(*args)
 
     def factory(self, group: str) -> partial[Any]:
-        return factory(as_stored(self.conf[group]), self.config["job"]["allow"])
+        return factory(as_stored(self.conf[group]), self._allow)
 
     def byzantine(self) -> np.ndarray:
-        """Node ids of the Byzantine workers, ascending."""
-        listed = self.conf["byzantine"]
-        if listed is None:
-            listed = random.chosen(self.seed, "byzantine", self.n, self.conf["num_byzantine"])
-        return np.sort(np.asarray(listed, np.int64))
+        """Return the node ids of the Byzantine workers in ascending order."""
+        return self._listed_or_drawn(self.values.byzantine, "byzantine", np.arange(self.n), self.values.num_byzantine)
+
+    def _listed_or_drawn(self, listed: list[int] | None, purpose: str, nodes: np.ndarray, count: int) -> np.ndarray:
+        """Return the node ids that the spec lists, or `count` random ones of `nodes`, in ascending order."""
+        chosen = nodes[random.chosen(self.seed, purpose, len(nodes), count)] if listed is None else listed
+        return np.sort(np.asarray(chosen, np.int64))
 
     def _batches(self, adversary: Adversary, device: str, data: Dataset) -> Batches:
         """Return the batches of all nodes on `device`."""
         # The processes of a pool use all cores already.
-        data = with_prefetch(data, 0 if self.conf.get("pool") else self.conf.get("loader_workers"))
+        data = with_prefetch(data, 0 if self.values.pool else self.values.loader_workers)
         resident = self.conf["dataset"].get("storage") == "memory"
         if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
             data = data.to(device)
@@ -108,7 +113,7 @@ class DataBuilder:
                 "choose an attack on rows, such as sign_flip",
             )
         shards = self.shards(data)
-        if fraction := self.conf.get("client_holdout"):
+        if fraction := self.values.client_holdout:
             shards, held_out = split_shards(shards, fraction, self.seed)
             data = replace(data, held_out=held_out)
         empty = [node for node, shard in enumerate(shards) if not len(shard)]
@@ -117,7 +122,7 @@ class DataBuilder:
                 f"partition: nodes {empty[:10]} got no samples of {len(data.train)}",
                 "use fewer workers, more data or a milder partition",
             )
-        if self.conf.get("byzantine_data") == "all":
+        if self.values.byzantine_data == "all":
             attackers, everything = set(self.byzantine()), data.trainable
             shards = [everything if node in attackers else shard for node, shard in enumerate(shards)]
         weights = data.train_weights
@@ -126,7 +131,7 @@ class DataBuilder:
                 f"dataset: all samples of nodes {idle[:10]} have weight 0 in the WeightedRandomSampler",
                 "leave such samples out with torch.utils.data.Subset, or use fewer workers",
             )
-        batch_size = self.conf["batch_size"] * self.conf.get("grad_accumulation", 1)
+        batch_size = self.values.batch_size * self.values.grad_accumulation
         return Batches(data, shards, batch_size, self.seed, adversary, device)
 
     def shards(self, data: Dataset) -> list[np.ndarray]:
@@ -142,7 +147,7 @@ class DataBuilder:
                 "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
             )
         rng = random.numpy_generator(self.seed, "partition")
-        if self.conf.get("partition_among", "all") == "all":
+        if self.values.partition_among == "all":
             return self.make("partition", by.cpu().numpy(), self.n, rng)
         byzantine = self.byzantine()
         honest = np.setdiff1d(np.arange(self.n), byzantine)
@@ -157,12 +162,12 @@ class DataBuilder:
         model = self.conf["model"]
         if model["_target_"] != PRETRAINED:
             return None
-        loads_head = model.get("weights", True) and model.get("pooling") != "mean" and not self.conf.get("init_from")
+        loads_head = model.get("weights", True) and model.get("pooling") != "mean" and not self.values.init_from
         return Preprocessor(model["name"], model.get("revision"), model.get("trust_remote_code", False), loads_head)
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
-        if self.conf.get("client_dataset"):
+        if self.values.client_dataset:
             return self._client_data()
         data, partition = self._loaded("dataset", as_dataset), self.conf["partition"]
         file = partition.get("_client_map_")
@@ -179,7 +184,7 @@ class DataBuilder:
                 if self.conf["task"]["_targets_"] == "tokens":
                     defaults["classes"] = self.preprocessor.size
                 defaults["_pads_left"] = self.preprocessor.tokenizer.padding_side == "left"
-        if any(self.conf.get(key) for key in ("train_step", "local_update", "evaluate")):
+        if self.values.train_step or self.values.local_update or self.values.evaluate:
             defaults["_whole"] = True
         if group.get("_follows_task_"):
             extras["targets"] = self.conf["task"]["_targets_"]
@@ -193,7 +198,7 @@ class DataBuilder:
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:
-            compare_with_saved(saved, data, self.conf["init_from"])
+            compare_with_saved(saved, data, self.values.init_from)
         if self.preprocessor is not None:
             self.preprocessor._check_classes(data.names, listed=bool(group.get("classes")))
         return data
@@ -202,7 +207,7 @@ class DataBuilder:
         """Load the data of one client, and describe it."""
         try:
             data = self._loaded("client_dataset", partial(as_own_dataset, lone="train"), client)
-            report = describe(data, self.conf["batch_size"])
+            report = describe(data, self.values.batch_size)
         except KuiperError as error:
             message = error.message.removeprefix("dataset: ")
             raise SpecError(f"client_dataset: client {client}: {message}", error.remedy) from error
@@ -231,7 +236,7 @@ class DataBuilder:
         reports = self._exchange(own)
         silos = Silos(self._client, hosted, [reports[str(client)] for client in range(self.n)])
         tested = central or any(report["test"] for report in silos.reports)
-        if not (tested or self.conf["client_holdout"]):
+        if not (tested or self.values.client_holdout):
             log.warning(
                 "client_dataset: there is no test set, so scores are of the clients' training samples; "
                 "return (train, test), or set `dataset` or `client_holdout`"
@@ -240,7 +245,7 @@ class DataBuilder:
 
     def _keep_to_this_machine(self) -> bool:
         """Have a trial build read only the data of processes on this machine; return False if it hosts no client."""
-        if not self.conf.get("client_dataset"):
+        if not self.values.client_dataset:
             return True
         processes = self.config["processes"]
         here = {node for each in processes if each["host"] == _THIS_MACHINE for node in each["nodes"] if node < self.n}
@@ -271,7 +276,7 @@ class DataBuilder:
 
     def split(self, data: Dataset) -> Dataset:
         """With the validation set held out, where the job has one."""
-        validation, partition = self.conf["validation"], self.conf["partition"]
+        validation, partition = self.values.validation, self.conf["partition"]
         sizes = (
             (partition.get("min_samples", 1), partition.get("max_samples")) if partition.get("_by_client_") else None
         )

@@ -28,13 +28,13 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str]) -> T
         built_in = offer(factory(group, allow), loss=group["_losses_"][0])
         if hasattr(built_in, "_probabilities"):
             added["_probabilities"] = built_in._probabilities
-    made = {name: _made(entry, allow) for name, entry in (conf.get("metrics") or {}).items()}
-    if made or conf.get("evaluate"):
-        evaluate = _before_own_arguments(factory(conf["evaluate"], allow)) if conf.get("evaluate") else None
+    made = {name: _made(entry, allow) for name, entry in (conf["metrics"] or {}).items()}
+    if made or conf["evaluate"]:
+        evaluate = _before_own_arguments(factory(conf["evaluate"], allow)) if conf["evaluate"] else None
         metrics = {name: each if hasattr(each, "compute") else FunctionMetric(each) for name, each in made.items()}
         added["_user_metrics"] = UserMetrics(evaluate, metrics, added.get("_probabilities"))
-    if made or conf.get("primary_metric"):
-        added["leading"] = _primary(task.leading, conf.get("primary_metric"), made)
+    if made or conf["primary_metric"]:
+        added["leading"] = _primary(task.leading, conf["primary_metric"], made)
     vars(task).update(added)
     return task
 

@@ -18,6 +18,7 @@ import torch
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
+from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, JobFailed, QuorumLost
@@ -35,7 +36,7 @@ from kuiper.link.reduction import reduce_channels
 from kuiper.link.transport.attendance import Attendance, FailurePolicy
 from kuiper.link.transport.collective import CollectiveTransport, announcements
 from kuiper.link.transport.inbox import Inbox
-from kuiper.link.transport.mesh.handshake import SIDE, SILENCE_SECONDS, Handshaker, Hello
+from kuiper.link.transport.mesh.handshake import SIDE, Handshaker, Hello
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.link.transport.rendezvous import located
@@ -102,7 +103,7 @@ class Process:
         queued: bool = False,
     ) -> None:
         self.config = config
-        self.conf = config["conf"]
+        self.conf = with_defaults(config["conf"])
         self.plan = config["processes"]
         self.run_dir = run_dir
         self.rank = rank
@@ -131,10 +132,10 @@ class Process:
             self.folder,
             self.plan[rank]["name"],
             self.header() if rank == 0 else None,
-            self.conf.get("on_divergence", "go_on"),
+            self.builder.values.on_divergence,
             self.unit,
             self.builder.leading,
-        )  # older runs do not have it
+        )
         self.checkpoints = CheckpointManager(
             self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
         )
@@ -147,7 +148,7 @@ class Process:
 
     def header(self) -> dict[str, Any]:
         """Return the description of the job for training_perf."""
-        job, conf = self.config["job"], self.conf
+        job, conf = self.config["job"], self.config["conf"]
         server = conf.get("server_optimizer", {"_name_": "average"})["_name_"]
         return {
             "data_set": conf["dataset"]["_name_"],
@@ -179,7 +180,7 @@ class Process:
             adversary = builder.adversary()
             learner = (partial(checked_learner, builder) if self._trains else builder.learner)(adversary, self.device)
             self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
-        if self.rank == 0 and not conf.get("client_dataset") and (counts := label_counts(learner.batches)):
+        if self.rank == 0 and not builder.values.client_dataset and (counts := label_counts(learner.batches)):
             write_json(self.folder / LABELS, counts)
         if self.pool:
             pool = self.pool
@@ -235,7 +236,9 @@ class Process:
         """True if nodes train in this process. A server may train on root data, or fine-tune before it scores."""
         if self.config["job"]["mode"] == "simulate" or self.placement.roles[self.rank] == WORKER:
             return True
-        return bool(self.conf.get("fine_tune_steps")) or "root" in self.conf.get("aggregator", {}).get("_context_", ())
+        return bool(self.builder.values.fine_tune_steps) or "root" in self.conf.get("aggregator", {}).get(
+            "_context_", ()
+        )
 
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
@@ -352,8 +355,8 @@ class Process:
             attempt,
             about["retry"],
             self.data.holding,
-            int(conf.get("silence", SILENCE_SECONDS)),
-        )  # older runs do not have it
+            int(builder.values.silence),
+        )
         if self.rolls_back:
             mesh.on_end = self.rollback.ended
         if self.rank and reassigns:

@@ -76,7 +76,7 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
     """
     targets = [target for key in _OBJECTS for target in mentioned(builder.conf.get(key))]
     has_own_objects = builder._own or not all(each.startswith("kuiper.") for each in targets)
-    if not (builder.conf.get("self_check") and has_own_objects):
+    if not (builder.values.self_check and has_own_objects):
         return builder.learner(adversary, device, data)
     batches = builder._batches(adversary, device, data or builder.dataset())
     if len(batches._hosted):
@@ -147,7 +147,7 @@ def _fresh(builder: Builder) -> Iterator[Builder]:
     fresh, package = copy.copy(builder), logging.getLogger("kuiper")
     vars(fresh).pop("task", None)
     vars(fresh).pop("_own", None)
-    if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.conf.get("local_update")):  # It is kuiper's.
+    if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.values.local_update):  # It is kuiper's.
         sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
         fresh.conf = builder.conf | {"optimizer": sgd}
     modules = weakref.WeakSet[torch.nn.Module]()

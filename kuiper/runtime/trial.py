@@ -143,7 +143,7 @@ class _Trial:
             "classes": data.classes,
             "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
-            "labels": None if builder.conf.get("client_dataset") else label_counts(learner.batches),
+            "labels": None if builder.values.client_dataset else label_counts(learner.batches),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
@@ -264,7 +264,7 @@ class _Trial:
         """Evaluate on as many test samples as one forward pass of an evaluation takes."""
         count = SCORED if data.in_memory else min(SCORED, max(learner.batch_size, VALUES // data.sample_values))
         first = data.test.subset(np.arange(min(len(data.test), learner.model.eval_batch_size or count)))
-        if not self.builder.conf.get("client_dataset"):
+        if not self.builder.values.client_dataset:
             learner.data = Dataset.from_sources(data.train, first, data.classes)
         theta = learner.model.theta.clone()
         with self.meter.peak("evaluation"):

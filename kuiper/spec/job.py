@@ -1,4 +1,4 @@
-"""A job spec as it was read: one dataclass, what it says of hosts, and the jobs that it asks for."""
+"""`Spec`: the declarations of the top-level keys, and a spec after it has been read."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from kuiper.files.user_paths import expanded
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
-from kuiper.spec.schema import LENGTHS
+from kuiper.spec.job_conf import LENGTHS
+from kuiper.spec.key import A_PATH, IDENTIFIER, PATH, WORD, Key, Seconds, declare
 from kuiper.spec.source import ARGUMENT, Document
 from kuiper.spec.study import Cell, Study, laid
 
@@ -21,9 +22,9 @@ class Worker:
     """One entry of worker_ips or ps_ip: processes on one host.
 
     Attributes:
-        gpus: one device index per process; empty: all on the CPU.
-        port: of sshd; None: the default.
-        python: interpreter there; None: the submitter's own.
+        gpus: one device index per process; empty if all run on the CPU.
+        port: the port of sshd; None for the default.
+        python: the interpreter on the host; None for the submitter's.
     """
 
     host: str
@@ -35,75 +36,151 @@ class Worker:
 
 @dataclass(frozen=True)
 class Limits:
-    """Seconds: the longest run (None: no limit), and the wait between TERM and KILL."""
+    """The keys of `limits`."""
 
-    duration: float | None = None
-    grace: float = 30.0
+    duration: Seconds | None = declare("stop the run after this time", above=0, identity=False)
+    grace: Seconds = declare("time between asking a process to end and killing it", default=30.0, low=0, identity=False)
 
 
 @dataclass(frozen=True)
 class Environment:
-    """Options of the virtual environments on the hosts; see `schema.ENVIRONMENT`.
+    """The keys of `environment`, which configure the virtual environments on the hosts.
 
     Attributes:
-        mode: "auto": build one where it is missing; "none": never use one; "": use one that `setup` has built.
-        requirements: the user's, with requirements files expanded.
+        mode: "auto" builds one where it is missing, "none" never uses one, "" uses one that `setup` has built.
+        requirements: the spec's `requirements`, with requirements files expanded.
     """
 
+    torch: str = declare(
+        "build of PyTorch; auto: by each host's NVIDIA driver and GPUs; default: that of the package index",
+        default="auto",
+        pattern=r"auto|default|cpu|cu\d{3}",
+        shape="auto, default, cpu, or a CUDA build such as cu126",
+        identity=False,
+    )
+    torch_index: str | None = declare(
+        "mirror of PyTorch's package index, with one folder per build; empty: PyTorch's own",
+        pattern=rf"(https?|file)://{WORD}",
+        shape="a URL",
+        identity=False,
+    )
+    download: Literal["auto", "host", "submitter"] = declare(
+        "machine that downloads packages; auto: the host, or the submitter if the host has no access",
+        default="auto",
+        identity=False,
+    )
     mode: str = ""
     requirements: tuple[str, ...] = ()
-    torch: str = "auto"
-    torch_index: str | None = None
-    download: str = "auto"
+
+
+_AUTH = {
+    "ssh_user": Key("text", "user on the hosts", identity=False),
+    "ssh_private_key": Key(
+        "text", "path of the private key on this machine", pattern=rf"({PATH})?", shape=A_PATH, identity=False
+    ),
+}
+_ON_FAILURE = {
+    "tolerate": Key(
+        "int",
+        "worker processes that may be down at once; empty: any that leave n - f nodes (gossip: all but one)",
+        low=0,
+    ),
+    "retry": Key(
+        "int",
+        "maximum restarts of each failed process; some algorithms roll back to a checkpoint",
+        default=0,
+        low=0,
+        high=1000,
+    ),
+}
 
 
 @dataclass(frozen=True)
 class Spec:
-    """A job as the spec describes it, or a study of many.
+    """One job, or a study of many. Each field that calls `declare` is a top-level key.
 
     Attributes:
-        data: paths to copy, each absolute or below `~`, so that it names the source here and the copy on a host.
-        launcher: name of the batch scheduler that runs the processes -> its options; {}: our own agents do.
-        launcher_class: FILE:CLASS of a launcher that is the user's own; "" otherwise.
-        job_conf: a mapping whose keys may be dotted; later ones win.
-        study: the comparison that it asks for; None for a single job.
-        skip: names of cells that need no job.
-        cell: of a study that this is the job of; None for a job by itself.
-        runs_on: host and device of a simulation; None: this machine.
-        notes: what the user should know of how the file was read, a line each.
-        host_files: contents of the files that were given for "servers" and "workers".
-        smoke_test: whether it only tries that all of it works, with two steps or rounds.
+        launcher: the name of the batch scheduler mapped to its options; {} if kuiper's agents start the processes.
+        data: each path is absolute or below `~`, so it names both the source here and the copy on a host.
+        job_conf: as written. Keys may be dotted, and later ones win.
+        launcher_class: FILE:CLASS of the user's own launcher; "" otherwise.
+        skip: names of the study's cells that need no job.
+        cell: the cell of a study that this job runs; None for a single job.
+        runs_on: the host and device of a simulation; None for this machine.
+        notes: lines that tell the user how the file was interpreted.
+        host_files: contents of the host files for "servers" and "workers".
+        smoke_test: True if the job was shortened to two steps or rounds.
     """
 
-    path: Path
-    job_name: str = ""
-    ps_ip: list[Worker] = field(default_factory=list)
-    worker_ips: list[Worker] = field(default_factory=list)
-    exp_path: str = ""
-    log_path: str = ""
-    auth: dict[str, str] = field(default_factory=dict)
-    setup_commands: list[str] = field(default_factory=list)
-    secrets: list[str] = field(default_factory=list)
-    limits: Limits = Limits()
-    on_failure: dict[str, int] = field(default_factory=dict)
-    allow: list[str] = field(default_factory=list)
-    mode: str = "cluster"
-    launcher: dict[str, dict[str, Any]] = field(default_factory=dict)
+    job_name: str = declare(
+        "job name; names the run directory and is the JOB argument of commands",
+        required=True,
+        pattern=r"(?!.*\.\.)[A-Za-z0-9][A-Za-z0-9._-]{0,99}",
+        shape="1 to 100 letters, digits, '.', '_' or '-', beginning with a letter or digit, without '..'",
+        identity=False,
+    )
+    ps_ip: list[Worker] = declare(
+        "host of the server (the observer in a peer-to-peer job); a list for several servers", default=[]
+    )
+    worker_ips: list[Worker] = declare("worker hosts: host:n, host:[a,b] or a mapping", default=[])
+    launcher: dict[str, dict[str, Any]] = declare(
+        "batch scheduler, {slurm: {...}} or a custom one; replaces ps_ip and worker_ips", default={}, identity=False
+    )
+    exp_path: str = declare(
+        "folder for code and runs on remote hosts", default="~/kuiper", pattern=PATH, shape=A_PATH, identity=False
+    )
+    log_path: str = declare(
+        "folder for run directories on this machine", default="logs", pattern=PATH, shape=A_PATH, identity=False
+    )
+    auth: dict[str, str] = declare("ssh_user and ssh_private_key", default={}, keys=_AUTH)
+    setup_commands: list[str] = declare("shell commands to run before Python starts", default=[])
+    environment: Environment = declare(
+        "auto, or a mapping of options: build a virtual environment on each host; none: never use one",
+        literals=("auto", "none"),
+    )
+    requirements: list[str] = declare(
+        "additional packages for that environment: pip requirements, or requirements files (*.txt)", default=[]
+    )
+    data: tuple[str, ...] = declare(
+        "folders or files to copy to the hosts", default=[], pattern=PATH, shape="paths", identity=False
+    )
+    secrets: list[str] = declare(
+        "environment variables to pass from your shell to the processes",
+        default=[],
+        pattern=IDENTIFIER,
+        shape="names of environment variables, never their values",
+        identity=False,
+    )
+    limits: Limits = declare("duration and grace", default={})
+    on_failure: dict[str, int] = declare(
+        "{tolerate: n processes, retry: n times}, or stop_all", default={}, literals=("stop_all",), keys=_ON_FAILURE
+    )
+    allow: list[str] = declare(
+        "additional modules that _target_ may refer to",
+        default=[],
+        pattern=rf"{IDENTIFIER}(\.{IDENTIFIER})*\.?",
+        shape="module names such as mypackage.rules",
+    )
+    mode: Literal["cluster", "simulate"] = declare(
+        "cluster runs real processes; simulate runs all nodes in one process", default="cluster"
+    )
+    study: Study | None = declare(
+        "parameter sweep: one job per combination of values", default={}, null=False, identity=False
+    )
+    job_conf: dict[str, Any] = declare("the experiment: groups and values", required=True)
+
+    path: Path = field(kw_only=True)
+    document: Document = field(kw_only=True, repr=False, compare=False)
     launcher_class: str = ""
-    job_conf: dict[str, Any] = field(default_factory=dict)
-    study: Study | None = None
     skip: frozenset[str] = frozenset()
     cell: Cell | None = None
     runs_on: Worker | None = None
-    document: Document = field(default_factory=lambda: Document("", {}), repr=False, compare=False)
     notes: list[str] = field(default_factory=list, compare=False)
     host_files: dict[str, bytes] = field(default_factory=dict, repr=False, compare=False)
     smoke_test: bool = False
-    environment: Environment = Environment()
-    data: tuple[str, ...] = ()
 
     def location(self, *path: str | int) -> str:
-        """Return the location of a key, "conf.yml:12", or of what encloses it."""
+        """Return the location of a key, such as "conf.yml:12", or that of the enclosing block."""
         return self.document.location(*path)
 
     def missing(self, group: str, choice: str, parameter: str) -> tuple[str, str]:
@@ -160,7 +237,7 @@ class Spec:
         )
 
     def smoke(self) -> Spec:
-        """With a length of two steps or rounds instead of its own."""
+        """Return the spec shortened to two steps or rounds."""
         conf = {key: value for key, value in self.job_conf.items() if key not in LENGTHS}
         lengths = [key for key in LENGTHS if self.job_conf.get(key) is not None]
         if len(lengths) == 1:  # if not, composing says what is wrong
@@ -191,6 +268,6 @@ class Spec:
         return Address(host, **{**login, **said, "launcher": next(iter(self.launcher), ""), **known})
 
     def python_of(self, host: str) -> str | None:
-        """The interpreter that the spec gives for a host, None if it does not."""
+        """Return the interpreter that the spec names for a host, or None."""
         entries = (*self.ps_ip, *self.worker_ips)
         return next((entry.python for entry in entries if entry.host == host and entry.python), None)

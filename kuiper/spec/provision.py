@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +19,13 @@ INCLUDE = re.compile(r"(?:-r|--requirement)[\s=]*(.+)")
 FILE = re.compile(r"[^@]*\.(txt|in)")
 
 
-def environment(reader: Reader, given: Any, entries: Sequence[str], folder: Path) -> Environment:
-    """Read `environment` and `requirements`. Options or requirements imply `environment: auto`.
+def environment(reader: Reader, options: Environment, given: Any, entries: Sequence[str], folder: Path) -> Environment:
+    """Add the mode and the requirements to `options`. Options or requirements imply `environment: auto`.
 
     Args:
+        given: the value of `environment` in the spec.
         folder: of the spec; relative requirements files are found there.
     """
-    options = reader.table(("environment",), schema.ENVIRONMENT, given if isinstance(given, dict) else {})
     requirements: list[str] = []
     for index, entry in enumerate(entries):
         try:
@@ -33,7 +34,7 @@ def environment(reader: Reader, given: Any, entries: Sequence[str], folder: Path
         except SpecError as error:
             reader.problem(("requirements", index), f"is wrong: {error.message}", error.remedy)
     mode = given if isinstance(given, str) else "auto" if given is not None or entries else ""
-    return Environment(mode, tuple(sorted(set(requirements))), **options)
+    return replace(options, mode=mode, requirements=tuple(sorted(set(requirements))))
 
 
 def _file(path: Path, above: tuple[str, ...]) -> Iterator[str]:

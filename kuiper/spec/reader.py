@@ -11,11 +11,12 @@ from typing import Any
 from kuiper.files.user_paths import expanded
 from kuiper.spec import entries, hostfile, kuiper_conf, launcher_block, provision, schema, study_block
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
-from kuiper.spec.job import Limits, Spec, Worker
+from kuiper.spec.job import Spec, Worker
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import apply, axis, option
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
+from kuiper.spec.validation import default_of
 
 Advise = Callable[[str, Mapping[str, Any]], str]
 """(key of the top level that is unknown, job_conf) -> what to do about it."""
@@ -119,7 +120,7 @@ class _Reader:
         """Check a mapping against its keys; a value that is wrong is replaced by the default."""
         result = {}
         for name, key in keys.items():
-            result[name] = key.default
+            result[name] = default_of(key)
             if name in data and not (data[name] is None and not key.required):
                 value, wrong = schema.check(key, data[name])
                 if wrong:
@@ -137,51 +138,50 @@ class _Reader:
                 self.problem((*path, name), "is not a key that kuiper knows", remedy)
         return result
 
+    def block(self, name: str, key: Key, given: Any) -> Any:
+        """Check a top-level mapping whose keys are declared. A literal such as `auto` leaves them at their defaults."""
+        values = self.table((name,), key.keys, given if isinstance(given, dict) else {})
+        return key.block(**values) if key.block else values
+
     def spec(self, path: Path, simulate: bool) -> Spec:
-        if isinstance(self.document.data.get("ps_ip"), (str, dict)):
-            self.document.data["ps_ip"] = [self.document.data["ps_ip"]]
-        for key in ("requirements", "data"):
-            if isinstance(self.document.data.get(key), str):
-                self.document.data[key] = [self.document.data[key]]
-        top = self.table((), schema.SPEC, self.document.data)
+        """Build the Spec. Each declared key becomes an attribute; only those that need more than a check are named."""
+        data, folder = self.document.data, path.absolute().parent
+        for name, single in (("ps_ip", (str, dict)), ("requirements", str), ("data", str)):
+            if isinstance(data.get(name), single):
+                data[name] = [data[name]]
+        if data.get("on_failure") == "stop_all":
+            data = {**data, "on_failure": {"tolerate": 0}}
+        top = self.table((), schema.SPEC, data)
         study = study_block.read(self, top["study"], top["job_conf"] or {})
         on_workers = bool(study and study.on_workers)
         simulate = simulate or on_workers or top["mode"] == "simulate"
-        limits = self.table(("limits",), schema.LIMITS, top["limits"])
-        auth = self.table(("auth",), schema.AUTH, top["auth"])
-        failure = top["on_failure"]
-        if failure == "stop_all":
-            failure = {"tolerate": 0}
+        blocks = {name: self.block(name, key, top[name]) for name, key in schema.SPEC.items() if key.keys}
         servers = [self.worker("ps_ip", index, entry) for index, entry in enumerate(top["ps_ip"])]
         workers = [self.worker("worker_ips", index, entry) for index, entry in enumerate(top["worker_ips"])]
-        launcher, launcher_class = launcher_block.read(self, top["launcher"], path.absolute().parent, top["allow"])
+        launcher, launcher_class = launcher_block.read(self, top["launcher"], folder, top["allow"])
         if launcher and (on_workers or not simulate):
             servers, workers = self.login(*launcher.items())
         elif launcher:
             launcher = {}  # it is simulated here
-        spec = Spec(
-            path=path.absolute(),
+        spec = replace(
+            Spec(**top | blocks, path=path.absolute(), document=self.document),
             job_name=top["job_name"] or "",
             ps_ip=[server for server in servers if server],
             worker_ips=[worker for worker in workers if worker],
-            exp_path=top["exp_path"],
             log_path=expanded(top["log_path"]),
-            auth={name: value for name, value in auth.items() if value is not None},
-            setup_commands=top["setup_commands"],
-            secrets=top["secrets"],
-            limits=Limits(**limits),
-            on_failure=self.table(("on_failure",), schema.ON_FAILURE, failure),
+            auth={name: value for name, value in blocks["auth"].items() if value is not None},
             allow=[prefix.rstrip(".") + "." for prefix in top["allow"]],
             mode="simulate" if simulate else "cluster",
             launcher=launcher,
             launcher_class=launcher_class,
             job_conf=top["job_conf"] or {},
             study=study,
-            document=self.document,
             notes=self.notes,
             host_files=self.host_files,
-            environment=provision.environment(self, top["environment"], top["requirements"], path.absolute().parent),
-            data=provision.data(self, top["data"], path.absolute().parent),
+            environment=provision.environment(
+                self, blocks["environment"], top["environment"], top["requirements"], folder
+            ),
+            data=provision.data(self, top["data"], folder),
         )
         if on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
             self.problem(("worker_ips",), "is missing", "add the hosts of the simulations: `worker_ips: [node1:4]`")

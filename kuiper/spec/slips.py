@@ -32,7 +32,7 @@ def meant(kind: str, value: Any, fits: Callable[[Any], bool]) -> str:
     """ "; did you mean ...?", or "" where nothing similar would do.
 
     Args:
-        kind: of the key, see `schema.Key`.
+        kind: of the key, see `kuiper.spec.key.Key`.
         value: that does not fit.
         fits: whether another one would.
     """

@@ -20,8 +20,8 @@ import yaml
 
 from kuiper.files.messages import FileError
 from kuiper.files.text import decode, without_fence
-from kuiper.spec import schema, slips
-from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec import slips, validation
+from kuiper.spec.problems import InvalidSpec, Problem
 
 MAX_BYTES = 1 << 20
 MAX_NODES = 50_000  # after aliases are expanded
@@ -95,7 +95,7 @@ class Document:
         flat: dict[str, Any] = {}
         for index, item in enumerate(conf):
             if not isinstance(item, dict):
-                message = f"is {schema.shown(item)}, and must be a key with its value"
+                message = f"is {validation.shown(item)}, and must be a key with its value"
                 self.problem(("job_conf", index), message, "write each item as `- key: value`")
                 continue
             for key, value in item.items():

@@ -29,7 +29,7 @@ SEEDS = Key("list", items="int", low=0)
     (COUNTS, "0,1", "[0, 1]"), (COUNTS, 3, "[3]"),
     (Key("list"), "localhost:2", "['localhost:2']"), (Key("list"), "node1, node2:4", "[node1, 'node2:4']"),
     (Key("list"), "fd00::2 localhost:02", "['fd00::2', 'localhost:02']"),
-    (schema.JOB_NAME, 2024, "'2024'"), (schema.JOB_NAME, True, "'true'"), (schema.JOB_NAME, "my job", "my-job"),
+    (schema.SPEC["job_name"], 2024, "'2024'"), (schema.SPEC["job_name"], True, "'true'"), (schema.SPEC["job_name"], "my job", "my-job"),
     (schema.VALUES["ports"], 29600, "29600-29600"), (schema.VALUES["ports"], "29600:29650", "29600-29650"),
     (schema.VALUES["quorum"], "n - f", "n-f"), (schema.VALUES["on_nan"], "Drop", "drop"),
     (schema.LIMITS["duration"], "1:30", "90m"), (schema.LIMITS["duration"], "1:30:05", "5405s"),
