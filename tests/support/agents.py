@@ -11,10 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster import carried
+from kuiper.cluster.hosts.agent import FOLDER
 from kuiper.cluster.remote import files, marker, processes
 
-AGENT = [sys.executable, "-I", str(carried.FOLDER)]
+AGENT = [sys.executable, "-I", str(FOLDER)]
 """The folder remote/, as a program."""
 SLEEP = ["sleep", "600"]
 LONG = f"987.{os.getpid()}"

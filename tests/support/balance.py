@@ -7,17 +7,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster import watch
-from kuiper.cluster.balance import Balancer
-from kuiper.cluster.launch import new_run_ids, start_jobs
+from kuiper.cluster.commands.balance import Balancer
+from kuiper.cluster.prepare.code import ENTRY
+from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.run_files import process_files, run_files, series_files
 from kuiper.cluster.progress import silent
-from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import State
-from kuiper.cluster.staging.prepared_hosts import PreparedHost
-from kuiper.cluster.staging.run_files import process_files, run_files, series_files
-from kuiper.cluster.staging.snapshot import ENTRY
+from kuiper.cluster.submit import new_run_ids, start_jobs
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 from tests.support.agents import until as wait_until

@@ -19,7 +19,7 @@ from kuiper.aggregation import Rule, make
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
-from kuiper.data.synthetic import synthetic
+from kuiper.data.datasets.synthetic import synthetic
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles, uniform
 from kuiper.learner import Batches, FlatModel, Learner

@@ -28,9 +28,10 @@ LAYERS: dict[str, str] = {
     "score": "",
     "user_code": "",
     "identity": "",
+    "identity.configuration": "spec.schema",
     "files": "errors",
     "registry": "errors files.yaml_text",
-    "compat": "errors registry",
+    "compat": "errors registry spec.job_conf",
     "compat.evaluation": "algorithms",
     "compat.retired": "identity.environment topology link.gathered cluster.staging.checkout",  # reached by old names only
     # pure packages: maths on tensors, no I/O but the files of a dataset
@@ -59,7 +60,7 @@ LAYERS: dict[str, str] = {
     "config": "errors files roles registry random spec topology privacy.accountant",
     "config.instantiate": "errors registry config.targets models._torchvision",
     # the data plane's way in
-    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets",
+    "runtime": f"{_MATHS} registry files identity {_PURE} algorithms link learner record config.instantiate config.bounds config.sizes config.targets spec.job_conf",
     "run": "errors record.atomic record.log runtime.process runtime.pool files.starting files.yaml_text",
     "compile_ahead": "aggregation attacks compression cluster.staging.snapshot",
     "warm": "runtime.process runtime.trial_run run data.kept cluster.remote.nvidia",

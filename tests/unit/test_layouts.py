@@ -13,11 +13,11 @@ import torch
 
 from kuiper.data import IGNORED
 from kuiper.data.augment import time_shift, time_stretch
+from kuiper.data.datasets.speech import mel_spectrograms
+from kuiper.data.datasets.user_texts import user_texts
 from kuiper.data.make import CLIENTS, LAYOUTS, make
 from kuiper.data.masking import hide
-from kuiper.data.speech import mel_spectrograms
 from kuiper.data.tokens import MASK, SPECIAL
-from kuiper.data.user_texts import user_texts
 from kuiper.errors import SpecError
 from tests.support.datasets import LIBRARIES, builder_of
 
