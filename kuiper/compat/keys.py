@@ -37,7 +37,7 @@ ALWAYS_STORED = RESERVED_KEYS | {
 }  # fmt: skip
 """The keys of job_conf that config.yaml holds even at their defaults. It holds any other only if a spec changes it."""
 RELEASED_SETTINGS = RESERVED_SECTIONS | {
-    "auth.ssh_private_key", "auth.ssh_user", "data", "environment.download", "environment.torch",
+    "auth.ssh_private_key", "auth.ssh_user", "data", "environment", "environment.download", "environment.torch",
     "environment.torch_index", "limits.duration", "limits.grace", "on_failure.retry", "on_failure.tolerate",
     "requirements",
 }  # fmt: skip

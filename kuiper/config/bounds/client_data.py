@@ -18,7 +18,7 @@ _NEEDS_CENTRAL_DATA = "which needs a central training set, and with client_datas
 
 def is_used(conf: Mapping[str, Any]) -> bool:
     """Return True if the clients of a resolved job load their own data. A user's group may have the key's name."""
-    return bool((conf.get("client_dataset") or {}).get("_inline_"))
+    return isinstance(given := conf.get("client_dataset"), Mapping) and bool(given.get("_inline_"))
 
 
 def central_data(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
