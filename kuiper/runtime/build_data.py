@@ -198,7 +198,7 @@ class DataBuilder:
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:
-            compare_with_saved(saved, data, self.values.init_from)
+            compare_with_saved(saved, data, str(self.values.init_from))
         if self.preprocessor is not None:
             self.preprocessor._check_classes(data.names, listed=bool(group.get("classes")))
         return data

@@ -61,8 +61,8 @@ class ModelBuilder(DataBuilder):
 
     def _task_with_loss(self) -> Task:
         if "task" not in self.conf:  # runs of 0.1.0 have no task
-            return Classification(self.values.loss)
-        loss, built_in = self.values.loss, self.conf["task"]["_losses_"]
+            return Classification(str(self.values.loss))
+        loss, built_in = self.conf["loss"], self.conf["task"]["_losses_"]
         if isinstance(loss, str):
             return offer(self.factory("task"), loss=loss)
         function = torch_objects.loss_function(loss, self._allow)
@@ -119,7 +119,7 @@ class ModelBuilder(DataBuilder):
         if not isinstance(module, torch.nn.Module):
             raise SpecError(f"model: the function returns {type(module).__name__}", "return a torch.nn.Module")
         if weights := self.config["job"].get("weights"):
-            load_weights(module, Path(weights["file"]), self.values.init_from)
+            load_weights(module, Path(weights["file"]), str(self.values.init_from))
         return module
 
     def model_writer(self, data: Dataset, folder: Path, module: torch.nn.Module | None = None) -> ModelWriter:
