@@ -2,6 +2,9 @@
 
 A host is an init process in namespaces of its own; a veth pair is its cable to a bridge, the switch. What
 runs on a host sees no other host's processes, and ends with the init, as it would in a power cut.
+
+The hosts are named node1, node2, ... and know each other by these names. As on Debian and Ubuntu, a host's own name
+resolves to 127.0.1.1. This machine knows them by their addresses only.
 """
 
 from __future__ import annotations
@@ -24,16 +27,16 @@ from tests.cluster.sshd import LabHost, command, descendants, worker
 SUBNET = "10.213.{}.{}"
 PORT = 22
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
-# The first process of a host. $1 is its boot id's file; it collects orphans, and does nothing else.
+# The first process of a host. $1 is its folder and $3 its name; it collects orphans, and does nothing else.
 INIT = f"""
-mount --bind "$1" {BOOT_ID} && ip link set lo up && echo up
+mount --bind "$1/boot_id" {BOOT_ID} && mount --bind "$1/hosts" /etc/hosts && hostname "$3" && ip link set lo up && echo up
 exec "$2" -c 'import os, signal
 while True:
     try: os.wait()
     except ChildProcessError: signal.sigtimedwait([signal.SIGCHLD], 1)' >/dev/null
 """
 IFF_UP = 1
-UNSHARE = "unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"
+UNSHARE = "unshare", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"
 NEEDED = "sshd", "ip", "tc", "unshare", "nsenter"
 
 
@@ -86,10 +89,12 @@ class NamespaceHost(LabHost):
     Attributes:
         switch: the bridge that its cable leads to.
         cable: the switch's end of it.
+        name: its host name.
     """
 
     switch: str = ""
     cable: str = ""
+    name: str = ""
     _boot: ClassVar[subprocess.Popen[bytes] | None] = None
     """What was started here for the current boot; `off` may also be another process's."""
 
@@ -98,14 +103,15 @@ class NamespaceHost(LabHost):
         """Write its keys and its configuration below `folder`; its address ends with `number`."""
         address = switch.address(number)
         host = cls._made(folder / address, address, PORT, authorized_key)
-        host.switch, host.cable = switch.name, f"{switch.name}h{number}"
+        host.switch, host.cable, host.name = switch.name, f"{switch.name}h{number}", f"node{number - 1}"
+        known = [f"{'127.0.1.1' if each == number else switch.address(each)} node{each - 1}" for each in range(2, 255)]
+        Path(host.folder, "hosts").write_text("\n".join(["127.0.0.1 localhost", *known, ""]))
         return host
 
     def on(self) -> None:
         """Boot: under a new boot id, with nothing mounted, its cable plugged in."""
-        boot_id = Path(self.folder, "boot_id")
-        boot_id.write_text(f"{uuid.uuid4()}\n")
-        words = [*UNSHARE, "sh", "-c", INIT, "init", str(boot_id), sys.executable]
+        Path(self.folder, "boot_id").write_text(f"{uuid.uuid4()}\n")
+        words = [*UNSHARE, "sh", "-c", INIT, "init", self.folder, sys.executable, self.name]
         with open(Path(self.folder, "init.log"), "ab") as log:
             boot = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log,
                                     cwd="/", start_new_session=True)
@@ -171,7 +177,7 @@ class NamespaceHost(LabHost):
         return Path(f"/proc/{self.init}/root", str(path).lstrip("/"))
 
     def inside(self, words: list[str]) -> list[str]:
-        return ["nsenter", "--target", str(self.init), "--net", "--pid", "--mount", "--", *words]
+        return ["nsenter", "--target", str(self.init), "--net", "--uts", "--pid", "--mount", "--", *words]
 
     @property
     def init(self) -> int:

@@ -179,7 +179,8 @@ def on_host_of(pid: int) -> Iterator[list[int]]:
     if os.readlink(f"/proc/{pid}/ns/pid") == os.readlink("/proc/self/ns/pid"):
         yield []
         return
-    opened = [os.open(f"/proc/{path}", os.O_RDONLY) for path in ("self/ns/pid", f"{pid}/ns/pid", f"{pid}/ns/net", f"{pid}/ns/mnt")]
+    paths = "self/ns/pid", *(f"{pid}/ns/{kind}" for kind in ("pid", "net", "uts", "mnt"))
+    opened = [os.open(f"/proc/{path}", os.O_RDONLY) for path in paths]
     own, processes, *others = opened
     try:
         enter(processes)
