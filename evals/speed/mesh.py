@@ -70,8 +70,7 @@ def link(
     inbox = Inbox(rank, Attendance(placement, names(load.workers), notify), declared)
     tls = folder / names(load.workers)[rank] if transport.endswith("TLS") else None
     mesh = Mesh(rank, names(load.workers), declared, placement, inbox, RUN, tls)
-    here = [{"host": "localhost", "device": "cpu"}] * len(blocks)
-    made = CollectiveTransport(mesh, cpu, here) if collective else MeshTransport(mesh, cpu)
+    made = CollectiveTransport(mesh, cpu) if collective else MeshTransport(mesh, cpu)
     return network_link(made, Adversary(np.empty(0, np.int64)), WallClock())
 
 

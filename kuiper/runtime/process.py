@@ -38,7 +38,6 @@ from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.mesh.handshake import SIDE, SILENCE_SECONDS, Handshaker, Hello
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
-from kuiper.link.transport.rendezvous import located
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
@@ -359,8 +358,7 @@ class Process:
         if self.rank and reassigns:
             mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
         device, idle = job.theta.device, self.has_server and algorithm.stateful
-        hosts = located(self.config, self.run_dir)
-        transport = CollectiveTransport(mesh, device, hosts) if collective else MeshTransport(mesh, device, idle)
+        transport = CollectiveTransport(mesh, device) if collective else MeshTransport(mesh, device, idle)
         return network_link(transport, adversary, clock, algorithm.several_quorums), mesh
 
     def start(self, job: JobParts) -> None:

@@ -11,8 +11,8 @@ import pytest
 from tests.cluster.jobs import spec
 from tests.cluster.lab import Lab
 from tests.cluster.namespaces import NamespaceHost
-from tests.integration import fork_server, forked
-from tests.integration.jobs import trajectory, write_spec
+from tests.support import fork_server, forked
+from tests.support.jobs import trajectory, write_spec
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 CONF = {"dataset": "iris", "model": "softmax", "num_workers": 2, "steps": 4, "eval_interval": 2, "batch_size": 8,

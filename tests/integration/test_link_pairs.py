@@ -197,8 +197,8 @@ def play_rank(scenario: Scenario, kind: str, virtual: bool, rank: int, ends: Any
     if kind == "pipe":
         transport = PipeTransport(inbox, ends)
     else:
-        mesh, processes = Mesh(rank, NAMES, channels, placement, inbox, "run", None), [{"host": "localhost", "device": "cpu"}] * 3
-        transport = MeshTransport(mesh, cpu) if kind == "mesh" else CollectiveTransport(mesh, cpu, processes)
+        mesh = Mesh(rank, NAMES, channels, placement, inbox, "run", None)
+        transport = MeshTransport(mesh, cpu) if kind == "mesh" else CollectiveTransport(mesh, cpu)
         mesh.accept(ends)
         if rank:
             mesh.join("127.0.0.1", port, TIMEOUT)

@@ -69,14 +69,12 @@ class CollectiveTransport(MeshTransport):
     channels of the observer of a peer-to-peer job stay on the mesh.
 
     Args:
-        mesh: carries the channels of `announcements`.
-        processes: of the job by rank, each with `host` and `device`. A process that only observes is not in the group.
+        mesh: carries the channels of `announcements`. A process that only observes is not in the group.
     """
 
-    def __init__(self, mesh: Mesh, device: torch.device, processes: Sequence[Mapping[str, Any]]) -> None:
+    def __init__(self, mesh: Mesh, device: torch.device) -> None:
         super().__init__(mesh, device)
         self._members = self.attendance.placement.ranks(SERVER, WORKER)
-        self._processes = processes
         self._backend = "gloo"  # until `start`
         self._memory = torch.device("cpu")
         self._calls = Calls(device)
@@ -128,7 +126,7 @@ class CollectiveTransport(MeshTransport):
 
     def _open_store(self, port: int | None) -> None:
         """Connect to the store at a port of process 0, or be that store."""
-        self._store = rendezvous.open_store(self._processes, port)
+        self._store = rendezvous.open_store(self.mesh.hosts, port)
 
     def _choose_backend(self, rank: int, size: int) -> None:
         self._backend = rendezvous.agree_on_backend(self._store, rank, size, self._device)

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import fcntl
 import ipaddress
-import json
 import logging
 import os
-import re
 import socket
 import struct
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -25,42 +22,41 @@ import torch.distributed as dist
 log = logging.getLogger(__name__)
 log.setLevel(logging.INFO)  # users look in the log for the backend
 
-Processes = Sequence[Mapping[str, Any]]
-"""The processes of a job by rank, each with `host` and `device`."""
-
 _LOOPBACK = "127.0.0.1"
+_REMOTE_HOST = "kuiper/remote_host"
+"""Key of an address that is not loopback, from which a process has joined rank 0; `_LOOPBACK` if there is none.
+
+Processes on the host of rank 0 need it to find the interface that leads to the other hosts.
+"""
 _INTERFACE = "GLOO_SOCKET_IFNAME"
 _SIOCGIFADDR = 0x8915
 """Linux's request for the IPv4 address of an interface."""
 
 
-def located(config: Mapping[str, Any], run_dir: Path) -> Processes:
-    """Return the processes of a job. Under a batch scheduler, all get the address that rank 0 has published.
+def open_store(hosts: Mapping[int, str], port: int | None) -> dist.TCPStore:
+    """Connect to the store at a port of rank 0, or open that store if `port` is None. Also choose gloo's interface.
 
-    The configuration names the login node then, and the other nodes are not known.
+    Args:
+        hosts: `Mesh.hosts`. The store listens on the same address as the mesh of rank 0.
     """
-    processes: Processes = config["processes"]
-    if not config["job"].get("launcher"):
-        return processes
-    host = json.loads((run_dir / processes[0]["name"] / "endpoint.json").read_bytes())["host"]
-    return [{**process, "host": host} for process in processes]
-
-
-def open_store(processes: Processes, port: int | None) -> dist.TCPStore:
-    """Connect to the store at a port of rank 0, or open that store if `port` is None. Also choose gloo's interface."""
-    hosts = dict.fromkeys(process["host"] for process in processes)
-    local = list(hosts) == ["localhost"]
-    if _INTERFACE not in os.environ and (interface := _loopback_interface() if local else _interface_to(hosts)):
-        os.environ[_INTERFACE] = interface
-    host = _LOOPBACK if local else processes[0]["host"]
-    if port is not None:
-        return dist.TCPStore(host, port, is_master=False)
-    both = not re.fullmatch(r"[\d.]+", host) and socket.has_dualstack_ipv6()
-    listener = socket.create_server(
-        (_LOOPBACK if local else "", 0), dualstack_ipv6=both, family=socket.AF_INET6 if both else socket.AF_INET
-    )
-    port = listener.getsockname()[1]
-    return dist.TCPStore(host, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+    if port is None:
+        both = ":" in hosts[0]
+        family = socket.AF_INET6 if both else socket.AF_INET
+        listener = socket.create_server((hosts[0], 0), family=family, dualstack_ipv6=both)
+        port = listener.getsockname()[1]
+        store = dist.TCPStore(
+            _LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+        )
+        remote = (host for rank, host in sorted(hosts.items()) if rank and not ipaddress.ip_address(host).is_loopback)
+        store.set(_REMOTE_HOST, next(remote, _LOOPBACK))
+        targets = []
+    else:
+        store, targets = dist.TCPStore(hosts[0], port, is_master=False), [hosts[0]]
+    targets.append(store.get(_REMOTE_HOST).decode())
+    interface = _loopback_interface() if targets[-1] == _LOOPBACK else _interface_to(targets)
+    if interface:
+        os.environ.setdefault(_INTERFACE, interface)
+    return store
 
 
 def agree_on_backend(store: dist.Store, rank: int, size: int, device: torch.device) -> str:
@@ -98,11 +94,23 @@ def _interface_to(hosts: Iterable[str]) -> str:
         if not ipaddress.ip_address(socket.gethostbyname(socket.gethostname())).is_loopback:
             return ""
     for host in hosts if sys.platform == "linux" else ():
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, suppress(OSError):
-            probe.connect((host, 1))  # looks up the route, and sends nothing
-            own = ipaddress.ip_address(probe.getsockname()[0])
-            for _, name in () if own.is_loopback else socket.if_nameindex():
-                with suppress(OSError):  # it has no IPv4 address
-                    if fcntl.ioctl(probe, _SIOCGIFADDR, struct.pack("40s", name.encode()))[20:24] == own.packed:
-                        return name
+        with suppress(OSError):
+            family, kind, _, _, target = socket.getaddrinfo(host, 1, type=socket.SOCK_DGRAM)[0]
+            with socket.socket(family, kind) as probe:
+                probe.connect(target)  # looks up the route, and sends nothing
+                own = ipaddress.ip_address(probe.getsockname()[0])
+            if not own.is_loopback and (name := _interface_with(own.packed)):
+                return name
+    return ""
+
+
+def _interface_with(address: bytes) -> str:
+    """Return the interface that has a packed IPv4 or IPv6 address, or ""."""
+    if len(address) == 16:
+        lines = Path("/proc/net/if_inet6").read_text().splitlines()
+        return next((line.split()[-1] for line in lines if line.startswith(address.hex())), "")
+    for _, name in socket.if_nameindex():
+        with socket.socket() as probe, suppress(OSError):  # it has no IPv4 address
+            if fcntl.ioctl(probe, _SIOCGIFADDR, struct.pack("40s", name.encode()))[20:24] == address:
+                return name
     return ""

@@ -24,8 +24,11 @@ def write(endpoints: dict[int, tuple[str, int]]) -> bytes:
     return data
 
 
-def read(data: bytes, processes: int) -> dict[int, tuple[str, int]]:
-    """Decode address and port by rank.
+def read(data: bytes, processes: int, first_host: str) -> dict[int, tuple[str, int]]:
+    """Decode host and port by rank.
+
+    Rank 0 lists the addresses from which the processes connected to it, so a loopback address stands for its own
+    host. It is replaced by `first_host`, the name or address at which the reader has reached rank 0.
 
     Raises:
         ProtocolError: the bytes are not a directory of ranks 1..processes-1.
@@ -36,5 +39,6 @@ def read(data: bytes, processes: int) -> dict[int, tuple[str, int]]:
     for rank, port, version, packed in _ENTRY.iter_unpack(data):
         if not 0 < rank < processes or version not in (4, 6):
             raise ProtocolError(f"a directory names rank {rank} of {processes}, IP version {version}")
-        endpoints[rank] = (str(ipaddress.ip_address(packed[:4] if version == 4 else packed)), port)
+        address = ipaddress.ip_address(packed[:4] if version == 4 else packed)
+        endpoints[rank] = (first_host if address.is_loopback else str(address), port)
     return endpoints

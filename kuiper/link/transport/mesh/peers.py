@@ -97,7 +97,7 @@ class Mesh:
         self._joined: set[int] = set()
         """Ranks that have been peers, gone or not."""
         self._endpoints: dict[int, tuple[str, int]] = {}
-        """Addresses on which those that joined listen themselves."""
+        """By rank: the addresses on which this process, rank 0 and those that joined this process listen."""
         self._directory: dict[int, tuple[str, int]] | None = None
         self._ready: set[int] = set()
         self._returning: list[int] = []
@@ -108,6 +108,7 @@ class Mesh:
 
     def accept(self, listener: socket.socket) -> None:
         """Let others connect to a socket that listens already; the mesh owns it from now on."""
+        self._endpoints[self.rank] = listener.getsockname()[:2]
         self._acceptor.accept(listener)
 
     def join(self, host: str, port: int, timeout: float, queued: bool = False) -> None:
@@ -121,6 +122,7 @@ class Mesh:
             HostError: it is not reached in time, is another process, or refuses this one.
             DifferentData: it refuses this process because of its data set.
         """
+        self._endpoints[0] = (host, port)
         self._dial(0, host, port, time.monotonic() + timeout, queued)
 
     def wait_joined(self, timeout: float, ended: Callable[[int], str] = lambda rank: "") -> set[int]:
@@ -182,6 +184,12 @@ class Mesh:
         """Ranks of the peers that are connected."""
         with self._changed:
             return frozenset(self._peers)
+
+    @property
+    def hosts(self) -> dict[int, str]:
+        """Names or addresses by rank, as this process knows them. Its own is the address that it is bound to."""
+        with self._changed:
+            return {rank: host for rank, (host, _) in self._endpoints.items()}
 
     @property
     def different(self) -> dict[int, bytes]:
@@ -275,7 +283,7 @@ class Mesh:
         most = directory.longest(len(self.names))
         first = peer.rank not in self._ready and self._directory is None  # each comes once
         if plain and first and header.flags == DIRECTORY and peer.rank == 0 and header.length <= most:
-            endpoints = directory.read(read(header.length), len(self.names))
+            endpoints = directory.read(read(header.length), len(self.names), self.hosts[0])
             with self._changed:
                 self._directory = endpoints
                 self._changed.notify_all()
