@@ -24,7 +24,7 @@ JOBS = {
     "all_reduce-collective": ({"algorithm": "all_reduce", **COLLECTIVE}, PEERS),
     "gossip": ({"algorithm": "d_psgd", "topology": "complete"}, PEERS),
     "parameter_server-collective": ({"algorithm": "parameter_server", "aggregator": "average", **COLLECTIVE}, PEERS),
-    "two_servers": ({"algorithm": "byzsgd", "aggregator": "average"}, {"ps_ip": ["node1", "node1"], "worker_ips": ["node2:1"]}),
+    "two_servers": ({"algorithm": "byzsgd", "aggregator": "average", "num_servers": 2}, {"ps_ip": ["node1", "node1"], "worker_ips": ["node2:1"]}),
 }
 
 
