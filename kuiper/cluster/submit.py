@@ -1,0 +1,84 @@
+"""Submit the jobs of a spec in five stages: compose, inspect, prepare, stage and start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from kuiper.cluster.launchers.choice import remember
+from kuiper.cluster.prepare.code import Lease
+from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.prepare.hosts import prepare, snapshot_of
+from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities
+from kuiper.cluster.prepare.preflight import check_ports, oversubscription
+from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
+from kuiper.cluster.prepare.run_files import job_files, queue_files, write_files
+from kuiper.cluster.prepare.secrets import secret_values
+from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.start import rollback_on_failure, start_all
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
+
+
+def submit(
+    spec: Spec,
+    simulate: bool = False,
+    progress: Progress = silent,
+    reused: Mapping[str, str] | None = None,
+    start: bool = True,
+) -> list[Job]:
+    """Start the jobs of a spec, and return once every process runs or is queued.
+
+    Args:
+        progress: receives the lines to show to the user.
+        reused: the run directory of each study cell whose result comes from a run of another name.
+        start: False returns the jobs staged, for a caller that runs them itself.
+
+    Raises:
+        SpecError: the spec is wrong, or a secret is not in the environment. Nothing was written.
+        ConflictError: a job of that name is running, or the ports are taken.
+        HostError, JobFailed: a host is not usable, or a process did not start. All others have been stopped.
+    """
+    # 1. Compose and check the configuration of each job.
+    configs = [config for _, config in composed(spec, simulate, progress)]
+    for config, run_id in zip(configs, new_run_ids(len(configs)), strict=True):
+        config["job"] = {**config["job"], "run_id": run_id}
+
+    # 2. Inspect what is known on this machine, before any host is contacted.
+    known = known_capacities(spec, configs)
+    for warning in check_memory(spec, configs, known):
+        progress(warning)
+    remember(spec)
+    secrets = secret_values(spec.secrets)
+    for note in oversubscription(configs[0]):
+        progress(f"note: {note}")
+    refuse_duplicates([spec.job_name])
+    check_ports(configs[0], len(configs))
+
+    with Lease() as lease:
+        # 3. Prepare the hosts: survey them, build environments, and copy the data and the code.
+        snapshot = snapshot_of(spec)
+        names = [process["host"] for config in configs for process in config["processes"]]
+        hosts = prepare(spec, names, configs[0], snapshot, progress, lease, configs[1:])
+        surveyed = {
+            name: Capacity.of(spec, host.address, host.facts) for name, host in hosts.items() if name not in known
+        }
+        for warning in check_memory(spec, configs, surveyed):
+            progress(warning)
+
+        # 4. Stage the jobs: record them in the ledger, and write their files on every host.
+        jobs = draft_jobs(spec, configs, hosts)
+        with run_directories(jobs, configs[0], progress, studies.of_spec(spec, reused or {})):
+            files = queue_files(jobs, hosts)
+            for one, config, job in zip(spec.each(), configs, jobs, strict=True):
+                files += job_files(one, config, job, hosts, snapshot, secrets)
+            write_files(files, progress)
+
+    # 5. Start the agents, directly or through the scheduler.
+    if start:
+        with rollback_on_failure(jobs, progress):
+            start_all(jobs, configs, progress)
+    return jobs
