@@ -16,9 +16,10 @@ from safetensors import SafetensorError
 
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
+from kuiper.data.preprocessing import read_preprocessing
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import RecordError, SpecError
-from kuiper.files.preprocessing import PREPROCESSING, read_preprocessing
+from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests
 from kuiper.models import pretrained
 from kuiper.models.pretrained.checkpoint import Checkpoint

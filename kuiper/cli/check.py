@@ -53,7 +53,7 @@ def check(
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
-    from kuiper.config.sizes import warnings
+    from kuiper.config.warnings import warnings
 
     notes: list[str] = []
     build = build or labels is not None
@@ -124,9 +124,10 @@ def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
 
 
 def _data(conf: dict[str, Any]) -> str:
-    from kuiper.config.bounds.client_data import NO_TEST_SET, is_used
+    from kuiper.config.bounds.client_data import NO_TEST_SET
+    from kuiper.config.sizes import has_client_datasets
 
-    if not is_used(conf):
+    if not has_client_datasets(conf):
         return f"{_call(conf['dataset'])}, {_call(conf['partition'])}"
     test = "" if conf["dataset"]["_target_"] == NO_TEST_SET else f", test set of {_call(conf['dataset'])}"
     return f"{_call(conf['client_dataset'])} at each client{test}"

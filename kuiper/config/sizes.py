@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.config import inline
-from kuiper.config.bounds import client_data, poisoning, privacy
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -30,6 +29,11 @@ def shape(dataset: Conf) -> tuple[int, ...] | None:
     return None if sides is None else tuple(dataset.get(side, side) for side in sides)
 
 
+def has_client_datasets(conf: Mapping[str, Any]) -> bool:
+    """Return True if the clients of a resolved job load their own data. A user's group may have the key's name."""
+    return bool((conf.get("client_dataset") or {}).get("_inline_"))
+
+
 def held_out(conf: Conf, total: int) -> int:
     """Return the size of the validation set, out of `total` training samples."""
     return round(conf["validation"] * total)
@@ -42,25 +46,6 @@ def smallest_shard(conf: Conf) -> int | None:
         return None
     shards = partition.get(partition.get("_per_node_"), 1)
     return (total - held_out(conf, total)) // (conf["num_workers"] * shards) * shards
-
-
-def warnings(conf: Conf) -> list[str]:
-    """Return warnings about settings that run but may surprise."""
-    found = []
-    if conf["clock"] == "wall" and conf.get("availability", {}).get("_name_", "always") != "always":
-        found.append(f"availability {conf['availability']['_name_']} has no effect: the clock is wall, not virtual")
-    dataset, partition = conf["dataset"], conf["partition"]
-    by_column = partition.get("_by_client_") and not partition.get("_client_map_")
-    if str(dataset.get("_target_")).startswith("kuiper.data.table.") and dataset.get("client") and not by_column:
-        found.append(
-            f"dataset.client is {dataset['client']}, but partition {partition['_name_']} mixes the rows of all "
-            "clients; write `partition: natural` to give each node one client"
-        )
-    shard, size = smallest_shard(conf), conf["batch_size"]
-    if shard is not None and size > shard:
-        found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")
-    found += client_data.warnings(conf)
-    return [*found, *poisoning.warnings(conf), *privacy.warnings(conf), *inline.relative_paths(conf)]
 
 
 def validation(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
@@ -80,7 +65,7 @@ def validation(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
 def nodes(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """Every node has a sample, or as many as the partition asks for."""
     total, partition, n = samples(conf["dataset"]), conf["partition"], conf["num_workers"]
-    if total is None or client_data.is_used(conf):
+    if total is None or has_client_datasets(conf):
         return
     left = total - held_out(conf, total)
     parameter = partition.get("_per_node_")

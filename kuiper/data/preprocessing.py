@@ -8,19 +8,31 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from torch import Tensor
 
+from kuiper.compat import formats
 from kuiper.data._scale import Standardizer
 from kuiper.data.dataset import Dataset
 from kuiper.data.normalize import Normalize
 from kuiper.data.tokens import Tokenizer, Vocabulary
 from kuiper.errors import SpecError
+from kuiper.files.messages import FileError
+from kuiper.files.preprocessing import preprocessing_file
+from kuiper.files.records import read_json
 
 log = logging.getLogger(__name__)
 
+_TYPES = {
+    **dict.fromkeys(("classes", "features", "fill", "mean", "std", "text", "vocabulary"), list),
+    **dict.fromkeys(("categories", "tokenizer"), dict),
+    "missing": str,
+    "length": int,
+}
+_NEEDS = {"features": ("categories", "missing"), "mean": ("std",), "text": ("length",)}
 _FITTED = ("classes", "features", "mean", "std", "vocabulary", "tokenizer")
 
 
@@ -80,3 +92,22 @@ def saved_vocabulary(saved: Mapping[str, Any]) -> Vocabulary | Tokenizer | None:
     if "tokenizer" in saved:
         return Tokenizer(saved["tokenizer"])
     return Vocabulary(saved["vocabulary"]) if "vocabulary" in saved else None
+
+
+def read_preprocessing(weights: Path) -> dict[str, Any]:
+    """Return the preprocessing that was saved with a file of weights; {} if there is none.
+
+    Raises:
+        FileError: the file is damaged.
+        NewerFormat: a newer kuiper wrote it.
+    """
+    if (file := preprocessing_file(weights)) is None:
+        return {}
+    saved, remedy = read_json(file), "restore it from the run that saved the model"
+    if not isinstance(saved, dict):
+        raise FileError(file, "holds no JSON object", remedy)
+    saved = formats.unstamped(file, saved)
+    for key in _TYPES.keys() & saved.keys():
+        if not isinstance(saved[key], _TYPES[key]) or not saved.keys() >= set(_NEEDS.get(key, ())):
+            raise FileError(file, f"has an invalid or incomplete entry {key!r}", remedy)
+    return saved

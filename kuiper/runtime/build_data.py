@@ -26,14 +26,13 @@ from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.prefetch import with_prefetch
-from kuiper.data.preprocessing import compare_with_saved, reusable
+from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
 from kuiper.data.seeding import seed_globals
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import are_soft_labels, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.files.messages import for_key
-from kuiper.files.preprocessing import read_preprocessing
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor

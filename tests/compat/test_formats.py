@@ -15,8 +15,8 @@ from kuiper.cluster.launchers import choice
 from kuiper.cluster.prepare.earlier_run import record_of
 from kuiper.cluster.runs import ledger
 from kuiper.compat.formats import VERSIONS
+from kuiper.data.preprocessing import read_preprocessing
 from kuiper.errors import NewerFormat
-from kuiper.files.preprocessing import read_preprocessing
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.data import read_data
 from kuiper.record.labels import read_labels

@@ -18,7 +18,7 @@ from torch.nn import functional as F
 from kuiper.algorithms.base import Algorithm
 from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
-from kuiper.config.sizes import warnings
+from kuiper.config.warnings import warnings
 from kuiper.errors import DifferentData, SpecError
 from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial

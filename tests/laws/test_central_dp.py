@@ -23,7 +23,7 @@ from kuiper.analysis.study import compared
 from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.sizes import warnings
+from kuiper.config.warnings import warnings
 from kuiper.errors import JobFailed, RecordError, SpecError
 from kuiper.privacy.accountant import epsilon_of, noise_for
 from kuiper.privacy.gaussian import Gaussian

@@ -12,7 +12,7 @@ from kuiper.analysis.study import load as load_study
 from kuiper.cli.plot import plot
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.sizes import warnings
+from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder
 from tests.reference.simulation import BASE, Simulation

@@ -16,7 +16,7 @@ from kuiper import random
 from kuiper.analysis.saved_model import load as load_model
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.sizes import warnings
+from kuiper.config.warnings import warnings
 from kuiper.data.seeding import seed_globals
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import FlatModel

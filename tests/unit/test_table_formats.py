@@ -10,7 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from kuiper.config.sizes import warnings
+from kuiper.config.warnings import warnings
 from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.tokens import split

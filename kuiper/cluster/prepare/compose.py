@@ -30,7 +30,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
         SpecError: the spec is wrong.
     """
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
-    from kuiper.config.sizes import warnings
+    from kuiper.config.warnings import warnings
 
     try:
         config = compose(spec, simulate, run_id)

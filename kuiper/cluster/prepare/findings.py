@@ -16,8 +16,8 @@ from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import MIN_FREE, MIN_FREE_PER_PROCESS
 from kuiper.cluster.prepare.survey import ENDING, Facts, after_setup, environment, guarded
-from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command
+from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.identity.gpus import MASK, visible
@@ -208,7 +208,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, setup = config["conf"], list(spec.setup_commands)
     if config["job"]["mode"] == "simulate":
         setup = guarded(setup, ())
-    if client_data.is_used(conf):  # only the server reads `dataset`
+    if has_client_datasets(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
         order = {

@@ -15,8 +15,8 @@ from kuiper.cluster.paths import absolute
 from kuiper.cluster.remote.datasets import first_missing
 from kuiper.cluster.remote.survey import has_driver
 from kuiper.cluster.remote.system import usable_cores
-from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command
+from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import ConflictError, SpecError
 from kuiper.files import traces
 from kuiper.files.user_paths import data_folder, expanded, in_full, is_path
@@ -226,7 +226,7 @@ def client_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     A malformed file is a problem too. A missing file is reported by another check.
     """
     conf = config["conf"]
-    file = None if client_data.is_used(conf) else _client_file(conf["dataset"], conf["partition"])
+    file = None if has_client_datasets(conf) else _client_file(conf["dataset"], conf["partition"])
     try:
         sizes = _sizes(file, os.path.getmtime(file)) if file else []
     except OSError:

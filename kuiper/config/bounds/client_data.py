@@ -2,30 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
+from kuiper.config.sizes import Report, has_client_datasets
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-Report = Callable[[str, str, str], None]  # as in `kuiper.config.sizes`, which imports this module
 NO_TEST_SET = "kuiper.data.from_torch.no_test_set"
 """The target of `dataset` in a job that has only `client_dataset`."""
 _NEEDS_CENTRAL_DATA = "which needs a central training set, and with client_dataset there is none"
-
-
-def is_used(conf: Mapping[str, Any]) -> bool:
-    """Return True if the clients of a resolved job load their own data. A user's group may have the key's name."""
-    return bool((conf.get("client_dataset") or {}).get("_inline_"))
 
 
 def central_data(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Refuse the settings that need all training samples, or the server's test set, in one process."""
     if conf["client_dataset"] is None:
         return
-    if not is_used(conf):
+    if not has_client_datasets(conf):
         report("client_dataset", "names no _target_", "write `client_dataset: {_target_: mine.load_client}`")
     for key, needs_it, remedy in (
         ("validation", conf["validation"], "write `client_holdout: 0.2` to score clients on held-out samples"),

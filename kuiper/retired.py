@@ -1,4 +1,7 @@
-"""Functions and classes that release 0.1.0 exported, and that kuiper itself no longer uses."""
+"""Functions and classes that earlier releases exported, and that kuiper itself no longer uses.
+
+Only the old names in `kuiper.compat.names` lead here.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+import torch
 
+from kuiper.algorithms.evaluation import Evaluator
+from kuiper.algorithms.reports import MOVED as MOVED
 from kuiper.cluster.prepare import code
 from kuiper.identity.environment import environment as describe_environment
 from kuiper.topology.exchange import Exchange
@@ -51,10 +57,18 @@ class Neighbours:
 
     def turns(self, nodes: np.ndarray) -> Iterator[tuple[Tensor, Tensor]]:
         """Yield positions (t,) in `nodes` and a vector (t, d) for each; a node gets its vectors in sender order."""
-        import torch  # the functions above do not need it
-
         for place, node in enumerate(nodes.tolist()):
             senders = np.intersect1d(self.exchange.senders_of(node), self.gathered.nodes)
             rows = self.gathered.rows[np.searchsorted(self.gathered.nodes, senders)]
             for row in self.tamper(node, senders, rows) if self.tamper and len(senders) else rows:
                 yield torch.tensor([place], device=row.device), row[None]
+
+
+def _taking_job(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a method of `Evaluator` as the function of 0.2.0, which took the whole job."""
+    return lambda job, *args, **keywords: method(Evaluator.of(job), *args, **keywords)
+
+
+evaluate_models = _taking_job(Evaluator.evaluate_models)
+save_model = _taking_job(Evaluator.save_model)
+scores_of_nodes = _taking_job(Evaluator.scores_of_nodes)

@@ -1,0 +1,26 @@
+"""Warnings about settings that are valid but probably not what the user wants."""
+
+from __future__ import annotations
+
+from kuiper.config import inline
+from kuiper.config.bounds import client_data, poisoning, privacy
+from kuiper.config.sizes import Conf, smallest_shard
+
+
+def warnings(conf: Conf) -> list[str]:
+    """Return warnings about settings that run but may surprise."""
+    found = []
+    if conf["clock"] == "wall" and conf.get("availability", {}).get("_name_", "always") != "always":
+        found.append(f"availability {conf['availability']['_name_']} has no effect: the clock is wall, not virtual")
+    dataset, partition = conf["dataset"], conf["partition"]
+    by_column = partition.get("_by_client_") and not partition.get("_client_map_")
+    if str(dataset.get("_target_")).startswith("kuiper.data.table.") and dataset.get("client") and not by_column:
+        found.append(
+            f"dataset.client is {dataset['client']}, but partition {partition['_name_']} mixes the rows of all "
+            "clients; write `partition: natural` to give each node one client"
+        )
+    shard, size = smallest_shard(conf), conf["batch_size"]
+    if shard is not None and size > shard:
+        found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")
+    found += client_data.warnings(conf)
+    return [*found, *poisoning.warnings(conf), *privacy.warnings(conf), *inline.relative_paths(conf)]
