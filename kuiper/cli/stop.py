@@ -16,7 +16,7 @@ def stop(job: str, grace: float | None = None, as_json: bool = False, quiet: boo
         statuses = stop_all(found, grace)
         for one, status in zip(found, statuses, strict=True):
             if any(host_run.address.launcher for host_run in one.host_runs):
-                from kuiper.cluster.commands.clean import sweep_cancelled
+                from kuiper.cluster.runs.stop import sweep_cancelled
 
                 sweep_cancelled(one, status)
     if as_json:

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.runs import ledger
 from tests.support import jobs
 from tests.support.jobs import PACED, own_choice, share_code
+from tests.support.markers import marked
 
 MANAGER = [sys.executable, str(Path(__file__).resolve().parents[2] / "manager.py")]
 SPEC = """
@@ -115,7 +115,7 @@ def test_leaving_a_job_does_not_stop_it(conf: Path) -> None:
     assert manager("status", "hello", "-q").stdout == "RUNNING\n"
     manager("wait", "hello", "--timeout", "0", code=101)
     [stopped] = json.loads(manager("stop", "hello", "--json").stdout)
-    assert stopped["state"] == "STOPPED" and ledger.marked(stopped["run_id"]) == []
+    assert stopped["state"] == "STOPPED" and marked(stopped["run_id"]) == []
     manager("wait", "hello", code=103)
     assert "all its processes have exited" in manager("stop", "hello").stdout
 
@@ -126,5 +126,5 @@ def test_a_follower_that_is_killed_does_not_take_the_job_along(conf: Path) -> No
         while '"RUNNING"' not in (listed := manager("list", "--json").stdout):
             time.sleep(0.2)
         os.killpg(following.pid, signal.SIGKILL)
-    assert ledger.marked(json.loads(listed)[0]["run_id"])
+    assert marked(json.loads(listed)[0]["run_id"])
     manager("stop", "hello", "--grace", "3")

@@ -21,6 +21,7 @@ from kuiper.errors import ConflictError, HostError
 from kuiper.record import load_perf
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, wait_over, write_spec
+from tests.support.markers import marked
 from tests.support.series import says, seen, series
 
 pytestmark = pytest.mark.cluster
@@ -86,7 +87,7 @@ def test_a_seed_that_fails_does_not_stop_the_others_and_a_stop_of_all_starts_non
     assert seen(jobs)[0].state is State.FAILED
     assert [status.state for status in stop_all(jobs)] == [State.FAILED, State.STOPPED, State.STOPPED]
     assert not (jobs[2].run_dir / "ps" / "proc.json").exists()
-    assert not any(ledger.marked(job.run_id) for job in jobs)
+    assert not any(marked(job.run_id) for job in jobs)
 
 
 def test_all_seeds_are_launched_or_none(tmp_path: Path) -> None:
@@ -94,7 +95,7 @@ def test_all_seeds_are_launched_or_none(tmp_path: Path) -> None:
         series(tmp_path, "sleep 600", [1, 2, 3], spoil="job/seed=2")
     jobs = ledger.find("job")
     assert [status.state for status in seen(jobs)] == [State.FAILED] * 3
-    assert not any(ledger.marked(job.run_id) for job in jobs)
+    assert not any(marked(job.run_id) for job in jobs)
     assert not (jobs[2].run_dir / "ps" / "proc.json").exists()
 
 

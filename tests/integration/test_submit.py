@@ -27,6 +27,7 @@ from kuiper.errors import ConflictError, JobFailed, KuiperError, SpecError, Unkn
 from kuiper.spec.address import Address
 from kuiper.spec.job import Spec
 from kuiper.spec.placement import PlacedProcess, assign_processes
+from tests.support.markers import marked
 from tests.support.stand_in_jobs import launch, stand_ins
 
 # What kuiper.run does as far as the control plane can see: argv is run directory, rank and what to do.
@@ -98,7 +99,7 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     assert [process.name for process in status.processes] == ["ps", "worker_1", "worker_2"]
     assert (status.processes[0].step, status.processes[0].loss) == (5, 1.5)
     assert status.evaluation is not None and status.evaluation["top_1"] == 80.0
-    found = {who["pid"] for who in ledger.marked(job.run_id)}
+    found = {who["pid"] for who in marked(job.run_id)}
     assert found >= {process.pid for process in status.processes}
 
     paths = RunPaths(job.run_dir)
@@ -115,7 +116,7 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     ]  # fmt: skip
 
     assert stop(job).state is State.STOPPED
-    assert ledger.marked(job.run_id) == []
+    assert marked(job.run_id) == []
     assert stop(job).state is State.STOPPED
     [again] = ledger.find("trial")
     assert again.run_id == job.run_id and watch.observe([again])[0].state is State.STOPPED
@@ -168,7 +169,7 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
     with pytest.raises(JobFailed, match="worker_2 on localhost ended at its start.*/no/such/python"):
         start(make_spec(tmp_path, "trial", worker_ips=["localhost:1", broken]))
     [job] = ledger.find("trial")
-    assert ledger.marked(job.run_id) == []
+    assert marked(job.run_id) == []
     [status] = watch.observe([job])
     assert status.state is State.FAILED and "/no/such/python" in status.reason
 
@@ -176,7 +177,7 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
 def test_a_server_that_does_not_say_where_it_listens(spec: Spec) -> None:
     with pytest.raises(JobFailed, match="ps on localhost did not listen within 1 s"):
         start(spec, "mute", join_timeout=1)
-    assert ledger.marked(ledger.find("trial")[0].run_id) == []
+    assert marked(ledger.find("trial")[0].run_id) == []
 
 
 def test_a_worker_that_fails_is_named_and_its_error_found(spec: Spec) -> None:

@@ -1,10 +1,10 @@
-"""Share the waiting cells of a study out again while it runs: a host with nothing left takes some of another's.
+"""Balance a running study: a host with no waiting jobs takes over some from another host.
 
-Hosts do not know each other, so whoever follows a study does this. A cell that has begun stays where it is.
+Hosts do not know each other, so the command that follows the study does this. A job that has started never moves.
 
-The record of a cell names the one host that may start it; starting it there twice starts it once. A move is: record
-who moves it and where to; have the queue of its host let go of it; write its files at the other host; record that host;
-start it there. If the mover dies in between, the cell is staged at the host on record, and the next look starts it.
+A job's record names the one host that may start it, and starting it there twice has no further effect. A move records
+the mover and the new host, withdraws the job from the old queue, writes its files on the new host, records that host,
+and starts the job. If the mover dies in between, the next status request starts the job on the recorded host.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster.commands.resume import read_orders
-from kuiper.cluster.files import names_locked, records_locked
+from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import code_folders, record_of
+from kuiper.cluster.prepare.earlier_run import code_folders, read_orders, record_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import File, process_files, run_files, write_files
 from kuiper.cluster.progress import silent
@@ -34,12 +33,12 @@ from kuiper.errors import HostError, KuiperError
 Order = dict[str, Any]
 """Contents of agent.json."""
 OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
-"""Variables of a process that its host decides."""
+"""Environment variables that depend on the host."""
 
 
 @dataclass
 class Load:
-    """The cells of one submit at one host, and how many may run there at a time."""
+    """The jobs of one submit on one host, and how many may run there at once."""
 
     at_once: int = 0
     waiting: list[Job] = field(default_factory=list)
@@ -50,19 +49,20 @@ class Load:
 
     @property
     def room(self) -> int:
-        """Number of cells of others that it can start now.
+        """The number of jobs that this host can take over now.
 
-        None before more of its own have succeeded than failed: where all fail at once, a host would soon take them all.
+        It is 0 until more of its own jobs have succeeded than failed. A host on which jobs fail at once would otherwise
+        drain the whole study.
         """
         fit = self.reached and not self.waiting and len(self.succeeded) > self.failed
         return max(0, self.at_once - len(self.running)) if fit else 0
 
 
 class Balancer:
-    """Look at studies, and share them out again where that is due.
+    """Observes studies, and moves waiting jobs to idle hosts.
 
     Attributes:
-        unfit: hosts between which a move has failed; they give and take no more.
+        unfit: hosts that take no further part, because a move to or from them has failed.
     """
 
     def __init__(self) -> None:
@@ -78,12 +78,12 @@ class Balancer:
         moved = False
         for (lock, _), own in submits.items():
             if self._due([jobs[index] for index in own], [statuses[index] for index in own]):
-                with suppress(KuiperError), names_locked({lock}):  # what failed is where it was, or is started below
+                with suppress(KuiperError), names_locked({lock}):  # a failed move leaves the job on one host
                     moved |= self.balance([jobs[index] for index in own])
         return watch.observe(jobs, detailed) if moved else statuses
 
     def balance(self, jobs: Sequence[Job]) -> bool:
-        """Do all that is due for the cells of one submit, whose study is locked; return whether that was anything."""
+        """Balance the jobs of one submit, whose study must be locked. Return True if anything changed."""
         moved = False
         while act := self._due(jobs, watch.observe(jobs)):
             act()
@@ -91,7 +91,7 @@ class Balancer:
         return moved
 
     def _due(self, jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Callable[[], None] | None:
-        """Return what is to be done next, None if nothing is."""
+        """Return the next action, or None if the jobs are balanced."""
         if any(is_alive(job.submitter) for job in jobs):
             return None
         if left := [job for job in jobs if _left_by_mover(job)]:
@@ -105,7 +105,7 @@ class Balancer:
         return partial(self._take, free, busiest, able)
 
     def _take(self, free: str, busiest: str, loads: Mapping[str, Load]) -> None:
-        """Move half of what waits at a host, and no less than the other one can start at once."""
+        """Move half of the jobs that wait on `busiest`, and at least as many as `free` can start at once."""
         waiting = loads[busiest].waiting
         count = max(loads[free].room, (len(waiting) + 1) // 2)
         try:
@@ -118,7 +118,7 @@ class Balancer:
 
 
 def loads_of(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> dict[str, Load]:
-    """Return what each host has of the cells of a submit."""
+    """Group the jobs of a submit by host and state."""
     loads: dict[str, Load] = {}
     for job, status in zip(jobs, statuses, strict=True):
         load = loads.setdefault(job.processes[0].host, Load())
@@ -136,18 +136,18 @@ def loads_of(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> dict[str, Lo
 
 
 def _left_by_mover(job: Job) -> bool:
-    """Tell if a cell is staged at its host and waits in no queue, as who moved it has ended meanwhile."""
+    """Return True if a job is staged but in no queue, because the command that moved it has died."""
     lost = job.final is None or job.final["state"] == State.LOST
     return len(job.host_runs) > 1 and lost and job.seen.get(job.processes[0].name) == State.STAGED
 
 
 def start_again(jobs: Sequence[Job]) -> None:
-    """Start cells at the hosts on record; those that wait or have begun are left alone.
+    """Start jobs on their recorded hosts. Jobs that are queued or running are left alone.
 
     Raises:
         KuiperError: one does not start.
     """
-    _save(jobs, final=None)
+    ledger.update(jobs, final=None)
     by_host: dict[str, list[Job]] = {}
     for job in jobs:
         by_host.setdefault(job.processes[0].host, []).append(job)
@@ -156,13 +156,10 @@ def start_again(jobs: Sequence[Job]) -> None:
 
 
 def move(jobs: Sequence[Job], load: Load) -> bool:
-    """Move those cells to a host that have not begun by now; return whether there are any.
-
-    Args:
-        load: of that host.
+    """Move the jobs that have not started yet to the host with this load, and return True if there were any.
 
     Raises:
-        KuiperError: something failed; each cell is at the one host or at the other.
+        KuiperError: the move failed. Each job is then on exactly one of the two hosts.
     """
     slots = load.succeeded[-load.at_once :]  # their devices are free, or will be next
     slot_orders, orders = in_parallel(_order, slots), in_parallel(_order, jobs)
@@ -174,7 +171,7 @@ def move(jobs: Sequence[Job], load: Load) -> bool:
         for job in jobs:
             own = HostRun(there.address, there.run_dir(job.run_dir))
             job.host_runs = [*job.host_runs, *([] if own in job.host_runs else [own])]
-        _save(jobs, submitter=myself())
+        ledger.update(jobs, submitter=myself())
         try:
             runs = [job.host_runs[0].run_dir for job in load.running]
             series, files = "", []
@@ -196,21 +193,21 @@ def move(jobs: Sequence[Job], load: Load) -> bool:
             if moved:
                 data = json.dumps({"at_once": load.at_once, "runs": runs}).encode()
                 write_files([File(there.address, Path(series), data), *files], silent)
-                _save(moved)
+                ledger.update(moved)
                 _forget_secrets([job for job, order in taken if order["secrets"]])
                 start_again(moved)
-        except BaseException:  # a Ctrl-C too, after which nobody may look again
+        except BaseException:  # also Ctrl-C, after which no status request may follow
             ledger.follow_moves(jobs)
             start_again(jobs)
             raise
         finally:
             ledger.follow_moves(jobs)
-            _save(jobs, submitter=None)
+            ledger.update(jobs, submitter=None)
     return bool(moved)
 
 
 def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
-    """Have the queue of their host let go of cells; return those that had not begun.
+    """Withdraw jobs from the queue of their host, and return those that had not started.
 
     Raises:
         HostError: it cannot be asked.
@@ -223,15 +220,6 @@ def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
             raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
         taken |= set(done.json()["withdrawn"])
     return [(job, order) for job, order in jobs if folders[job.run_id] in taken]
-
-
-def _save(jobs: Sequence[Job], **changes: Any) -> None:
-    """Change the records of jobs."""
-    for job in jobs:
-        for name, value in changes.items():
-            setattr(job, name, value)
-    with records_locked():
-        ledger.save(jobs)
 
 
 def _order(job: Job) -> Order:

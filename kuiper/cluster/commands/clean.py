@@ -6,37 +6,35 @@ import json
 import secrets
 import shutil
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
-from typing import Any, TypeVar
+from typing import Any
 
-from kuiper.cluster.files import locked
+from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
-from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.paths import code_folder, log_path_of, state_folder
+from kuiper.cluster.hosts.parallel import try_each
+from kuiper.cluster.paths import code_folder, log_path_of
 from kuiper.cluster.prepare.code import is_leased, live_leases
 from kuiper.cluster.remote.look import size
 from kuiper.cluster.runs import ledger, watch
-from kuiper.cluster.runs.ledger import Job, config_of, is_alive
-from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.runs.stop import stop
+from kuiper.cluster.runs.ledger import Job, is_alive
+from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.runs.stop import on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
-from kuiper.errors import ConflictError, HostError, KuiperError, PartlyDone
+from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
 TIMEOUT = 120.0
 GRACE = 2.0
+NOWHERE = "/nonexistent"
 ASIDE = 'mv -- "$1" "$2" || test ! -e "$1"'
 """Succeeds if the folder is gone: hosts may share it, and another `clean` may run at the same time."""
 RENAME = "import os, sys; os.rename(*sys.argv[1:])"
 """Unlike `mv`, it never moves a folder into another one; macOS has no `mv -T`."""
 BACK = f'test ! -e "$2" || "$3" -I -c "{RENAME}" "$2" "$1" 2> /dev/null || rm -rf -- "$2"'
 """Removes the moved copy if a submit has sent the same code again meanwhile."""
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -108,10 +106,9 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     statuses = watch.observe(jobs, detailed=True)
     here = [_local_address(path) for path in {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}]
     addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        reports = dict(zip(addresses, pool.map(_inventory, addresses), strict=True))
-    found.failures = [report for report in reports.values() if isinstance(report, str)]
-    there = {address: report for address, report in reports.items() if not isinstance(report, str)}
+    reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
+    found.failures = _messages(reports.values())
+    there = {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
     known = {job.run_id for job in everything}
     removed_dirs = set()
     for job, status in zip(jobs, statuses, strict=True):
@@ -121,11 +118,12 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
             if pids := there[host_run.address]["marked"].get(job.run_id):
                 found.leftovers.append(LeftoverProcesses(job, host_run.address.host, pids))
         try:
-            left = leftovers(job, status)
-        except KuiperError as error:  # what is there may have to be ended: its run stays on record
+            lines = on_nodes(job, status, "inventory", NOWHERE, NOWHERE)
+        except KuiperError as error:  # processes may be left there, so the run stays on record
             found.failures.append(error.message)
             continue
-        found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items()]
+        left = {node["node"]: node["marked"].get(job.run_id) for node in map(json.loads, lines)}
+        found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids]
         age = time.time() - max([one.ended for one in status.processes if one.ended], default=job.created)
         if age >= older_than and all(_as_laid_out(job, host_run) for host_run in job.host_runs):
             away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in job.host_runs]
@@ -153,20 +151,20 @@ def _local_address(log_path: Path) -> Address:
     return Address(LOCAL, base=str(log_path))
 
 
-def _inventory(address: Address) -> dict[str, Any] | str:
-    """Run the agent's `inventory` on a host; a string says why it failed."""
-    base = PurePosixPath(address.base or "/nonexistent")
+def _inventory(address: Address) -> dict[str, Any]:
+    """List the code, run directories and marked processes that kuiper has on a host."""
+    base = PurePosixPath(address.base or NOWHERE)
     folders = (code_folder(Path(base)), base) if address.host == LOCAL else (base / "code", base / "runs")
-    try:
-        host = connect(address)
-        words = [host.python, "-I", host.agent, "inventory", *map(str, folders)]
-        done = host.run(words, TIMEOUT)
-    except HostError as error:
-        return error.message
+    host = connect(address)
+    done = host.run([host.python, "-I", host.agent, "inventory", *map(str, folders)], TIMEOUT)
     if done.code:
-        return f"{address.host}: kuiper's folders there cannot be listed: {done.err.strip()[-200:]}"
+        raise HostError(f"{address.host}: kuiper's folders there cannot be listed: {done.err.strip()[-200:]}")
     report: dict[str, Any] = json.loads(done.out)
     return report
+
+
+def _messages(results: Iterable[object]) -> list[str]:
+    return [result.message for result in results if isinstance(result, KuiperError)]
 
 
 def _has_ended(job: Job, status: JobStatus) -> bool:
@@ -186,25 +184,11 @@ def remove(found: Removable) -> list[str]:
     Everything is checked again before it is changed: a run may have been resumed meanwhile.
     """
     jobs = list({leftover.job.run_id: leftover.job for leftover in found.leftovers}.values())
-    failures = _try_each(_end_leftovers, jobs) + _try_each(_remove_run, found.runs)
+    results = try_each(_end_leftovers, jobs) + try_each(_remove_run, found.runs)
     for log_path in {old.job.paths.log_path for old in found.runs}:
         remove_reusing(log_path)
     addresses = list(dict.fromkeys(one.address for one in found.code))
-    return failures + _try_each(lambda address: _remove_code(address, found.code), addresses)
-
-
-def _try_each(work: Callable[[T], None], things: Sequence[T]) -> list[str]:
-    """Call `work` for all of them in parallel; returns the errors."""
-
-    def attempt(thing: T) -> str:
-        try:
-            work(thing)
-        except KuiperError as error:
-            return error.message
-        return ""
-
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        return [failure for failure in pool.map(attempt, things) if failure]
+    return _messages(results + try_each(lambda address: _remove_code(address, found.code), addresses))
 
 
 def _still_ended(job: Job) -> bool:
@@ -216,7 +200,7 @@ def _still_ended(job: Job) -> bool:
 
 
 def _end_leftovers(job: Job) -> None:
-    with locked(state_folder() / "locks" / job.lock):  # no resume can start between check and stop
+    with names_locked([job.lock]):  # no resume can start between check and stop
         if _still_ended(job):
             sweep(job, stop(job, GRACE))
 
@@ -224,7 +208,7 @@ def _end_leftovers(job: Job) -> None:
 def _remove_run(old: OldRun) -> None:
     """Remove a run from its hosts first, then here: its record stays until nothing else is left."""
     job = old.job
-    with locked(state_folder() / "locks" / job.lock):
+    with names_locked([job.lock]):
         if not _still_ended(job):
             raise ConflictError(f"{job.job_name} {job.run_id} is running again: it was not removed", "")
         for host_run in job.host_runs:
@@ -246,18 +230,18 @@ def _remove_run(old: OldRun) -> None:
 
 
 def _remove_code(address: Address, code: Sequence[UnusedCode]) -> None:
-    """Remove code that is still unused and that no submit has leased (see staging/lease.py).
+    """Remove code that is still unused and that no submit has leased (see `Lease`).
 
     Each folder is renamed, checked once more, and then removed or renamed back. A submit takes a folder of that name
     for complete, so no folder is ever removed under its own name.
     """
-    report, moved_to = _look(address), {}
+    report, moved_to = _inventory(address), {}
     for one in code:
         still = report["code"].get(one.folder) if one.address == address else None
         if still and still["age"] >= one.age and _is_free(one.folder, report):  # else a submit has just leased it
             moved_to[one.folder] = str(PurePosixPath(one.folder).with_name(f".{secrets.token_hex(4)}.gone"))
             _run(address, "sh", "-c", ASIDE, "sh", one.folder, moved_to[one.folder])
-    report = _look(address) if moved_to else report
+    report = _inventory(address) if moved_to else report
     for folder, moved in moved_to.items():
         if _is_free(folder, report):
             _run(address, "rm", "-rf", "--", moved)
@@ -269,63 +253,7 @@ def _is_free(folder: str, report: Mapping[str, Any]) -> bool:
     return folder not in report["used"] and not is_leased(folder, live_leases(report["code"]))
 
 
-def _look(address: Address) -> dict[str, Any]:
-    report = _inventory(address)
-    if isinstance(report, str):
-        raise HostError(report)
-    return report
-
-
 def _run(address: Address, *words: str) -> None:
     done = connect(address).run(words, TIMEOUT)
     if done.code:
         raise HostError(f"{address.host}: {words[0]} failed: {done.err.strip()[-300:]}", "")
-
-
-NOWHERE = "/nonexistent"
-
-
-def leftovers(job: Job, status: JobStatus) -> dict[str, list[int]]:
-    """Return {node: pids} of what is alive of a run that has ended.
-
-    Raises:
-        HostError: a node cannot be looked at now.
-    """
-    found = {}
-    for line in _on_nodes(job, status, "inventory", NOWHERE, NOWHERE):
-        report = json.loads(line)
-        if pids := report["marked"].get(job.run_id):
-            found[report["node"]] = pids
-    return found
-
-
-def sweep(job: Job, status: JobStatus) -> None:
-    """End the processes that a run has left on its nodes: by TERM, and by KILL what is alive after that.
-
-    Raises:
-        HostError: a node does not answer, or something survives KILL.
-    """
-    list(_on_nodes(job, status, "sweep", job.run_id))
-
-
-def sweep_cancelled(job: Job, status: JobStatus) -> None:
-    """Sweep the nodes of processes whose job was cancelled before they wrote their end; lost nodes are left out.
-
-    Raises:
-        PartlyDone: a node is down or busy, or something survives KILL.
-    """
-    try:
-        sweep(job, replace(status, processes=tuple(one for one in status.processes if one.state is State.STOPPED)))
-    except HostError as error:
-        raise PartlyDone(
-            f"{job.run_id} has ended, but may have left processes on {error.message}", error.remedy
-        ) from error
-
-
-def _on_nodes(job: Job, status: JobStatus, *words: str) -> Iterator[str]:
-    """Run the agent where a process began that did not live to write its end; yield the lines that it prints."""
-    for host_run in job.host_runs:
-        address = host_run.address
-        nodes = {one.host for one in status.processes if one.started is None and one.host != address.host}
-        if address.launcher and nodes:
-            yield from launcher_of(address).on_nodes(connect(address), config_of(job), sorted(nodes), words)

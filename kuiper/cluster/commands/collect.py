@@ -5,14 +5,13 @@ from __future__ import annotations
 import hashlib
 import shutil
 from collections.abc import Collection
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 from kuiper.cluster.files import make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.errors import HostError
@@ -41,8 +40,7 @@ class Collected:
 def collect(job: Job) -> list[Collected]:
     """Copy logs, metrics, results and errors of every process from all hosts; safe to repeat and while the job runs."""
     away = [host_run for host_run in filter(job.folders, job.host_runs) if host_run.address.host != LOCAL]
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        return list(pool.map(partial(_collect_from, job), away))
+    return in_parallel(partial(_collect_from, job), away)
 
 
 def _collect_from(job: Job, host_run: HostRun) -> Collected:

@@ -1,4 +1,4 @@
-"""Logs of jobs, merged by time; each reader continues at its byte offset."""
+"""Read the logs of jobs incrementally, merge them by time, and pick out their errors."""
 
 from __future__ import annotations
 
@@ -6,13 +6,12 @@ import json
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import HostError, Unreachable
 from kuiper.spec.placement import PlacedProcess
@@ -30,6 +29,10 @@ TRIES = 3
 _CORE = frozenset({"name", "hostname", "pid", "level", "time", "msg", "v", "err", "non_finite"})
 """Bunyan's own fields; other fields are data of a record, such as the scores of an evaluation."""
 _LEVELS = {10: "TRACE", 20: "DEBUG", 30: "INFO", 40: "WARN", 50: "ERROR", 60: "FATAL"}
+AROUND = 3
+"""Lines shown before and after an error."""
+_BEGINS = re.compile(rf"[ |+]*(Exception Group )?{TRACEBACK}|Fatal Python error")
+_CHAINS = "During handling of the above exception", "The above exception was the direct cause"
 
 
 @dataclass(frozen=True)
@@ -192,20 +195,13 @@ def readers(job: Job, rank: int | None = None) -> list[Reader]:
 
 def read_new(sources: list[Reader], whole: bool = False) -> list[list[Line]]:
     """Read the new lines of each source, in parallel."""
-    with ThreadPoolExecutor(min(MAX_CONCURRENT, len(sources))) as pool:
-        return list(pool.map(lambda source: source.read(whole), sources))
+    return in_parallel(lambda source: source.read(whole), sources)
 
 
 def merge_new(sources: list[Reader], whole: bool = False) -> Iterator[Line]:
     """Read the new lines of all sources, sorted by time; lines of one process keep their order."""
     lines = [line for found in read_new(sources, whole) for line in found]
     yield from sorted(lines, key=lambda line: line.time or 0.0)
-
-
-AROUND = 3
-"""Lines shown before and after an error."""
-_BEGINS = re.compile(rf"[ |+]*(Exception Group )?{TRACEBACK}|Fatal Python error")
-_CHAINS = "During handling of the above exception", "The above exception was the direct cause"
 
 
 class ErrorExcerpts:

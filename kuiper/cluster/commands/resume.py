@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kuiper.cluster.files import names_locked, records_locked
+from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import prepare_again, report_changes
+from kuiper.cluster.prepare.earlier_run import RESUME, prepare_again, read_orders, report_changes
 from kuiper.cluster.prepare.preflight import REMEDY, check_ports, folder_problem
 from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.prepare.run_files import process_files, run_files, series_files, write_files
@@ -21,23 +19,18 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.compat import formats
-from kuiper.errors import ConflictError, HostError, JobFailed, SpecError, Unreachable
-from kuiper.spec.address import Address
-from kuiper.spec.placement import PlacedProcess
+from kuiper.errors import ConflictError, JobFailed, SpecError
 
-RESUME = "resume"
-"""The last word of the data plane's command (see kuiper.run)."""
 SHOWN = 5
-"""Jobs of which progress tells where they continue."""
+"""Number of jobs whose starting point is printed."""
 
 
 def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
-    """Resume the jobs of one submit that have not succeeded; they run one after the other.
+    """Resume the jobs of one submit that have not succeeded, with the code of that submit.
 
-    Processes continue from the newest checkpoint that all processes of a job have, with the code of the submit. A job
-    that has not trained yet begins with its first step; so does one of several that has no checkpoint. Those of several
-    whose hosts cannot be reached are left alone: they may be running there.
+    A job continues from the newest checkpoint that all its processes have. It starts from its first step if it has not
+    trained yet, or belongs to a study and has no checkpoint. Jobs of a study whose hosts cannot be reached are skipped,
+    because they may still be running.
 
     Returns:
         The jobs that were started.
@@ -83,12 +76,10 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
             check_ports(configs[unfinished[0].run_id], len(unfinished))
             _renew(unfinished)
             for job in unfinished:
-                job.final, job.failure, job.submitter = None, None, myself()
                 job.resumes += 1
                 job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
             taken += unfinished
-            with records_locked():
-                ledger.save(taken)
+            ledger.update(taken, final=None, failure=None, submitter=myself())
         paths = {
             run.address.host: f"{run.run_dir}/series.json"
             for job in reversed(taken)
@@ -118,7 +109,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
 
 
 def _unfinished(jobs: Sequence[Job]) -> list[tuple[Job, JobStatus]]:
-    """Select the jobs that have ended without success, with their states; of several, those that can be reached.
+    """Return the reachable jobs that have ended without success, with their statuses.
 
     Raises:
         ConflictError: there are none, or one is running.
@@ -178,39 +169,14 @@ def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any]) -> str:
     )
 
 
-def read_orders(job: Job) -> dict[str, dict[str, Any]]:
-    """Read agent.json of every process, by the name of the process.
-
-    Raises:
-        Unreachable: a host cannot be reached.
-        SpecError: the file cannot be read.
-    """
-
-    def read(process: PlacedProcess) -> dict[str, Any]:
-        try:
-            order: dict[str, Any] = json.loads(job.host(process).get(job.at(process).agent))
-        except Unreachable:
-            raise
-        except (HostError, ValueError) as error:
-            said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
-            raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
-        return formats.unstamped(job.at(process).agent, order)
-
-    return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
-
-
 def _renew(jobs: Sequence[Job]) -> None:
     """Prepare the folders of the processes for another attempt, with one request for all that are on a host.
 
     Raises:
         ConflictError: a process of the runs is alive.
     """
-    on_host: dict[Address, dict[str, str]] = {}
-    for job in jobs:
-        for host_run in job.host_runs:
-            on_host.setdefault(host_run.address, {}).update(dict.fromkeys(job.folders(host_run), job.run_id))
     name = jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
-    for address, folders in on_host.items():
+    for address, folders in ledger.folders_by_address(jobs).items():
         if said := launcher_of(address).renew(connect(address), folders):
             raise ConflictError(
                 f"a process of {name} is alive on {address.host}: {said}", f"stop it first: `kuiper stop {name}`"

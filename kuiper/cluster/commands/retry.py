@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster.commands.resume import RESUME, read_orders
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import EarlierRun, prepare_again, report_changes
+from kuiper.cluster.prepare.earlier_run import RESUME, EarlierRun, prepare_again, read_orders, report_changes
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
 from kuiper.cluster.prepare.run_files import process_files, queue_files, run_files, turn, write_files
@@ -64,28 +64,25 @@ def _written(job: Job, again: Job) -> dict[Path, bytes]:
 def _new_run(
     job: Job, run_id: str, prepared_hosts: Mapping[str, PreparedHost], before: Sequence[Job], several: bool
 ) -> Job:
-    """Describe the new run of a job, which may be one of several; `before` are those that run first."""
+    """Return the ledger record of a job's new run. `before` holds the new runs that start before it."""
     folder = job.run_dir.parent / run_id
     hosts = dict.fromkeys(process.host for process in job.processes)
     host_runs = [HostRun(prepared_hosts[host].address, prepared_hosts[host].run_dir(folder)) for host in hosts]
-    return Job(
-        folder,
-        job.job_name,
-        run_id,
-        job.mode,
-        time.time(),
-        job.grace,
-        job.processes,
-        host_runs,
-        job.series,
-        len(before),
-        str(before[0].run_dir if before else folder),
-        max(1, job.at_once) if several else 0,
+    return replace(
+        job,
+        run_dir=folder,
+        run_id=run_id,
+        created=time.time(),
+        host_runs=host_runs,
+        position=len(before),
+        first=str(before[0].run_dir if before else folder),
+        at_once=max(1, job.at_once) if several else 0,
         submitter=myself(),
-        spec_hash=job.spec_hash,
         retry_of=job.run_id,
-        smoke=job.smoke,
-        cell=job.cell,
+        failure=None,
+        seen={},
+        final=None,
+        resumes=0,
     )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -11,11 +10,11 @@ from typing import TYPE_CHECKING
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts import known_keys, openssh
 from kuiper.cluster.hosts.login import SSH_ERRORS, Login, both_failed, jump_chain, jump_channel, jump_host, jump_master
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.hosts.ssh_config import Route
 from kuiper.cluster.hosts.transport import NoConnection, judge_host_key, open_transport
 from kuiper.cluster.paths import known_hosts
-from kuiper.errors import HostError
+from kuiper.errors import HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
@@ -106,7 +105,7 @@ def accept(found: PresentedKey) -> None:
         write_bytes(path, text.encode(errors="surrogateescape"), 0o600)
 
 
-def presented_by_all(spec: Spec) -> tuple[list[PresentedKey], list[HostError], list[str]]:
+def presented_by_all(spec: Spec) -> tuple[list[PresentedKey], list[KuiperError], list[str]]:
     """Ask every host of a spec and its jump hosts for their keys.
 
     Returns:
@@ -114,17 +113,13 @@ def presented_by_all(spec: Spec) -> tuple[list[PresentedKey], list[HostError], l
     """
     names = list(dict.fromkeys(entry.host for entry in (*spec.ps_ip, *spec.worker_ips) if entry.host != LOCAL))
 
-    def ask(name: str) -> Sequence[PresentedKey] | HostError:
+    def ask(name: str) -> Sequence[PresentedKey]:
         address = spec.address(name)
-        try:
-            return presented_keys(Login.of(address.host, address.user, address.port, address.key))
-        except HostError as error:
-            return error
+        return presented_keys(Login.of(address.host, address.user, address.port, address.key))
 
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        answers = dict(zip(names, pool.map(ask, names), strict=True))
-    keys = [keys for keys in answers.values() if not isinstance(keys, HostError)]
-    behind = [name for name, keys in answers.items() if not isinstance(keys, HostError) and keys[-1].host != name]
-    failures = {answer.message: answer for answer in answers.values() if isinstance(answer, HostError)}
+    answers = dict(zip(names, try_each(ask, names), strict=True))
+    keys = [keys for keys in answers.values() if not isinstance(keys, KuiperError)]
+    behind = [name for name, keys in answers.items() if not isinstance(keys, KuiperError) and keys[-1].host != name]
+    failures = {answer.message: answer for answer in answers.values() if isinstance(answer, KuiperError)}
     each_once = {(one.entry, one.key, one.known): one for each in reversed(keys) for one in reversed(each)}
     return list(reversed(each_once.values())), list(failures.values()), behind

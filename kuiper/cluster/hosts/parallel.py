@@ -1,4 +1,4 @@
-"""Limits on parallel work and on open connections."""
+"""Work on many hosts in parallel, within limits on threads, open connections and the length of commands."""
 
 from __future__ import annotations
 
@@ -21,12 +21,13 @@ MAX_OPEN = max(MAX_CONCURRENT, min(512, resource.getrlimit(resource.RLIMIT_NOFIL
 COMMAND_BYTES = 100_000
 """Maximum length of the folders in a command: Linux has 128 KiB for a word, and over ssh a command is one."""
 
-Named = TypeVar("Named")
+Item = TypeVar("Item")
+Value = TypeVar("Value")
 
 
-def in_batches(folders: Sequence[Named]) -> Iterator[list[Named]]:
+def in_batches(folders: Sequence[Item]) -> Iterator[list[Item]]:
     """Yield folders in their order, in lists that are short enough for a command."""
-    batch: list[Named] = []
+    batch: list[Item] = []
     size = 0
     for folder in folders:
         size += len(str(folder)) + 3  # quotes and a space
@@ -73,21 +74,30 @@ class ConnectionLimit:
                 self._changed.notify_all()
 
 
-def in_parallel(work: Callable[[Any], Any], things: Iterable[Any]) -> list[Any]:
-    """Call `work` for each thing, at most MAX_CONCURRENT at once; returns the results in order.
+def try_each(work: Callable[[Item], Value], items: Iterable[Item]) -> list[Value | KuiperError]:
+    """Call `work` on each item, at most MAX_CONCURRENT at once. Return each call's result or KuiperError, in order."""
+
+    def attempt(item: Item) -> Value | KuiperError:
+        try:
+            return work(item)
+        except KuiperError as error:
+            return error
+
+    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
+        futures = [pool.submit(attempt, item) for item in items]
+    return [future.result() for future in futures]
+
+
+def in_parallel(work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
+    """Call `work` on each item as `try_each` does, and return the results.
 
     Raises:
-        KuiperError: some calls failed, after all have ended; names each of them.
+        KuiperError: some calls failed. It names all of them, and is raised after every call has ended.
     """
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        begun = [pool.submit(work, thing) for thing in things]
-    errors = [error for done in begun if (error := done.exception()) is not None]
-    expected = [error for error in errors if isinstance(error, KuiperError)]
-    if len(expected) < len(errors):
-        raise next(error for error in errors if not isinstance(error, KuiperError))
-    if expected:
-        raise combined(expected)
-    return [done.result() for done in begun]
+    results = try_each(work, items)
+    if errors := [result for result in results if isinstance(result, KuiperError)]:
+        raise combined(errors)
+    return results
 
 
 def combined(errors: Sequence[KuiperError]) -> KuiperError:

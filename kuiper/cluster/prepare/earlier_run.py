@@ -6,6 +6,7 @@ upgrade replaces. Such a run gets a snapshot now: of its own code if that is sti
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -20,13 +21,18 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.remote.survey import PREFIX, RECIPE
 from kuiper.cluster.runs.ledger import Job
-from kuiper.compat import tokenizers_shim
+from kuiper.compat import formats, tokenizers_shim
 from kuiper.compat.configs import upgraded_config
-from kuiper.errors import KuiperError, SpecError
+from kuiper.errors import HostError, KuiperError, SpecError, Unreachable
 from kuiper.identity.code_digest import changes
 from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.placement import PlacedProcess
 from kuiper.spec.weights import FOLDER as WEIGHTS
 
+Orders = Mapping[str, Mapping[str, Any]]
+REMEDY = "submit the job again: that uses the current code"
+RESUME = "resume"
+"""The last word of the data plane's command (see kuiper.run)."""
 ONLY_IN_0_1 = "kuiper/cluster/agent.py"
 NEEDS_TOKENIZERS_1 = ("kuiper/data/tokens.py", "fa37c810b5316cff62b6")
 """Name and digest of the file of release 0.2.0 that needs `tokenizers_shim`."""
@@ -56,6 +62,27 @@ class EarlierRun:
             return {}
         listen = self.orders[process]["listen"]
         return {"warm": None, "server": None, "listen": listen and listen | {"address": listen["address"] or "0.0.0.0"}}
+
+
+def read_orders(job: Job) -> dict[str, dict[str, Any]]:
+    """Read agent.json of every process, by the name of the process.
+
+    Raises:
+        Unreachable: a host cannot be reached.
+        SpecError: the file cannot be read.
+    """
+
+    def read(process: PlacedProcess) -> dict[str, Any]:
+        try:
+            order: dict[str, Any] = json.loads(job.host(process).get(job.at(process).agent))
+        except Unreachable:
+            raise
+        except (HostError, ValueError) as error:
+            said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
+            raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
+        return formats.unstamped(job.at(process).agent, order)
+
+    return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
 
 
 def prepare_again(
@@ -119,10 +146,6 @@ def _restaged(
         moved[process.name] = order | {"cwd": code, "env": order["env"] | {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"}}
     config = config if ONLY_IN_0_1 in snapshot.contents else upgraded_config(config)
     return EarlierRun(config, moved, snapshot.record, hosts, restaged=True)
-
-
-Orders = Mapping[str, Mapping[str, Any]]
-REMEDY = "submit the job again: that uses the current code"
 
 
 def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:

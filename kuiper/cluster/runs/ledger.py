@@ -1,6 +1,6 @@
 """The submitter's record of jobs: a job.json in every run directory, and a registry of log_paths.
 
-The hosts know the real state. Each look asks them again and updates the record; only a final state is kept.
+The hosts know the real state. Every status request asks them again, and the record keeps only a final state.
 """
 
 from __future__ import annotations
@@ -16,13 +16,12 @@ from typing import Any, NotRequired, TypedDict, cast
 import yaml
 
 from kuiper import registry
-from kuiper.cluster.files import locked, read_json, write_json
+from kuiper.cluster.files import locked, read_json, records_locked, write_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.remote import processes
-from kuiper.cluster.remote.protocol import RUN_MARKER
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
@@ -36,6 +35,43 @@ from kuiper.spec.placement import PlacedProcess
 
 SHOWN = 10
 """Known names that are listed when a name is unknown."""
+UNSEEN = 3600.0
+"""Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
+
+
+class Identity(TypedDict):
+    """Identifies a process even after its pid is reused. `time` is when this was recorded; see remote/processes.py."""
+
+    boot_id: str
+    pid: int
+    start_time: int
+    node: NotRequired[str]
+    machine_id: NotRequired[str]
+    time: NotRequired[float]
+
+
+def myself() -> Identity:
+    """Identify the calling process."""
+    return cast(Identity, {**processes.myself(), "time": time.time()})
+
+
+def is_alive(who: Identity | None) -> bool:
+    """Tell if exactly that process is alive and no zombie; one on another machine counts as alive for an hour."""
+    if who and processes.elsewhere(who):
+        return time.time() - who.get("time", 0.0) < UNSEEN
+    return processes.alive(who)
+
+
+@dataclass(frozen=True)
+class HostRun:
+    """The part of a run on one host.
+
+    Attributes:
+        run_dir: the run directory there, absolute.
+    """
+
+    address: Address
+    run_dir: str
 
 
 @dataclass
@@ -49,10 +85,10 @@ class Job:
         grace: seconds between TERM and KILL.
         host_runs: its run directory on each host; "sites" in job.json. A cell that was moved has one on each host
             that it was ever on, the present one first.
-        series: the name of the study that it is a cell of; "" for a job by itself.
-        position: of this job among the jobs of that submit, which start in this order.
-        first: run directory of the first of them on the same hosts.
-        at_once: how many of them may run at a time on a host; 0 for a job that was started by itself.
+        series: the name of its study; "" for a single job.
+        position: its index among the jobs of its submit, which start in this order.
+        first: the run directory of the first of those jobs on the same hosts.
+        at_once: how many of those jobs may run on a host at once; 0 for a single job.
         submitter: the submitting process, until the submit has finished.
         failure: why the submit failed, if it did.
         seen: the last observed state of each process.
@@ -60,7 +96,7 @@ class Job:
         spec_hash: the same for each run of the same experiment.
         retry_of: the run id that this one repeats, "" for a new one.
         smoke: whether it is a smoke test, two steps long.
-        cell: of a cell of a study, a short text for the value of each key that the study compares.
+        cell: in a study, a short label for the value of each key that the study compares.
         resumes: how often it was resumed.
     """
 
@@ -126,12 +162,26 @@ class Job:
 
 
 def save(jobs: Sequence[Job]) -> None:
-    """Write job.json of each: at once, for most of the time is spent waiting for the disk.
-
-    Raises:
-        KuiperError: as `Job.save`.
-    """
+    """Write the job.json of each job, in parallel because most of the time is spent waiting for the disk."""
     in_parallel(Job.save, jobs)
+
+
+def folders_by_address(jobs: Iterable[Job]) -> dict[Address, dict[str, str]]:
+    """Group the process folders of jobs by host, so that each host gets one request. Each folder maps to its run id."""
+    grouped: dict[Address, dict[str, str]] = {}
+    for job in jobs:
+        for host_run in filter(job.folders, job.host_runs):
+            grouped.setdefault(host_run.address, {}).update(dict.fromkeys(job.folders(host_run), job.run_id))
+    return grouped
+
+
+def update(jobs: Sequence[Job], **changes: Any) -> None:
+    """Set attributes of jobs, and save them under the lock of the records."""
+    for job in jobs:
+        for name, value in changes.items():
+            setattr(job, name, value)
+    with records_locked():
+        save(jobs)
 
 
 def load(run_dir: Path) -> Job | None:
@@ -185,7 +235,7 @@ def jobs(name: str = "*") -> list[Job]:
 
 
 def of_names(names: Iterable[str]) -> list[Job]:
-    """List the jobs on record that have one of many names, or are of a study that has; each folder is read once."""
+    """List the jobs whose own name or study has one of these names. Each folder is read once."""
     wanted = set(names)
     tops = [log_path / name for log_path in log_paths() for name in {name.partition("/")[0] for name in wanted}]
     found = [load(path.parent) for top in tops for run in ("*", "*=*/*") for path in top.glob(f"{run}/job.json")]
@@ -218,10 +268,7 @@ def _readable(run_dir: Path) -> Job | None:
 
 
 def study_of(jobs: Sequence[Job]) -> str:
-    """Return the name of the study that jobs are the cells of, "" for none.
-
-    It may have taken over results of another; those are older than what it ran itself.
-    """
+    """Return the name of the jobs' study, or "". The newest job decides, since reused runs have other names."""
     return max(jobs, key=lambda job: job.created).series
 
 
@@ -304,68 +351,18 @@ def _job_of(path: Path) -> str:
 
 
 def follow_moves(seen: Sequence[Job]) -> bool:
-    """Read again what other commands have done to jobs; return whether one was, or is being, moved or started."""
+    """Reload jobs that another command has moved or restarted, and return True if there were any."""
     moved = False
     for job in seen:
-        succeeded = job.final is not None and job.final["state"] == State.SUCCEEDED  # there, and never moved
+        succeeded = (
+            job.final is not None and job.final["state"] == State.SUCCEEDED
+        )  # a job that has succeeded is never moved
         now = None if succeeded else load(job.run_dir)
         if now and (now.host_runs, now.submitter, now.resumes) != (job.host_runs, job.submitter, job.resumes):
             moved = True
             job.host_runs, job.submitter, job.seen, job.final = now.host_runs, now.submitter, now.seen, now.final
             job.processes, job.at_once, job.failure, job.resumes = now.processes, now.at_once, now.failure, now.resumes
     return moved
-
-
-__getattr__ = moved_names(__name__)
-
-
-@dataclass(frozen=True)
-class HostRun:
-    """The part of a run on one host.
-
-    Attributes:
-        run_dir: the run directory there, absolute.
-    """
-
-    address: Address
-    run_dir: str
-
-
-class Identity(TypedDict):
-    """A process, and no other one that later gets its pid.
-
-    boot_id: of the machine's boot; pid: its number; start_time: in clock ticks since that boot (on macOS, a hash of
-    it). A process that writes itself down also has node and machine_id (see `remote/processes.py`) and time: unix
-    seconds of that moment.
-    """
-
-    boot_id: str
-    pid: int
-    start_time: int
-    node: NotRequired[str]
-    machine_id: NotRequired[str]
-    time: NotRequired[float]
-
-
-UNSEEN = 3600.0
-"""Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
-
-
-def myself() -> Identity:
-    """Identify the calling process."""
-    return cast(Identity, {**processes.myself(), "time": time.time()})
-
-
-def is_alive(who: Identity | None) -> bool:
-    """Tell if exactly that process is alive and no zombie; one on another machine counts as alive for an hour."""
-    if who and processes.elsewhere(who):
-        return time.time() - who.get("time", 0.0) < UNSEEN
-    return processes.alive(who)
-
-
-def marked(run_id: str) -> list[Identity]:
-    """List the other processes of this machine that are alive and carry the marker of this run."""
-    return cast(list[Identity], processes.marked(**{RUN_MARKER: run_id}))
 
 
 def unit_of(job: Job) -> str:
@@ -400,3 +397,6 @@ def read_kept(path: Path) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise SpecError(f"cannot read {path}: {error.strerror}", "submit the job again") from error
+
+
+__getattr__ = moved_names(__name__)

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster.files import records_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT
@@ -34,7 +33,7 @@ FIRST_POLL = 0.03
 
 @contextlib.contextmanager
 def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
-    """Stop the jobs in `jobs` if the block fails; the block may add to the list."""
+    """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list."""
     try:
         yield
     except BaseException as error:
@@ -46,16 +45,13 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
             )
             _roll_back(jobs, error, progress)
         raise
-    for job in jobs:
-        job.submitter = None
-    with records_locked():
-        ledger.save(jobs)
+    ledger.update(jobs, submitter=None)
 
 
 def start_all(jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress) -> None:
     """Start the processes of jobs; returns when each of them runs or is queued.
 
-    Takes one request per host for all jobs, another for those that connect to a server, and then looks at them.
+    Rank 0 of every job starts first. The other processes start once it listens, unless the launcher starts whole runs.
 
     Args:
         configs: their configurations, in the same order.
@@ -181,7 +177,7 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> li
 
 
 def _silent(status: JobStatus) -> list[str]:
-    """Name the processes that neither wait nor have ended, and have no heartbeat yet."""
+    """Return the names of the processes that should have a heartbeat by now, and have none."""
     return [
         process.name for process in status.processes
         if process.heartbeat_age is None and process.state is not State.QUEUED and not process.state.final
@@ -210,9 +206,7 @@ def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) ->
             job.save()
     try:
         stop_all(jobs, grace=0.0)
-        for job in jobs:
-            job.submitter = None
-        ledger.save(jobs)
+        ledger.update(jobs, submitter=None)
         watch.observe(jobs)
     except KuiperError as left:
         progress(f"some processes could not be stopped: {left}")

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from kuiper.cluster.files import records_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.runs.ledger import Job, follow_moves, is_alive, save
+from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, save
 from kuiper.cluster.runs.states import (
     JobStatus,
     ProcessStatus,
@@ -38,12 +37,8 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     follow_moves(seen)
     looked_at = [job for job in seen if detailed or job.final is None]
     asked = {job.run_id for job in looked_at}
-    folders: dict[Address, list[str]] = {}
-    for job in looked_at:
-        for host_run in filter(job.folders, job.host_runs):
-            folders.setdefault(host_run.address, []).extend(job.folders(host_run))
-    with ThreadPoolExecutor(min(MAX_CONCURRENT, len(folders) or 1)) as pool:
-        reports = dict(zip(folders, pool.map(look, folders, folders.values()), strict=True))
+    folders = folders_by_address(looked_at)
+    reports = dict(zip(folders, in_parallel(lambda address: look(address, [*folders[address]]), folders), strict=True))
     before = {job.run_id: (job.seen, job.final) for job in seen}
     statuses = [_reconcile(job, reports if job.run_id in asked else None) for job in seen]
     changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_id]], False
@@ -55,7 +50,7 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
 
 
 def look(address: Address, folders: Sequence[str]) -> dict[str, Any] | str:
-    """Return what is known of processes at an address, by folder; a string says why it is not known."""
+    """Return a host's report on process folders, or a string that says why there is none."""
     try:
         return launcher_of(address).look(connect(address), folders)
     except HostError as error:  # its launcher is not known here
@@ -63,7 +58,7 @@ def look(address: Address, folders: Sequence[str]) -> dict[str, Any] | str:
 
 
 def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) -> JobStatus:
-    """Derive a job's state from the reports of its hosts, and keep in the job what was seen."""
+    """Derive a job's status from the reports of its hosts, and store the observed states in the job."""
     processes = []
     for process in job.processes if reports is not None else ():
         report = (reports or {})[job.host_run(process).address]
@@ -133,13 +128,12 @@ class ProcessTimes:
 
 
 def read_times(jobs: Sequence[Job], rank: int | None = None) -> list[ProcessTimes]:
-    """Read the times of every process of these jobs, or of that of one rank, all hosts at once."""
+    """Read the mean step time of every process of these jobs, or of one rank, from the hosts."""
     wanted = [(job, process) for job in jobs for process in job.processes if rank in (None, process.rank)]
-    with ThreadPoolExecutor(min(MAX_CONCURRENT, len(wanted))) as pool:
-        return list(pool.map(_read, *zip(*wanted, strict=True)))
+    return in_parallel(lambda pair: _read_times(*pair), wanted)
 
 
-def _read(job: Job, process: PlacedProcess) -> ProcessTimes:
+def _read_times(job: Job, process: PlacedProcess) -> ProcessTimes:
     try:
         lines = job.host(process).get(job.at(process).metrics)
     except Unreachable as error:
