@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import yaml
 
@@ -26,14 +26,12 @@ from kuiper.config.named_files import resolve_named_files
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
+from kuiper.spec.job import Spec
 from kuiper.spec.placement import assign_processes
 from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
 from kuiper.spec.validation import default_of
 from kuiper.spec.weights import weights_record
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
 
 FORMAT = formats.VERSIONS["config.yaml"]
 

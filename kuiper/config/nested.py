@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +13,9 @@ from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
+from kuiper.spec.problems import Report
 
 DEPTH = 8
-Report = Callable[[str, str, str], None]  # key in job_conf, message, remedy
 
 
 def resolve(

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 
 from kuiper import registry
 from kuiper.config import inline
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 Conf = Mapping[str, Any]
-Report = Callable[[str, str, str], None]  # key in job_conf, message, remedy
 ANY_SHAPE = "choose model mlp or softmax, which take any shape"
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from kuiper.spec import schema
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import Key
 
 OPTIONS: dict[str, dict[str, Key]] = {
@@ -25,8 +26,6 @@ OPTIONS: dict[str, dict[str, Key]] = {
     "tensorboard": {},
 }
 _EXAMPLE = "write `tracker: {wandb: {mode: online, project: NAME}}`, or the same with `mode: offline`"
-
-Report = Callable[[str, str, str], None]
 
 
 def with_dotted_keys(job_conf: Mapping[str, Any]) -> Any:

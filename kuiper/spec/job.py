@@ -42,7 +42,7 @@ class Limits:
     grace: Seconds = declare("time between asking a process to end and killing it", default=30.0, low=0, identity=False)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Environment:
     """The keys of `environment`, which configure the virtual environments on the hosts.
 
@@ -95,7 +95,7 @@ _ON_FAILURE = {
 }
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Spec:
     """One job, or a study of many. Each field that calls `declare` is a top-level key.
 
@@ -169,8 +169,8 @@ class Spec:
     )
     job_conf: dict[str, Any] = declare("the experiment: groups and values", required=True)
 
-    path: Path = field(kw_only=True)
-    document: Document = field(kw_only=True, repr=False, compare=False)
+    path: Path
+    document: Document = field(repr=False, compare=False)
     launcher_class: str = ""
     skip: frozenset[str] = frozenset()
     cell: Cell | None = None

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from kuiper.errors import SpecError
+
+Report = Callable[[str, str, str], None]
+"""A function that records a problem of job_conf, given its key, message and remedy."""
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,8 @@ blocks that have a reader of their own: host entries, `study` and `launcher`.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from kuiper import registry
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS, TRACKERS, VALUES
@@ -21,7 +23,7 @@ __all__ = [
 SPEC = keys_of(Spec)
 AUTH, ENVIRONMENT, LIMITS, ON_FAILURE = (SPEC[name].keys for name in ("auth", "environment", "limits", "on_failure"))
 SETTINGS = {
-    f"{name}.{inner}" if inner else name: each
+    f"{name}.{inner}" if inner else name: replace(each, identity=each.identity and key.identity)
     for name, key in SPEC.items()
     for inner, each in (key.keys or {"": key}).items()
 }

@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from kuiper.score.names import named_metric
 from kuiper.spec import schema
-from kuiper.spec.schema import STUDY, TUNE, Key
-from kuiper.spec.source import OVERRIDES, Document, KeyPath
+from kuiper.spec.launcher_block import Reader
+from kuiper.spec.schema import STUDY, TUNE
+from kuiper.spec.source import OVERRIDES, KeyPath
 from kuiper.spec.study import MAX_CELLS, Axis, Study, matches, seeds
 
 BLOCK = "study"
-
-
-class Reader(Protocol):
-    """Reader of the spec, which collects its problems."""
-
-    document: Document
-
-    def problem(self, path: Sequence[str | int], message: str, remedy: str) -> None: ...
-    def table(self, path: KeyPath, keys: dict[str, Key], data: dict[str, Any]) -> dict[str, Any]: ...
 
 
 def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> Study | None:

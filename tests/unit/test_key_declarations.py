@@ -137,6 +137,13 @@ def test_every_key_has_a_description_and_a_valid_default() -> None:
     assert ALWAYS_STORED - {*schema.GROUPS} <= schema.VALUES.keys()
 
 
+@pytest.mark.parametrize("name", schema.VALUES)
+def test_a_value_of_the_wrong_type_is_reported_under_its_key(name: str, spec_file: Path) -> None:
+    with pytest.raises(schema.InvalidSpec) as error:
+        compose(load(spec_file, [f"{name}=-1.5"]))
+    assert any(problem.key.startswith(f"job_conf.{name}") for problem in error.value.problems)
+
+
 def test_an_old_configuration_gets_typed_defaults_and_keeps_its_behaviour() -> None:
     conf = with_defaults({"seed": 7})
     assert conf.keys() == DEFAULTS.keys()

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
 from kuiper.config.sizes import Report, has_client_datasets
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
 
 NO_TEST_SET = "kuiper.data.from_torch.no_test_set"
 """The target of `dataset` in a job that has only `client_dataset`."""

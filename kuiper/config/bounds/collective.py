@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 
 def collective(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

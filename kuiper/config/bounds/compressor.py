@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 
 def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

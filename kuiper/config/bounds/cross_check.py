@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper.config import sizes
 from kuiper.config.bounds import (
@@ -25,11 +25,9 @@ from kuiper.config.bounds import (
 )
 from kuiper.config.pretrained import check_pretrained
 from kuiper.registry import SERVERS
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
 
 COUNTS = {"num_workers", "num_byzantine", "f"}
 

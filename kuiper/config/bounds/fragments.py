@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 
 def synchronization_period(algorithm: Mapping[str, Any]) -> int | None:

@@ -7,14 +7,11 @@ from __future__ import annotations
 
 import math
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 from kuiper import registry
 from kuiper.config.bounds.rows import arrival
 from kuiper.config.sizes import Conf, Report, shape
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
 
 MAX_PARAMETERS = 2_000_000_000
 MAX_LAYERS = 10_000

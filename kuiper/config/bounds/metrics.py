@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from copy import deepcopy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper.config import inline, targets
 from kuiper.score.names import BUILT_IN, is_from, name_fault, named_metric
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import nearest, shown
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
 
 _BINARY = "kuiper.tasks.binary.Binary"
 _OF_LOGITS = ("BCEWithLogitsLoss", "binary_cross_entropy_with_logits")

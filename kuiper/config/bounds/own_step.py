@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
 from kuiper.config import inline, targets
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 LIGHTNING_OPTIMIZER = "kuiper.tasks.ready_steps.lightning_optimizer"
 _FEDDYN = "kuiper.algorithms.federated.FedDyn"

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 _BUDGETS = ("eval_at_time", "eval_at_bytes")
 

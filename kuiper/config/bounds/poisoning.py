@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from kuiper import registry
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import shown
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
-
-Report = Callable[[str, str, str], None]  # key in job_conf, message, remedy
 
 
 def trigger(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

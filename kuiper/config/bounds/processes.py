@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
+from kuiper.spec.job import Spec
 from kuiper.spec.launcher_block import gpu_key
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 
 
 def default_device(conf: dict[str, Any]) -> str:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
 from kuiper.config import sizes
 from kuiper.config.bounds.rows import Arrival, arrival, declared, expected, grows_with_less_f, silent_nodes
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import shown
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
 
 
 def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

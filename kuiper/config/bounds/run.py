@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS, shown
 from kuiper.spec.weights import weights_path, weights_record
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
 
 
 def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

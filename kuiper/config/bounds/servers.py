@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
 from kuiper.spec.schema import shown
-
-if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
-    from kuiper.spec.job import Spec
 
 ATTACKS = ("rows", "gather", "neighbours", "nothing_sent")
 """Values of `_acts_on_` of the attacks that servers can make."""

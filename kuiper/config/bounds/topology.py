@@ -10,8 +10,8 @@ from kuiper.config.bounds.rows import declared
 from kuiper.errors import SpecError
 
 if TYPE_CHECKING:
-    from kuiper.config.sizes import Report
     from kuiper.spec.job import Spec
+    from kuiper.spec.problems import Report
     from kuiper.topology import Topology
 
 
