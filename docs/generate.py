@@ -15,6 +15,7 @@ from typing import Any
 import typer
 import yaml
 
+from docs import layers
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
 from kuiper.spec import schema
@@ -22,13 +23,16 @@ from kuiper.spec import schema
 FOLDER = Path(__file__).parent
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
+IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COMMON = ("json", "quiet", "verbose", "help")
 
 
 def pages() -> dict[str, str]:
     """Return name -> text of the pages that are generated, in whole or in part."""
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
-    return {"choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
+    imports = table(["Package", "Job", "May also import"], layers.rows())
+    architecture = IMPORTS.sub(lambda _: f"\n{imports}\n\n", (FOLDER / "architecture.md").read_text())
+    return {"architecture.md": architecture, "choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
 
 
 def choices_page() -> str:
