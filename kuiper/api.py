@@ -138,8 +138,8 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         ConflictError: a job of that name is running.
         HostError, JobFailed: a process did not start; those that had started are stopped.
     """
+    from kuiper.cluster.commands import reuse
     from kuiper.cluster.paths import absolute
-    from kuiper.cluster.prepare import reuse
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs import ledger

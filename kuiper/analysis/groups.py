@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from itertools import combinations
 
 from kuiper.analysis.runs import Run, read_json
-from kuiper.cluster.prepare.used_code import used_by
+from kuiper.cluster.prepare.code import used_by
 from kuiper.identity.configuration import configuration_key, placement
 
 MOST_FILES = 3  # that a note names

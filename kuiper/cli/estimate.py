@@ -10,8 +10,8 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper import registry
+from kuiper.cluster.commands.reuse import Finding, Need
 from kuiper.cluster.prepare.compose import compose_checked
-from kuiper.cluster.prepare.reuse import Finding, Need
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.errors import RecordError
 from kuiper.record.perf import load_perf

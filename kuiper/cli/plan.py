@@ -91,8 +91,8 @@ def plan(
 def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, Any]]:
     """Yield for each job its need to run, the cause where it has run before, and an estimate of time and bytes."""
     from kuiper.cli.estimate import estimates
+    from kuiper.cluster.commands.reuse import Finding, Need, search
     from kuiper.cluster.prepare.compose import composed
-    from kuiper.cluster.prepare.reuse import Finding, Need, search
 
     jobs = composed(spec, spec.mode == "simulate")
     found = search(jobs, accept_code) if spec.study else [Finding(one, Need.NEW) for one, _ in jobs]
@@ -102,8 +102,8 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, A
 
 def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
     """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
+    from kuiper.cluster.commands.reuse import Need
     from kuiper.cluster.paths import absolute
-    from kuiper.cluster.prepare.reuse import Need
     from kuiper.cluster.runs.studies import left_grid, of_spec
     from kuiper.display.fitted_table import FittedTable
     from kuiper.display.output import console
@@ -123,7 +123,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
 def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
     """Return time and bytes of all jobs that would start, and the sources of these estimates."""
     from kuiper.analysis.report.units import duration, size
-    from kuiper.cluster.prepare.reuse import Need
+    from kuiper.cluster.commands.reuse import Need
 
     left = [job["estimate"] for job in jobs if job["need"] in (Need.NEW, Need.AGAIN)]
     if not left:

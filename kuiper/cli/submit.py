@@ -92,9 +92,9 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     Returns:
         The spec with the others, and the cells whose run has another name, with its run directory.
     """
+    from kuiper.cluster.commands.reuse import CHANGED, Need, remaining, search
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.prepare.compose import composed
-    from kuiper.cluster.prepare.reuse import CHANGED, Need, remaining, search
     from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.studies import of_spec

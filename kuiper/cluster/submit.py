@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.launchers.choice import remember
-from kuiper.cluster.prepare.code import Lease
+from kuiper.cluster.prepare.code import Lease, snapshot_of
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.prepare.hosts import prepare, snapshot_of
+from kuiper.cluster.prepare.hosts import prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
 from kuiper.cluster.prepare.run_files import job_files, queue_files, write_files
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job

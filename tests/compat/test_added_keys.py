@@ -13,8 +13,8 @@ import yaml
 import kuiper
 from kuiper.analysis.cells import cells
 from kuiper.analysis.curves import load_curves
+from kuiper.cluster.commands.reuse import Need, search
 from kuiper.cluster.prepare.compose import composed, spec_hash
-from kuiper.cluster.prepare.reuse import Need, search
 from kuiper.cluster.runs import ledger
 from kuiper.compat.keys import RELEASED_SETTINGS, RESERVED_KEYS, RESERVED_SECTIONS, with_defaults
 from kuiper.config.compose import compose, dump

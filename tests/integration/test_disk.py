@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.paths import code_folder
-from kuiper.cluster.prepare.hosts import snapshot_of
+from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.remote.processes import marked
 from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf

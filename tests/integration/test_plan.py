@@ -10,8 +10,8 @@ import pytest
 
 import kuiper
 from kuiper.cli import estimate
+from kuiper.cluster.commands.reuse import search
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.prepare.reuse import search
 from kuiper.config.load import load
 from kuiper.runtime import trial_run
 from kuiper.runtime.trial import trial

@@ -29,7 +29,7 @@ PROBE = """
 import json, sys
 from docs.generate import pages
 from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.cluster.prepare.reuse import differing
+from kuiper.cluster.commands.reuse import differing
 from kuiper.compat.keys import with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load

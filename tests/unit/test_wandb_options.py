@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.commands.dashboards import forecast
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load

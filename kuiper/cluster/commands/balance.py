@@ -17,10 +17,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster.commands.earlier_run import code_folders, read_orders, record_of
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import code_folders, read_orders, record_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import File, process_files, run_files, write_files
 from kuiper.cluster.progress import silent

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from kuiper.cluster.credentials import BASE_URL, CLOUD, Login, login_secrets, own_server, stored_login
 from kuiper.cluster.files import read_json
 from kuiper.cluster.launchers.choice import request_of
-from kuiper.cluster.prepare.secrets import BASE_URL, CLOUD, Login, login_secrets, own_server, stored_login
 from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import HostError
 from kuiper.files.wandb_run import KEY, OFFLINE_RUNS, STATE, WandbRun

@@ -11,17 +11,17 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
 from kuiper.cluster.launchers.choice import launcher_of, use
 from kuiper.cluster.paths import absolute
-from kuiper.cluster.prepare.code import Snapshot
+from kuiper.cluster.prepare.code import Snapshot, snapshot_of
 from kuiper.cluster.prepare.data import follow_copies
 from kuiper.cluster.prepare.findings import Finding, common_findings, dataset_findings, node_findings
-from kuiper.cluster.prepare.hosts import Provisioner, snapshot_of
+from kuiper.cluster.prepare.hosts import Provisioner
 from kuiper.cluster.prepare.preflight import REMEDY, folder_problem
 from kuiper.cluster.prepare.run_dirs import REMOVE
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.prepare.survey import TIMEOUT, Facts, survey
 from kuiper.errors import HostError, SpecError
 from kuiper.spec.hostnames import LOCAL, not_reached

@@ -8,15 +8,16 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.prepare.hosts import PreparedHost, assumed_address, inspect_hosts, snapshot_of
+from kuiper.cluster.prepare.hosts import PreparedHost, assumed_address, inspect_hosts
 from kuiper.cluster.prepare.memory import Capacity, memory_report
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.prepare.run_dirs import draft_jobs, refuse_duplicates
 from kuiper.cluster.prepare.run_files import File, job_files
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.prepare.survey import unguarded
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.cluster.runs import ledger

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from kuiper.cluster.commands.earlier_run import RESUME, prepare_again, read_orders, report_changes
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import RESUME, prepare_again, read_orders, report_changes
 from kuiper.cluster.prepare.preflight import REMEDY, check_ports, folder_problem
 from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.prepare.run_files import process_files, run_files, series_files, write_files
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of

@@ -8,12 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster.commands.earlier_run import RESUME, EarlierRun, prepare_again, read_orders, report_changes
+from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.prepare.code import Lease
-from kuiper.cluster.prepare.earlier_run import RESUME, EarlierRun, prepare_again, read_orders, report_changes
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
 from kuiper.cluster.prepare.run_files import process_files, queue_files, run_files, turn, write_files
-from kuiper.cluster.prepare.secrets import secret_values
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
 from kuiper.cluster.runs.start import rollback_on_failure, start_all

@@ -13,25 +13,32 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path, PurePath, PurePosixPath
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import kuiper
-from kuiper.cluster.files import make_folder
+from kuiper.cluster.files import make_folder, read_json
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.prepare.own_modules import own_files, path_module_files
+from kuiper.cluster.paths import absolute
+from kuiper.cluster.prepare.own_modules import GROUPS, own_files, path_module_files
 from kuiper.cluster.remote import files, unpack
-from kuiper.errors import HostError, KuiperError
+from kuiper.errors import HostError, KuiperError, SpecError
+from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.weights import FOLDER as WEIGHTS
+from kuiper.spec.weights import staged_weights
+
+if TYPE_CHECKING:
+    from kuiper.spec.job import Spec
 
 ENTRY = PurePosixPath("kuiper", "run.py")
 """A file that every snapshot has."""
@@ -42,6 +49,8 @@ PACKAGE = Path(kuiper.__file__).resolve().parent
 READ_ONLY = 0o444
 FILE_TIME = 0
 """Modification time of every file of a snapshot, unix seconds: compiled files stay valid for the next snapshot."""
+NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
+"""Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
 """Seconds after which an edit gives a file another time, by which Python sees that its compiled file is old."""
 
@@ -209,6 +218,40 @@ def pack(
         files |= path_module_files(beside, allow)
         files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
     return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE))
+
+
+def snapshot_of(spec: Spec) -> Snapshot:
+    """Pack the code that jobs of a spec run, and the weights that they start from.
+
+    Raises:
+        SpecError: the user's modules are too large to be code.
+    """
+    beside = spec.path.absolute().parent if spec.allow else None
+    excluded, weights = [absolute(spec.log_path)], staged_weights(spec.each())
+    try:
+        return pack(beside, spec.allow, excluded, weights)
+    except SpecError:  # a module may name large files that travel as `data`
+        if not spec.data:
+            raise
+    return pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
+
+
+def used_by(run_dir: Path) -> Callable[[str], bool]:
+    """Return a test for the files that a run may have used: imported modules, and files that the user's modules read.
+
+    Processes record their imports when they finish. Until then, any module may be used.
+    """
+    imported = {name for path in run_dir.glob("*/code.json") for name in (read_json(path) or {}).get("files", ())}
+    has_own_modules = not all(module.startswith("kuiper/") for module in imported)
+
+    def used(name: str) -> bool:
+        if not imported:
+            return not name.startswith(NO_CODE)
+        if name.endswith(".py") or name.startswith(("kuiper/", f"{WEIGHTS}/", f"{SPEC}/{GROUPS}/")):
+            return name in imported
+        return has_own_modules
+
+    return used
 
 
 def state(folder: Path) -> dict[str, Any] | None:

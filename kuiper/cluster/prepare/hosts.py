@@ -14,7 +14,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import combined, in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import absolute, code_folder, log_path_of
-from kuiper.cluster.prepare.code import Lease, Snapshot, pack
+from kuiper.cluster.prepare.code import Lease, Snapshot
 from kuiper.cluster.prepare.data import Session, copy, data_findings, sources_of
 from kuiper.cluster.prepare.findings import Finding, common_findings, dataset_findings, host_findings
 from kuiper.cluster.prepare.packages import import_findings, imports_of
@@ -22,11 +22,9 @@ from kuiper.cluster.prepare.survey import Facts, NoInterpreter, chooses_python, 
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote.survey import PREFIX, RECIPE
 from kuiper.cluster.runs.ledger import HostRun
-from kuiper.errors import HostError, KuiperError, SpecError
-from kuiper.files.user_paths import expanded
+from kuiper.errors import HostError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
-from kuiper.spec.weights import staged_weights
 
 if TYPE_CHECKING:
     from kuiper.cluster.prepare.packages import Packages
@@ -67,22 +65,6 @@ class PreparedHost:
     def run_dir(self, run_dir: Path) -> str:
         """Return the run directory on this host of the job whose run directory on the submitter is `run_dir`."""
         return str(self.runs / run_dir.relative_to(log_path_of(run_dir)) if self.runs else run_dir)
-
-
-def snapshot_of(spec: Spec) -> Snapshot:
-    """Pack the code that jobs of a spec run, and the weights that they start from.
-
-    Raises:
-        SpecError: the user's modules are too large to be code.
-    """
-    beside = spec.path.absolute().parent if spec.allow else None
-    excluded, weights = [absolute(spec.log_path)], staged_weights(spec.each())
-    try:
-        return pack(beside, spec.allow, excluded, weights)
-    except SpecError:  # a module may name large files that travel as `data`
-        if not spec.data:
-            raise
-    return pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
 
 
 def prepare(

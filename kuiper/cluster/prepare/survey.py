@@ -11,9 +11,9 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.credentials import login_secrets
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.prepare.secrets import login_secrets
 from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER
 from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import IMPORT_SECONDS, SURVEY

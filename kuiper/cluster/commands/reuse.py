@@ -18,11 +18,10 @@ from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.prepare import data, survey
+from kuiper.cluster.prepare.code import snapshot_of, used_by
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
-from kuiper.cluster.prepare.hosts import snapshot_of
 from kuiper.cluster.prepare.survey import ENDING, SETUP_TIMEOUT, after_setup, guarded
-from kuiper.cluster.prepare.used_code import used_by
 from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
