@@ -17,7 +17,7 @@ BASE = ("compat", "errors", "memory", "random", "roles", "score", "user_code")
 AGENT = "cluster.remote"
 """The program that is sent to hosts. It has no base, and its files import each other relatively."""
 COMPONENTS = "aggregation attacks compression data devices models optim privacy selection tasks topology"
-_CLUSTER = "cluster.files cluster.paths cluster.progress cluster.remote files spec"
+_CLUSTER = "cluster.credentials cluster.files cluster.paths cluster.progress cluster.remote files spec"
 
 LAYERS = {
     "cli": Layer(
@@ -30,7 +30,7 @@ LAYERS = {
     "display": Layer("Progress in a terminal or notebook", "cluster files"),
     "analysis": Layer(
         "Tables, statistics, plots and reports",
-        "cluster.prepare.used_code cluster.runs files identity record registry topology",
+        "cluster.prepare.code cluster.runs files identity record registry topology",
     ),
     "analysis.saved_model": Layer(
         "Loads saved models", "config.instantiate config.targets data files learner.saved models"
@@ -50,7 +50,7 @@ LAYERS = {
     ),
     "cluster.launchers": Layer("Direct starts and batch schedulers", f"cluster.hosts {_CLUSTER}"),
     "cluster.hosts": Layer("Commands and files on this machine or over SSH", _CLUSTER),
-    "cluster": Layer("Paths, locks and progress messages", "cluster.remote"),
+    "cluster": Layer("Paths, locks, secrets and progress messages", "cluster.remote files"),
     AGENT: Layer("The agent on each host. It needs only the standard library."),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry spec topology"),
     "config.instantiate": Layer("Builds objects from targets", "config.targets models._torchvision registry"),
