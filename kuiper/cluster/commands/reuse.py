@@ -18,11 +18,10 @@ from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.prepare import data, survey
+from kuiper.cluster.prepare.code import snapshot_of, used_by
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
-from kuiper.cluster.prepare.hosts import snapshot_of
 from kuiper.cluster.prepare.survey import ENDING, SETUP_TIMEOUT, after_setup, guarded
-from kuiper.cluster.prepare.used_code import used_by
 from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
@@ -30,7 +29,7 @@ from kuiper.cluster.runs.states import State
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.identity.code_digest import changes
-from kuiper.identity.configuration import configuration_key, effective
+from kuiper.identity.configuration import configuration_key, effective, new_settings
 from kuiper.identity.environment import drift, environment
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -178,8 +177,8 @@ def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:
 
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
-    """Return the keys of job_conf that differ between two resolved configurations; "hosts" where only these do."""
-    before, after = effective(old.get("conf", {})), effective(new["conf"])
+    """Return the spec keys that differ between two resolved configurations; "hosts" where only these do."""
+    before, after = effective(old.get("conf", {})) | new_settings(old), effective(new["conf"]) | new_settings(new)
     keys = []
     for key in dict.fromkeys([*before, *after]):
         one, other = before.get(key), after.get(key)
