@@ -97,7 +97,7 @@ class Jobs:
         run_dir = self._run("plain-loop", conf | {"local_update": function | {"steps": self._steps}})
         seconds = []
         for name, environment in environments(run_dir).items():
-            for line in re.findall(f"{plain_loop.MARK}(.*)", _output(run_dir / name))[-1:]:
+            for line in re.findall(f"{plain_loop.MARK}(.*)", (run_dir / name / "log").read_text(errors="replace"))[-1:]:
                 seconds.append(json.loads(line)["seconds"])
                 self._drivers[environment["hostname"]] = json.loads(line)["driver"]
         details = self._all_reduce("step-time", {})[1]
@@ -109,7 +109,9 @@ class Jobs:
         if count < 2:
             raise Skipped(f"NCCL needs two GPUs, and the workers have {count}")
         run_dir, details = self._all_reduce("nccl", {"transport": "collective", "num_workers": count}, **keys)
-        backends = re.findall(r"process group of \d+, backend (\w+)", _output(run_dir / "worker_1"))
+        backends = re.findall(
+            r"process group of \d+, backend (\w+)", (run_dir / "worker_1/log").read_text(errors="replace")
+        )
         if backends[-1:] != ["nccl"]:
             raise RuntimeError(f"the backend is {''.join(backends[-1:]) or 'unknown'}: do two workers share a GPU?")
         return details
@@ -176,13 +178,6 @@ class Jobs:
                 f"losses differ from the CPU's by {off:.1e}, more than {tolerance:.0e}: {found}, {expected}"
             )
         return run_dir, f"{conf['num_workers']} nodes, losses within {off:.1e} of the CPU's"
-
-
-def _output(folder: Path) -> str:
-    """Return the log and the printed output of a process."""
-    return "".join(
-        file.read_text(errors="replace") for file in map(folder.joinpath, ("log", "stdout")) if file.exists()
-    )
 
 
 def _write_llama(folder: Path) -> None:

@@ -23,6 +23,7 @@ from kuiper.runtime.process import Process
 WARM_UP = 3
 MODELS = {"mnist_cnn": ((28, 28), 64), "preact_resnet18": ((3, 32, 32), 32)}
 """Model -> the shape of its images, and the batch of one worker."""
+SMALL_SIDES = {"mnist_cnn": (16, 16), "preact_resnet18": (4, 4)}
 
 
 def samples(path: Path, shape: tuple[int, ...], count: int, test: int) -> Path:
@@ -95,7 +96,7 @@ def measure(session: Session, folder: Path) -> None:
     )
     for model, (shape, batch) in MODELS.items():
         if session.small:
-            shape, batch = (*shape[:-2], 16, 16), 2
+            shape, batch = (*shape[:-2], *SMALL_SIDES[model]), 2
         data = samples(folder / f"{model}.npz", shape, 2 * workers * batch, 20 if session.small else 1000)
         for precision in ("float32", "bfloat16"):
             name = f"{model}-{precision}"

@@ -141,5 +141,5 @@ def test_lora_on_seven_billion_parameters_fits_in_24_gb(hf, models, tmp_path) ->
     assert large.frozen == pytest.approx(2 * 6_738_415_616, rel=1e-4)
     [process] = built.config["processes"]
     needed = together(peaks({**built.config, "processes": [process | {"device": "cuda"}]}, large), on_gpu=True)
-    print(large, needed)
     assert large.frozen + large.training < needed < 24e9
+    assert needed == pytest.approx(19.3e9, rel=0.02)  # as docs/pretrained.md says

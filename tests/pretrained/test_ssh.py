@@ -8,6 +8,7 @@ import pytest
 import torch
 
 import kuiper
+from evals.gpu import run
 from kuiper.analysis.saved_model import load
 from tests.cluster.conftest import cluster, lab, trust  # noqa: F401 (fixtures)
 from tests.cluster.jobs import few, spec
@@ -27,3 +28,11 @@ def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Pa
         for each in (kuiper.load(run_dir).model(), load(simulate(tmp_path, **job))))
     torch.testing.assert_close(remote, simulated)
     assert all(value.any() for name, value in remote.items() if "lora_B" in name)
+
+
+def test_the_gpu_checks_take_the_hosts_of_a_spec(lab, tmp_path: Path, monkeypatch) -> None:  # noqa: F811
+    monkeypatch.setattr("evals.gpu.hosts.DATA", str(tmp_path / "data"))
+    path, out = spec(few(lab, 2), tmp_path, "remote", JOB), tmp_path / "results.md"
+    skipped = [f"--skip={part}" for part in run.OPTIONAL if part != "pretrained"]
+    assert run.main([str(path), "--device=cpu", "--small", f"--out={out}", *skipped]) == 0, out.read_text()
+    assert "| mlp | passed |" in out.read_text() and "| pretrained | passed |" in out.read_text()
