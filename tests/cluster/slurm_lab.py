@@ -1,12 +1,15 @@
 """A Slurm cluster on this machine, as root, without systemd and without touching /etc.
 
-Each node has processes, a host name and a boot of its own, as a machine has: a pid says nothing outside of its node, and
-a node can fail with all that runs on it. By hand: `python -m tests.cluster.slurm_lab up 5`, which says how to use it.
+Each node has its own processes, network, host name and boot id: a pid says nothing outside of its node, and a node can
+fail with all that runs on it. Nodes are addressed by name, and a node's own name is 127.0.1.1, as on Debian.
+
+By hand: `python -m tests.cluster.slurm_lab up 5`, which says how to use it.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -23,7 +26,7 @@ from typing import Any, Self
 from tests.cluster.namespaces import Switch, ip
 from tests.cluster.sshd import worker
 
-NEEDED = "munged", "slurmctld", "slurmd", "sbatch", "unshare", "setpriv"
+NEEDED = "munged", "slurmctld", "slurmd", "sbatch", "unshare", "setpriv", "ip"
 SECONDS = 60
 """Longest time for anything of Slurm's, on a machine with much else to do."""
 PATH = os.pathsep.join([os.environ["PATH"], "/usr/sbin", "/sbin"])
@@ -59,14 +62,15 @@ SchedulerParameters=sched_min_interval=0,batch_sched_delay=0,bf_interval=1,sched
 PreemptType=preempt/partition_prio
 PreemptMode=CANCEL
 GresTypes=gpu
-NodeName=n[0-{last}] NodeHostname=localhost NodeAddr={addresses} Port=[{first}-{end}] CPUs={cpus} RealMemory=4000 Gres=gpu:2
+DebugFlags=NO_CONF_HASH
+NodeName=n[0-{last}] NodeAddr={addresses} Port=[{first}-{end}] CPUs={cpus} RealMemory=4000 Gres=gpu:2
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 """
 ACCOUNTING = """
 AccountingStorageType=accounting_storage/slurmdbd
 AccountingStoragePort={port}
 AccountingStoragePass={folder}/munge/sock
-AccountingStorageEnforce=associations
+AccountingStorageEnforce=associations,limits,qos
 """
 SLURMDBD = """
 AuthInfo=socket={folder}/munge/sock
@@ -77,31 +81,29 @@ PidFile={folder}/slurmdbd.pid
 StorageType=accounting_storage/mysql
 StorageUser=root
 """
+NAMES = "mount --bind {folder}/{hosts} /etc/hosts; mount --bind {folder}/named.conf {folder}/slurm.conf"
+"""Gives a daemon Slurm's default NodeAddr. Only submitters read addresses in slurm.conf: /etc/hosts lacks the names."""
 NODE = """
-hostname {name}; mount --bind {folder}/{name}.boot /proc/sys/kernel/random/boot_id; mount --bind {folder}/hosts /etc/hosts
-{prepare}
+hostname {name}; mount --bind {folder}/{name}.boot /proc/sys/kernel/random/boot_id
+until ip link set eth0 up 2> /dev/null; do sleep 0.05; done; ip link set lo up; ip address add {address}/24 dev eth0
+{{ echo 127.0.1.1 {name}; cat {folder}/hosts; }} > {folder}/{name}.hosts; {names}
 slurmd -D -N {name} & wait
 """
 """What a node runs: the shell collects the orphans of its processes."""
-NETWORK = """
-until ip link set eth0 up 2> /dev/null; do sleep 0.05; done; ip link set lo up; ip address add {address}/24 dev eth0
-{{ echo 127.0.1.1 {name}; cat {folder}/hosts; }} > {folder}/{name}.hosts; mount --bind {folder}/{name}.hosts /etc/hosts
-"""
-"""Prepares a node with a network of its own. Its own name stands for a loopback address there, as on Debian."""
 
 
 def lacking() -> str:
     """Say what keeps a lab from running here; '' if nothing does."""
     missing = [name for name in NEEDED if not shutil.which(name, path=PATH)]
     if missing:
-        return f"there is no {missing[0]}: install munge, slurmctld, slurmd and slurm-client"
+        return f"there is no {missing[0]}: install munge, slurmctld, slurmd, slurm-client and iproute2"
     if os.geteuid():
         return "only root can make nodes"
     try:
         socket.getaddrinfo("localhost", None, socket.AF_INET, flags=socket.AI_ADDRCONFIG)
     except OSError:
         return "Slurm needs an IPv4 address besides 127.0.0.1, and this machine has none"
-    tried = subprocess.run(["unshare", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "true"])
+    tried = subprocess.run(["unshare", "--mount", "--uts", "--net", "--pid", "--fork", "--mount-proc", "true"])
     return "this machine does not let root make namespaces" if tried.returncode else ""
 
 
@@ -121,20 +123,18 @@ class SlurmLab:
         cpus: of each node, which may be more than this machine has.
         track: how Slurm finds the processes of a job, linuxproc or cgroup.
         accounts: keep jobs in a database, for `sacct`. `root` is the only account.
-        networks: give each node a network and an address of its own, so that 127.0.0.1 reaches no other node.
 
     Raises:
         Unusable: a daemon ends or does not answer, or no job can run.
     """
 
-    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False,
-                 networks: bool = False) -> None:
+    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False) -> None:
         self.folder, self.nodes = folder, [f"n{number}" for number in range(nodes)]
-        self.switch = Switch.make() if networks else None
-        self.addresses = {node: self.switch.address(2 + number) if self.switch else "127.0.0.1"
-                          for number, node in enumerate(self.nodes)}
+        self.switch = Switch.make()
+        self.addresses = {node: self.switch.address(2 + number) for number, node in enumerate(self.nodes)}
         self.conf = folder / "slurm.conf"
         self.env = {**os.environ, "PATH": PATH, "SLURM_CONF": str(self.conf)}
+        self.cables: dict[str, str] = {}
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         for name in ("munge", "state", *(f"spool/{node}" for node in self.nodes)):
             (folder / name).mkdir(parents=True)
@@ -148,7 +148,7 @@ class SlurmLab:
         port = _free_ports(nodes + 2)
         self.conf.write_text(CONF.format(
             folder=folder, port=port, last=nodes - 1, first=port + 1, end=port + nodes, cpus=cpus, track=track,
-            controller=self.switch.address(1) if self.switch else "127.0.0.1", addresses=",".join(self.addresses.values())))
+            controller=self.switch.address(1), addresses=",".join(self.addresses.values())))
         munge = [f"--{name}={folder}/munge/{file}" for name, file in
                  (("key-file", "key"), ("socket", "sock"), ("pid-file", "pid"), ("log-file", "log"), ("seed-file", "seed"))]
         try:
@@ -156,6 +156,7 @@ class SlurmLab:
             self.until((folder / "munge" / "sock").exists, "munged does not listen")
             if accounts:
                 self.start_accounting(port + nodes + 1)
+            (folder / "named.conf").write_text(re.sub(r" NodeAddr=\S+", "", self.conf.read_text()))
             self.start_controller()
             for node in self.nodes:
                 self.heal(node)
@@ -214,6 +215,8 @@ class SlurmLab:
         process = self.running.pop(name)
         process.kill()
         process.wait()
+        if cable := self.cables.pop(name, None):  # a namespace outlives its processes while sockets are closing
+            subprocess.run(["ip", "link", "delete", cable], env=self.env, capture_output=True)
 
     def start_accounting(self, port: int) -> None:
         if not all(shutil.which(name, path=PATH) for name in ("slurmdbd", "mariadbd")):
@@ -232,7 +235,7 @@ class SlurmLab:
         self.run("sacctmgr", "-i", "add", "cluster", "lab")
 
     def start_controller(self, forget: bool = False) -> None:
-        named = f'mount --bind {self.folder}/hosts /etc/hosts; exec "$@"'  # it calls `srun` by the name of its node
+        named = NAMES.format(folder=self.folder, hosts="hosts") + '; exec "$@"'
         self.start("slurmctld", "unshare", "--mount", "sh", "-c", named, "sh", "slurmctld", "-D", *(["-c"] if forget else []))
         self.until(lambda: "UP" in self.run("scontrol", "ping"), "slurmctld does not answer")
 
@@ -249,16 +252,17 @@ class SlurmLab:
     def heal(self, node: str) -> None:
         """Boot a node."""
         (self.folder / f"{node}.boot").write_text(f"{uuid.uuid4()}\n")
-        spaces = ["--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        about = {"name": node, "folder": self.folder, "address": self.addresses[node]}
-        script = NODE.format(**about, prepare=NETWORK.format(**about) if self.switch else "")
-        self.start(node, "unshare", *spaces, *(["--net"] if self.switch else []), "sh", "-c", script)
-        if self.switch:
-            pid = self.running[node].pid
-            self.until(lambda: os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net"), f"{node} does not boot")
-            cable = f"{self.switch.name}{uuid.uuid4().hex[:6]}"  # it vanishes with the node
-            ip("link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(pid))
-            ip("link", "set", cable, "master", self.switch.name, "up")
+        spaces = ["--mount", "--uts", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        names = NAMES.format(folder=self.folder, hosts=f"{node}.hosts")
+        script = NODE.format(name=node, folder=self.folder, address=self.addresses[node], names=names)
+        self.start(node, "unshare", *spaces, "sh", "-c", script)
+        pid = self.running[node].pid
+        self.until(lambda: os.readlink(f"/proc/{pid}/ns/net") != os.readlink("/proc/self/ns/net"), f"{node} does not boot")
+        cable = f"{self.switch.name}{uuid.uuid4().hex[:6]}"
+        card = "02:00:" + ":".join(f"{int(part):02x}" for part in self.addresses[node].split("."))  # others have cached it
+        ip("link", "add", cable, "type", "veth", "peer", "name", "eth0", "address", card, "netns", str(pid))
+        ip("link", "set", cable, "master", self.switch.name, "up")
+        self.cables[node] = cable
 
     def clear(self) -> None:
         """End every job, and boot every node that has failed."""
@@ -272,7 +276,8 @@ class SlurmLab:
 
     def job(self, run_id: str, *fields: str) -> str:
         """What squeue says of the job of a run: its state, or other fields."""
-        return self.run("squeue", "-h", "-t", "all", f"--name={run_id}", "-o", "|".join(fields or ("%T",)))
+        lines = self.run("squeue", "-h", "-t", "all", "-o", "%j " + "|".join(fields or ("%T",))).splitlines()
+        return "\n".join(said for name, _, said in (line.partition(" ") for line in lines) if name.endswith(run_id))
 
     def down(self) -> None:
         for name in reversed(list(self.running)):
@@ -281,8 +286,7 @@ class SlurmLab:
             for path, *_ in os.walk(f"/sys/fs/cgroup/freezer/slurm_{node}", topdown=False):
                 with suppress(OSError):
                     os.rmdir(path)
-        if self.switch:
-            self.switch.down()
+        self.switch.down()
         shutil.rmtree(self.folder, ignore_errors=True)
 
 

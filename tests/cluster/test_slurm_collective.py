@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from kuiper.cluster.remote.files import read
-from tests.cluster import namespaces
 from tests.cluster.conftest import slurm_lab_or_skip
 from tests.cluster.jobs import SHORT, held, nothing_left, status, submit
 from tests.cluster.sites import Slurm
@@ -24,23 +22,11 @@ CONF = {**SHORT, "dataset": "iris", "num_workers": 4, "f": 0, "steps": 30, "eval
 PEERS = {**{key: value for key, value in CONF.items() if key not in ("aggregator", "f")}, "algorithm": "all_reduce"}
 
 
-@pytest.fixture
-def apart(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
-    """Three nodes with networks of their own. Their processes cannot be forked from one outside."""
-    if problem := namespaces.lacking():
-        pytest.skip(problem)
-    lab = slurm_lab_or_skip(3, networks=True)
-    monkeypatch.setenv("SLURM_CONF", str(lab.conf))
-    yield lab
-    lab.down()
-
-
-@pytest.mark.parametrize(("conf", "cluster_name"), [(PEERS, "apart"), (CONF, "slurm")], ids=["all_reduce", "parameter_server"])
-def test_a_requeued_job_equals_an_uninterrupted_one(conf: dict, cluster_name: str, tmp_path: Path, request: pytest.FixtureRequest,
+@pytest.mark.usefixtures("forked_jobs")
+@pytest.mark.parametrize("conf", [PEERS, CONF], ids=["all_reduce", "parameter_server"])
+def test_a_requeued_job_equals_an_uninterrupted_one(conf: dict, slurm: SlurmLab, tmp_path: Path,
                                                     monkeypatch: pytest.MonkeyPatch) -> None:
-    lab = request.getfixturevalue(cluster_name)
-    if cluster_name == "slurm":
-        request.getfixturevalue("forked_jobs")
+    lab = slurm
     monkeypatch.setenv("WANDB_API_KEY", "not named in secrets")
     site, limit = Slurm(lab), held(tmp_path)
     limit.write_text("14")
