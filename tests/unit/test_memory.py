@@ -20,6 +20,7 @@ from kuiper.config.memory import copies, sizes
 from kuiper.config.memory.sizes import sizes_of
 from kuiper.data.source import SMALL_BYTES
 from kuiper.memory import pieces
+from kuiper.spec.job_conf import DEFAULTS
 from kuiper.spec.schema import InvalidSpec
 
 GB = 10**9
@@ -66,7 +67,7 @@ def test_parameters_are_those_of_the_built_model(model, dataset, offered):
     model, dataset = registry.chosen("model", model), registry.chosen("dataset", dataset)
     shape = tuple(dataset.get(side, side) for side in dataset["_shape_"])
     module = registry.function(model)(shape, dataset.get(dataset["_classes_"], dataset["_classes_"]), **offered)
-    estimated = sizes_of({**registry.values(), "model": model, "dataset": dataset}).parameters
+    estimated = sizes_of({**DEFAULTS, "model": model, "dataset": dataset}).parameters
     assert estimated == pytest.approx(sum(each.numel() for each in module.parameters()), rel=0.02)
 
 

@@ -30,7 +30,7 @@ from kuiper.cluster.runs.states import State
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.identity.code_digest import changes
-from kuiper.identity.configuration import configuration_key, effective
+from kuiper.identity.configuration import configuration_key, effective, new_settings
 from kuiper.identity.environment import drift, environment
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -178,8 +178,8 @@ def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:
 
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
-    """Return the keys of job_conf that differ between two resolved configurations; "hosts" where only these do."""
-    before, after = effective(old.get("conf", {})), effective(new["conf"])
+    """Return the spec keys that differ between two resolved configurations; "hosts" where only these do."""
+    before, after = effective(old.get("conf", {})) | new_settings(old), effective(new["conf"]) | new_settings(new)
     keys = []
     for key in dict.fromkeys([*before, *after]):
         one, other = before.get(key), after.get(key)
