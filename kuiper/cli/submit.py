@@ -123,6 +123,8 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
         note(f"{name} {how}: {'one job runs' if count == 1 else f'{count} jobs run'} again{keep}")
     left, reused = remaining(spec, found)
     if left is not None:
+        if queued := len(left.skip) - len(jobs):
+            note(f"{queued} of {len(found)} jobs are already queued or running")
         return left, reused
     if study := of_spec(spec, reused):
         record_study(study, absolute(spec.log_path), lambda line, host="": note(line))

@@ -41,6 +41,7 @@ def submit(
         SpecError: the spec is wrong, or a secret is not in the environment. Nothing was written.
         ConflictError: a job of that name is running, or the ports are taken.
         HostError, JobFailed: a host is not usable, or a process did not start. All others have been stopped.
+        PartlyDone: the scheduler's submit limit was reached. The jobs that it accepted go on.
     """
     # 1. Compose and check the configuration of each job.
     configs = [config for _, config in composed(spec, simulate, progress)]
@@ -55,7 +56,8 @@ def submit(
     secrets = secret_values(spec.secrets)
     for note in oversubscription(configs[0]):
         progress(f"note: {note}")
-    refuse_duplicates([spec.job_name])
+    skipped = {f"{spec.job_name}/{cell}" for cell in spec.skip if spec.launcher}  # a scheduler may still have them
+    refuse_duplicates([spec.job_name], skipped)
     check_ports(configs[0], len(configs))
 
     with Lease() as lease:
@@ -71,7 +73,7 @@ def submit(
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)
-        with run_directories(jobs, configs[0], progress, studies.of_spec(spec, reused or {})):
+        with run_directories(jobs, configs[0], progress, studies.of_spec(spec, reused or {}), skipped):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
                 files += job_files(one, config, job, hosts, snapshot, secrets)

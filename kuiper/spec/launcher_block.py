@@ -52,12 +52,44 @@ def read(
             reader.problem((key,), message, f"leave it out: launcher.{name}.workers is the number of processes")
     if name == "slurm" and "time" in options:
         options = {**options, "time": _slurm_time(reader, options["time"])}
-    return {name: reader.table((BLOCK, name), keys, options)} if keys else {}, target
+    block = {name: reader.table((BLOCK, name), keys, options)} if keys else {}
+    slurm = block.get("slurm", {})
+    if slurm.get("share_gpu") and not slurm.get("gpus"):
+        reader.problem((BLOCK, name, "share_gpu"), "is true, and the workers have no GPU", "add `gpus: 1`")
+    for line in slurm.get("extra") or ():
+        if re.match(r"-J|--job-name", str(line)):
+            message = f"has {line}, and kuiper finds its jobs by their names"
+            reader.problem((BLOCK, name, "extra"), message, "leave it out: squeue shows the spec's job_name")
+    return block, target
 
 
 def gpu_key(block: Mapping[str, Mapping[str, Any]]) -> str:
     """Return the key of a launcher block that requests a GPU for each worker; "" if none does."""
     return "launcher.slurm.gpus" if block.get("slurm", {}).get("gpus") else ""
+
+
+def servers_lack_gpus(block: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Return True if a launcher block requests GPUs for the workers alone."""
+    return bool(gpu_key(block)) and not block["slurm"].get("share_gpu")
+
+
+def cores_needed(conf: Mapping[str, Any]) -> int:
+    """Return the cores that a process keeps busy with a resolved job_conf. A pool starts no loader workers."""
+    return int(conf["threads"] + (0 if conf.get("pool") else conf.get("loader_workers") or 0))
+
+
+def advice(config: Mapping[str, Any]) -> list[str]:
+    """Return notes on requests to the scheduler that would slow a job down."""
+    slurm, needed = config["job"][BLOCK].get("slurm", {}), cores_needed(config["conf"])
+    notes = []
+    if (slurm.get("cpus") or needed) < needed:
+        notes.append(f"launcher.slurm.cpus is {slurm['cpus']}, and threads and loader_workers need {needed} cores")
+    if slurm.get("gpus") and slurm.get("share_gpu") is None and config["processes"][0]["device"] == "cpu":
+        notes.append(
+            "ps evaluates on the CPU, and the GPUs may have to wait for it: `share_gpu: true` in launcher.slurm lets "
+            "it use a worker's GPU, which changes rounding; `share_gpu: false` hides this note"
+        )
+    return notes
 
 
 def _slurm_time(reader: Reader, given: Any) -> Any:

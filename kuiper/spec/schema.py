@@ -70,14 +70,20 @@ SLURM: dict[str, Key] = {
     "time": Key(
         "seconds", "time limit: 4h, 48:00:00 or 2-00:00:00; a job with checkpoints is requeued and continues", low=120
     ),
-    "cpus": Key("int", "cores per process; empty: the value of threads", low=1, high=4096),
+    "cpus": Key(
+        "int",
+        "cores per process, with which the server also scores; empty: threads plus loader_workers",
+        low=1,
+        high=4096,
+    ),
     "gpus": Key(
         "int",
-        "GPUs per worker process or simulation; servers get none, except with transport collective",
+        "GPUs per worker process or simulation; servers get one only with transport collective",
         low=0,
         high=1,
         default=0,
     ),
+    "share_gpu": Key("bool", "let the server or observer use a worker's GPU; empty: no, with a note", null=True),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
     "extra": Key(
         "list",

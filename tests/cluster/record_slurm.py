@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kuiper.cluster.hosts.host import Result
-from kuiper.cluster.launchers.slurm_jobs import clean, jobs, queue, recorded
-from kuiper.cluster.launchers.slurm_partitions import partitions
+from kuiper.cluster.launchers.slurm_commands import clean, jobs, partitions, recorded
 from tests.cluster.slurm_lab import SlurmLab, version
 
 RECORDS = Path(__file__).parents[1] / "unit" / "slurm_answers"
@@ -57,7 +56,7 @@ def record(lab: SlurmLab) -> dict[str, list[str]]:
     lab.fail("n3")
     lab.until(lambda: lab.job(f"{DAY}lost") == "NODE_FAIL" and lab.job(f"{DAY}long", "%r") != "None", "jobs do not change")
     recorder = Recorder(lab)
-    jobs(recorder, NAMES), queue(recorder), partitions(recorder)
+    jobs(recorder), partitions(recorder)
     lab.run("scancel", "--user=root")
     lab.until(lambda: len(recorded(recorder, NAMES)) == len(NAMES), "not all jobs are in the accounts")
     return recorder.answers

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -26,6 +27,7 @@ from tests.support.jobs import manager, trajectory, write_spec
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, "silence": 5}
+PEERS = {**{key: value for key, value in SHORT.items() if key not in ("aggregator", "f")}, "algorithm": "all_reduce"}
 step, trains = Site().step, Site().trains
 EXAMPLE = Path(__file__).parents[2] / "configs" / "slurm_example.yml"
 STRAYS = ["setsid -f sleep 987", "trap '' TERM; setsid -f sleep 987; trap - TERM"]
@@ -46,7 +48,8 @@ def test_what_waits_in_the_queue(slurm: SlurmLab, tmp_path: Path, monkeypatch: p
     submit(spec(slurm, tmp_path, "first", workers=4))
     for name in ("second", "third"):
         submit(spec(slurm, tmp_path, name))
-    wait_for(lambda: status("second")["reason"] == "number 1 in Slurm's queue: Resources")
+    wait_for(lambda: status("second")["reason"] == "in Slurm's queue: Resources")
+    assert sorted(slurm.run("squeue", "-h", "-o", "%5j").split()) == ["first", "secon", "third"]
     assert status("third")["state"] == "QUEUED"
     slurm.run("scancel", slurm.job(status("second")["run_id"], "%i"))
     assert states("second") == ["STOPPED"] * 4
@@ -234,7 +237,7 @@ def wide(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
 
 def test_each_worker_has_a_gpu_and_the_server_none(wide: SlurmLab, tmp_path: Path) -> None:
     """Slurm hands out GPUs that torch does not find: `doctor` says so, and `device: auto` trains without them."""
-    note = f'echo "$SLURMD_NODENAME:${{SLURM_STEP_GPUS:+$CUDA_VISIBLE_DEVICES}}" > "{tmp_path}/$KUIPER_PROCESS.gpu"'
+    note = f'echo "$SLURMD_NODENAME:$CUDA_VISIBLE_DEVICES" > "{tmp_path}/$KUIPER_PROCESS.gpu"'
     options = {"workers": 4, "gpus": 1, "extra": ["--exclude n0", "--no-requeue"]}
     path = write_spec(tmp_path, "gpus", CONF, 0, ps_ip=[], launcher={"slurm": options},
                       setup_commands=[note, "export CUDA_VISIBLE_DEVICES="])
@@ -252,6 +255,66 @@ def test_each_worker_has_a_gpu_and_the_server_none(wide: SlurmLab, tmp_path: Pat
     output("stop", "gpus")
     assert states("gpus") == ["STOPPED"] * 6 and "error" not in Path(job["run_dir"], "slurm.log").read_text()
     nothing_left(job)
+
+
+@pytest.mark.parametrize("conf", [SHORT, {**PEERS, "transport": "collective"}], ids=["server", "observer"])
+def test_ps_shares_a_gpu_and_ranks_survive_export_none(conf: dict, wide: SlurmLab, tmp_path: Path,
+                                                      monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SBATCH_EXPORT", "NONE")
+    monkeypatch.setenv("NOT_EXPORTED", "leaked")
+    seen = "$SLURMD_NODENAME:$CUDA_VISIBLE_DEVICES ${KUIPER_SCORE_THREADS-none} $OMP_NUM_THREADS $NOT_EXPORTED"
+    options = {"workers": 3, "gpus": 1, "share_gpu": True, "cpus": 2, "extra": ["--export=NONE", "--exclude=n0"]}
+    job = submit(write_spec(tmp_path, "shared", {**conf, "num_workers": 4}, 0, ps_ip=[], launcher={"slurm": options},
+                            setup_commands=[f'echo "{seen}" >> "{tmp_path}/$KUIPER_PROCESS.seen"', "export CUDA_VISIBLE_DEVICES="]))
+    output("wait", "shared")
+    assert {path.stem: path.read_text().strip() for path in tmp_path.glob("[pw]*.seen")} == {
+        "ps": "n1:0 2 1", "worker_1": "n1:0 none 1", "worker_2": "n1:1 none 1", "worker_3": "n2:0 none 1"}
+    wait_for(lambda: wide.job(job["run_id"]) == "COMPLETED")
+    nothing_left(job)
+
+
+@pytest.mark.parametrize("limit", [["account", "root", "set", "MaxSubmitJobs=2"], ["qos", "normal", "set", "MaxSubmitJobsPerUser=2"]],
+                         ids=["association", "qos"])
+def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accounted: SlurmLab, tmp_path: Path) -> None:
+    def queue() -> list[list[str]]:
+        return [line.split("|") for line in accounted.run("squeue", "-h", "-S", "i", "-o", "%i|%j|%E").splitlines()]
+
+    accounted.run("sacctmgr", "-i", "modify", *limit)
+    wait_for(lambda: re.search(r"MaxSubmitJobs(PU)?=2\b", accounted.run("scontrol", "show", "assoc_mgr")))
+    path = write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2, 3]}, 0, ps_ip=[], study={"parallel": 1},
+                      launcher={"slurm": {"extra": ["--hold"]}})
+    first = manager("submit", str(path))
+    assert first.returncode == 104 and "2 of 3 jobs were accepted and go on, 1 left" in first.stderr, first.stderr
+    accepted = queue()
+    assert [name.partition("@")[0] for _, name, _ in accepted] == ["grid/seed=1", "grid/seed=2"]
+    assert "not submitted" in status("grid/seed=3")["reason"]
+    full = manager("submit", str(path))
+    assert full.returncode == 4 and "the job was not submitted" in full.stderr and queue() == accepted
+
+    accounted.run("scontrol", "release", accepted[0][0])
+    output("wait", "grid/seed=1")
+    wait_for(lambda: len(queue()) == 1)
+    last = manager("submit", str(path))
+    assert last.returncode == 0 and "1 of 3 jobs are already queued or running" in last.stderr, last.stderr
+    kept, added = queue()
+    assert kept[0] == accepted[1][0] and added[1].startswith("grid/seed=3@") and added[2].startswith(f"afterany:{kept[0]}")
+    assert manager("submit", str(path)).returncode == 5
+    accounted.run("scontrol", "release", f"{kept[0]},{added[0]}")
+    output("wait", "grid")
+    assert len(list(tmp_path.glob("logs/grid/*/*/job.json"))) == 3
+
+
+def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:
+    job = submit(spec(slurm, tmp_path, "old", 1), "-o", "launcher.slurm.extra=[--hold]")
+    number = slurm.job(job["run_id"], "%i")
+    slurm.run("scontrol", "update", f"JobId={number}", f"JobName={job['run_id']}")
+    assert slurm.job(job["run_id"], "%j") == job["run_id"] and status("old")["state"] == "QUEUED"
+    slurm.run("scontrol", "release", number)
+    wait_for(lambda: step(job) > 20)
+    output("stop", "old")
+    output("resume", "old")
+    assert status("old")["state"] == "QUEUED"
+    output("stop", "old")
 
 
 def test_slurm_receives_the_time_and_the_comment_as_written(slurm: SlurmLab, tmp_path: Path) -> None:

@@ -57,7 +57,7 @@ def test_the_servers_agent_is_killed(starting: Starting) -> None:
 
 
 def test_the_servers_node_fails_before_it_listens(starting: Starting) -> None:
-    task = re.compile(r"\S+ -I \S+ task ")
+    task = re.compile(r"\S+ -I \S+ slurm-task ")
     wait_for(lambda: len(list(filter(task.match, starting.site.processes().values()))) == 2, SECONDS)
     starting.site.lose(starting.job, "ps")
     assert starting.ends().startswith("LOST")

@@ -77,7 +77,8 @@ class Sequence:
         """States of the jobs that have not ended, by number; none while the controller is away."""
         if "slurmctld" not in self.lab.running:
             return {}
-        lines = self.lab.run("squeue", "-h", f"--name={self.run['run_id']}", "-o", "%i %T").splitlines()
+        lines = [line.rpartition(" ")[0] for line in self.lab.run("squeue", "-h", "-o", "%i %T %j").splitlines()
+                 if line.endswith(self.run["run_id"])]
         assert len(lines) <= 1, f"two jobs of one run: {lines}"
         return dict(line.split() for line in lines)
 
@@ -144,7 +145,7 @@ class Sequence:
         self.lab.start_controller()
 
     def kill(self) -> None:
-        kind = self.random.choice([" supervise ", " supervise ", " kuiper.run ", " task ", " batch ", "srun "])
+        kind = self.random.choice([" supervise ", " supervise ", " kuiper.run ", " slurm-task ", " batch ", "srun "])
         found = [pid for pid, command in self.site.processes().items()
                  if kind in command and command.startswith("srun ") == (kind == "srun ")]
         which = self.random.choice([0, 0, -1])

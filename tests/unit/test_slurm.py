@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,9 +18,17 @@ from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Result
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.launchers.slurm import Slurm
-from kuiper.cluster.launchers.slurm_jobs import Entry, is_among, jobs, parsed, queue, recorded
-from kuiper.cluster.launchers.slurm_partitions import Partition, check_partitions, partitions
-from kuiper.cluster.remote import batch as script
+from kuiper.cluster.launchers.slurm_commands import (
+    Entry,
+    Partition,
+    check_partitions,
+    is_among,
+    jobs,
+    parsed,
+    partitions,
+    recorded,
+)
+from kuiper.cluster.remote import slurm as script
 from kuiper.cluster.runs.states import State, process_status
 from kuiper.errors import HostError
 from tests.cluster.record_slurm import DAY, NAMES, RECORDS, command
@@ -34,6 +44,7 @@ PRINTED = {
     "squeue, other people's arrays": (f"12_[1-4%2]|{A}|PENDING||Resources\n13+0|{A}|PENDING||None\n", {}),
     "sacct": (f"7|{A}|CANCELLED by 1000|n1\n12|{B}|NODE_FAIL|n2\n", {A: Entry(7, "CANCELLED", "", "n1"), B: Entry(12, "NODE_FAIL", "", "n2")}),
     "sacct, a bar at the end": (f"7|{A}|TIMEOUT|n1|\n", {A: Entry(7, "TIMEOUT", "", "n1")}),
+    "squeue, names of 0.3.0 and of today": (f"7|{A}|CANCELLED||None\n12|grid/lr=1@{A}|RUNNING|n2|None\n", {A: Entry(12, "RUNNING", "", "n2")}),
     "nothing": ("\n", {}),
 }
 
@@ -44,23 +55,27 @@ def test_what_is_printed(printed: str, expected: dict[str, Entry]) -> None:
 
 
 class Replay:
-    """A login node that answers as a release of Slurm did; a command that has changed must be recorded again."""
+    """A login node that answers as a release of Slurm did. The options that select jobs by name or user may differ
+    from the recorded ones; after any other change, a command must be recorded again."""
 
     def __init__(self, path: Path) -> None:
-        self.answers = json.loads(path.read_text())
+        self.answers = {self.key(line): said for line, said in json.loads(path.read_text()).items()}
+
+    @staticmethod
+    def key(line: str) -> str:
+        return re.sub(r" (--me|--name=\S+)", "", line)
 
     def run(self, words: list[str], timeout: float) -> Result:
-        return Result(0, "\n".join(self.answers[command(words)]), "")
+        return Result(0, "\n".join(self.answers[self.key(command(words))]), "")
 
 
 @pytest.mark.parametrize("release", ["20.11", "22.05", "24.11", "26.05"])
 def test_what_a_release_has_answered(release: str) -> None:
     login = Replay(RECORDS / f"{release}.json")
-    now, later = ({name.removeprefix(DAY): entry for name, entry in ask(login, NAMES).items()} for ask in (jobs, recorded))
+    now, later = ({name.removeprefix(DAY): entry for name, entry in found.items()} for found in (jobs(login), recorded(login, NAMES)))
     ended = {"done": "COMPLETED", "failed": "FAILED", "cancelled": "CANCELLED", "lost": "NODE_FAIL"}
     assert {name: entry.state for name, entry in now.items() if not entry.is_active} == ended
     assert {name: entry.reason for name, entry in now.items() if entry.waits} == {"held": "JobHeldUser", "long": "PartitionTimeLimit"}
-    assert queue(login) == [now["long"].number, now["held"].number]
     assert {name: entry.state for name, entry in later.items()} == ended | dict.fromkeys(["shrunk", "held", "long"], "CANCELLED")
     for shrunk in (now["shrunk"], later["shrunk"]):
         assert [shrunk.has_lost(node) for node in ("n0", "n1", "n2")] == [False, True, False]
@@ -105,7 +120,6 @@ def test_a_job_is_gone_when_it_is_gone_twice(monkeypatch: pytest.MonkeyPatch) ->
     with pytest.raises(HostError, match="Unable to contact"):
         entries(Answers(away), [A])
     assert recorded(Answers(Result(1, "", "Slurm accounting storage is disabled\n")), [A]) == {}
-    assert queue(Answers(Result(0, "9\n12_[3-5]\n7\n", ""))) == [9, 12, 7]
 
 
 def test_accounts_are_read_from_before_the_submitters_date() -> None:
@@ -171,8 +185,24 @@ def test_a_resume_waits_for_a_job_that_is_ending(tmp_path: Path, monkeypatch: py
     assert Slurm().renew(LocalHost(), {str(tmp_path): A}) == ""
 
 
+def test_stop_asks_for_this_users_jobs_with_a_growing_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A job that takes 30 s to end, on a clock that only sleeping advances."""
+    now, asked = [0.0], []
+
+    class Login(LocalHost):
+        def run(self, words: list[str], timeout: float) -> Result:
+            if "squeue" in words:
+                asked.append(words)
+                return Result(0, f"7|job@{A}|{'COMPLETING' if now[0] < 30 else 'CANCELLED'}|n0|None", "")
+            return Result(0, "", "")
+
+    monkeypatch.setattr(batch, "time", SimpleNamespace(monotonic=lambda: now[0], sleep=lambda pause: now.append(now.pop() + pause)))
+    Slurm().stop(Login(), {"/nowhere/ps": A}, 0.0)
+    assert 30 <= now[0] < 35 and len(asked) < 20 and all("--me" in words for words in asked)
+
+
 def test_srun_does_not_outlive_the_script() -> None:
-    code = "from kuiper.cluster.remote.batch import start_apart; start_apart(['sleep', '120'])"
+    code = "from kuiper.cluster.remote.slurm import start_apart; start_apart(['sleep', '120'])"
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=60, check=True)  # `sleep` holds the pipe
 
 

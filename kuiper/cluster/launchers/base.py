@@ -1,4 +1,4 @@
-"""Interface of a launcher: what starts, watches and stops processes. `direct` and, for schedulers, `batch` have it."""
+"""The interface of a launcher, which starts, watches and stops processes: directly, or through a batch scheduler."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from kuiper.cluster.hosts.host import Host, Result
+from kuiper.errors import HostError
 
 START_TIMEOUT = 30.0
 
@@ -17,6 +18,12 @@ class Check(NamedTuple):
     verdict: str
     detail: str
     remedy: str = ""
+
+
+class SubmitLimit(HostError):
+    """The scheduler accepts no more jobs of this user for now. `left` has the ids of the runs that it did not get."""
+
+    left: Sequence[str] = ()
 
 
 class Request(NamedTuple):
@@ -44,90 +51,57 @@ class Request(NamedTuple):
 class Launcher(Protocol):
     """Starts, watches and stops processes whose folders, RUN_DIR/PROCESS, are on a host.
 
+    `config` is the resolved configuration of a run. Methods that take a host raise HostError if the host or its
+    scheduler does not answer, except for `look`.
+
     Attributes:
-        whole: True if it starts all processes of a run at once, which then find each other; otherwise the others are
-            started once the first one listens.
+        whole: True if all processes of a run start at once and then find each other. Otherwise the first process
+            starts alone, and the others once it listens.
     """
 
     whole: bool
 
     def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
-        """Return the files that it needs in the run directory, by name.
-
-        Args:
-            config: the resolved configuration of the run.
-            folders: of its processes there, by rank.
-        """
+        """Return the launcher's own files for the run directory, by name. `folders` are in the order of ranks."""
 
     def command(self, python: str, agent: str, folders: Sequence[str]) -> list[str]:
-        """Return the command that starts staged processes; for one that starts runs whole, those of one run."""
+        """Return the command that starts staged processes; those of one run if `whole` is set."""
 
     def reach(self, host: Host) -> None:
-        """Ask it whether it would start anything now.
-
-        Raises:
-            HostError: it does not answer.
-        """
+        """Check that processes could be started now."""
 
     def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
-        """Start staged processes; those that already run are left alone.
-
-        Args:
-            at_once: how many of these runs may run at a time; 0: as many as there is room for.
+        """Start staged processes, and leave running ones alone. At most `at_once` runs run at a time; 0: no limit.
 
         Raises:
-            HostError: the host cannot be reached.
+            SubmitLimit: the scheduler has accepted only the first runs, or none.
         """
 
     def look(self, host: Host, folders: Sequence[str]) -> dict[str, Any] | str:
-        """Return what remote/look.py reports of folders, or why it is not known; that may also stand for one folder."""
+        """Return the report of remote/look.py on these folders. An error text may replace it, or one folder's part."""
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
-        """Stop processes, and return once nothing of them is left.
+        """Stop processes, given as {folder: run id}, with `grace` seconds between TERM and KILL.
 
-        Args:
-            folders: each with the id of its run.
-            grace: seconds between TERM and KILL.
-
-        Raises:
-            HostError: the host cannot be reached, or something is left.
+        Returns once nothing of them is left, and raises HostError if something survives.
         """
 
     def renew(self, host: Host, folders: Mapping[str, str]) -> str:
-        """Make processes that have ended ready to be started again; a text says which of them are alive instead.
-
-        Raises:
-            HostError: the host cannot be reached.
-        """
+        """Make processes that have ended ready for another start. Return "", or a text on those that are alive."""
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
-        """Return the words that run a command at once on a worker's node; [] where it has no such way."""
+        """Return a prefix that runs a command at once on a worker's node; [] if the launcher cannot do that."""
 
     def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
-        """Check what it needs there, apart from the host itself; leaves nothing behind.
+        """Check the launcher's own requirements, and leave nothing behind.
 
         Args:
-            config: the resolved configuration of a run.
-            folder: in which run directories will be; it is there.
-            probe: True if it may run a short job to look from a node.
-
-        Raises:
-            HostError: the host cannot be reached.
+            folder: an existing folder that will hold the run directories.
+            probe: allow a short job that checks a compute node.
         """
 
     def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:
-        """Run the agent with these words on nodes that only the launcher can reach; returns the lines that it prints.
-
-        Args:
-            config: the resolved configuration of a run that was there.
-
-        Raises:
-            HostError: a node is down or busy, or the agent fails there.
-        """
+        """Run a command of the agent on compute nodes and return its lines. Raises HostError if a node is busy."""
 
     def fetch(self, host: Host, folders: Sequence[str]) -> Result:
-        """Have printed what folders have on record, as JSON: {folder: {name: [size, SHA-256]}}; the host has the files.
-
-        Raises:
-            HostError: the host cannot be reached.
-        """
+        """Print the files of these folders as JSON: {folder: {name: [size, SHA-256]}}."""

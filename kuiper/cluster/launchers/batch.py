@@ -1,6 +1,6 @@
-"""Launchers for batch schedulers: a run is one job of the scheduler, on nodes that share the folder of runs.
+"""The base class of launchers for batch schedulers: a run is one job, on nodes that share the run directory.
 
-A subclass knows four things: how a script looks, and how jobs are submitted, listed and cancelled.
+A subclass writes the job script, and submits, lists and cancels jobs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request, SubmitLimit
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.remote.protocol import STATE_FILES
 from kuiper.cluster.remote.supervisor import HEARTBEAT
@@ -27,14 +27,15 @@ ASK_TIMEOUT = 30.0
 PAUSE = 0.5
 """Seconds after which a scheduler is asked once more for a job that it does not know."""
 FRESH = 5.0
-"""Seconds for which an answer is used again by who follows a job; the end of a process is in its files."""
+"""Seconds for which `look` reuses a listing. It still sees at once, in the files, that a process has ended."""
 SILENT = 60.0
 """Seconds without a heartbeat after which a process is lost, though its job goes on: its node may be down."""
 BY_ITSELF, GONE = 5.0, 60.0
 """Seconds that a job may take to end once its processes have, and once it was cancelled."""
 ENDING = 15.0
 """Seconds for which `resume` waits for a job whose processes have ended."""
-POLL = 0.2
+POLL, MAX_POLL = 0.2, 4.0
+"""Seconds between two listings while a job ends. The pause doubles, to spare the scheduler."""
 CANCELLED = {"code": None, "signal": None, "reason": "stopped", "first_error": None, "started": None}
 """The end of a process whose job was cancelled before it could write it down."""
 
@@ -74,13 +75,8 @@ class Entry(NamedTuple):
         return False
 
 
-def ask(scheduler: str, host: Host, *words: str) -> str:
-    """Run a command of a scheduler and return its output.
-
-    Raises:
-        HostError: the host or the scheduler does not answer.
-    """
-    done = host.run(words, ASK_TIMEOUT)
+def output_of(scheduler: str, host: Host, done: Result) -> str:
+    """Return the output of a scheduler's command, or raise HostError with its last line if it has failed."""
     if done.code:
         said = done.err.strip().splitlines() or [f"exit code {done.code}"]
         raise HostError(
@@ -91,7 +87,7 @@ def ask(scheduler: str, host: Host, *words: str) -> str:
 
 
 class Batch(Direct):
-    """Has a batch scheduler start the agents of a run on its nodes; see `Launcher`.
+    """Submits each run as a job of a batch scheduler; see `Launcher`.
 
     Attributes:
         name: of the scheduler, for users.
@@ -121,7 +117,7 @@ class Batch(Direct):
             after: id of a job that must have ended before; "" for none.
 
         Raises:
-            HostError: the scheduler refuses it or does not answer; so of the others.
+            HostError: the scheduler refuses it or does not answer. `jobs` and `cancel` raise it too.
         """
         raise NotImplementedError
 
@@ -134,8 +130,8 @@ class Batch(Direct):
         raise NotImplementedError
 
     def ask(self, host: Host, *words: str) -> str:
-        """Run a command of the scheduler on the host and return its output; see `ask`."""
-        return ask(self.name, host, *words)
+        """Run a command of the scheduler on the host and return its output; raises HostError if it fails."""
+        return output_of(self.name, host, host.run(words, ASK_TIMEOUT))
 
     def _request(self, options: Mapping[str, Any]) -> Request:
         """Describe the resources that the launcher's options request, as far as their names tell."""
@@ -159,17 +155,25 @@ class Batch(Direct):
 
     def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
         _ = host.agent  # sends it: the scripts name it, and the first one may start at once
-        numbers: list[str] = []
-        for run_dir in dict.fromkeys(PurePosixPath(folder).parent for folder in folders):
+        run_dirs = list(dict.fromkeys(PurePosixPath(folder).parent for folder in folders))
+        numbers = self._active_in_study(host, run_dirs[0].parents[1].name) if at_once else []
+        for index, run_dir in enumerate(run_dirs):
             after = numbers[-at_once] if 0 < at_once <= len(numbers) else ""
             try:
                 numbers.append(self.submit(host, str(run_dir / SCRIPT), after))
+            except SubmitLimit as limit:
+                limit.left = [one.name for one in run_dirs[index:]]
+                raise
             except HostError as error:  # it may have been accepted all the same
                 found = self.entries(host, [run_dir.name]).get(run_dir.name)
                 if found is None or not found.is_active:
                     return Result(1, "", error.message.removeprefix(f"{host.name}: "))
                 numbers.append(str(found.number))
         return Result(0, "", "")
+
+    def _active_in_study(self, host: Host, study: str) -> list[str]:
+        """Return the ids of a study's queued and running jobs, oldest first. They count towards `at_once`."""
+        return []
 
     def entries(self, host: Host, run_ids: Iterable[str]) -> dict[str, Entry]:
         """Return the newest job of each run, by run id; one that the scheduler does not know is asked for twice."""
@@ -256,7 +260,7 @@ class Batch(Direct):
         if own := {folder: run_id for folder, run_id in folders.items() if run_id in alive}:
             with suppress(HostError):  # a node does not answer; the job is cancelled below
                 self.stop_processes(host, own, grace, alive)
-        start, cancelled = time.monotonic(), False
+        start, cancelled, pause = time.monotonic(), False, POLL
         while left := [str(entry.number) for entry in self.entries(host, found).values() if entry.is_active]:
             waited = time.monotonic() - start
             if waited > GONE:
@@ -264,8 +268,9 @@ class Batch(Direct):
             if waited > BY_ITSELF and not cancelled:
                 with suppress(HostError):  # it may have been accepted all the same
                     self.cancel(host, left)
-                    cancelled = True
-            time.sleep(POLL)
+                    cancelled, pause = True, PAUSE
+            time.sleep(pause)
+            pause = min(2 * pause, MAX_POLL)
         self._stop_forgotten(host, [folder for folder, run_id in folders.items() if run_id not in alive], grace)
         self._end(host, folders, active)
 
@@ -310,11 +315,12 @@ class Batch(Direct):
 
     def renew(self, host: Host, folders: Mapping[str, str]) -> str:
         self._said.clear()
-        deadline = time.monotonic() + ENDING
+        deadline, pause = time.monotonic() + ENDING, PAUSE
         while left := [entry for entry in self.entries(host, folders.values()).values() if entry.is_active]:
             if left[0].waits or time.monotonic() > deadline:
                 return f"{self.name}'s job {left[0].number} is {left[0].state}"
-            time.sleep(PAUSE)
+            time.sleep(pause)
+            pause = min(2 * pause, MAX_POLL)
         self._stop_forgotten(host, list(folders), 0.0)
         self._forget(host, folders)
         return ""

@@ -1,4 +1,4 @@
-"""Processes that Slurm runs on its nodes, as one job for each run; their folders are on the login node too."""
+"""The Slurm launcher: one Slurm job per run, in folders that the login node shares with the compute nodes."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from typing import Any
 
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request
-from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry
-from kuiper.cluster.launchers.sbatch_lines import arguments, directive
-from kuiper.cluster.launchers.slurm_jobs import ask, clean, jobs, queue, recorded
-from kuiper.cluster.launchers.slurm_partitions import check_partitions, partitions
-from kuiper.cluster.remote.task import ONE_GPU
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request, SubmitLimit
+from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, output_of
+from kuiper.cluster.launchers.slurm_commands import ask, check_partitions, clean, jobs, partitions, recorded, slurm_name
+from kuiper.cluster.remote.slurm import ONE_GPU, SERVER_CPUS
 from kuiper.errors import HostError
 from kuiper.files.wandb_run import KEY as WANDB_KEY
+from kuiper.roles import SERVER
+from kuiper.spec.launcher_block import cores_needed
 
 WARNING = 90
-"""Seconds before the time limit at which Slurm signals the script, which then has the job queued again."""
+"""Seconds before the time limit at which Slurm signals the script, which then requeues the job."""
 STEP_SECONDS = 5
 """Seconds for which `stop` waits for a step in a job; a controller that was just started allows none for a while."""
 PROBE_SECONDS = 20
@@ -39,23 +39,27 @@ NOT_PROBED = Check(
     "--probe checks them, in two jobs of a minute at most",
 )
 SHARE_GPUS = f"unset SLURM_GPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_TRES_BIND; export {ONE_GPU}=1"
-"""Has `srun` give each task all the job's GPUs on its node, of which `bind_gpu` takes one. With a GPU per task, Slurm
+"""Has `srun` give each task all the job's GPUs on its node, of which the task takes one. With a GPU per task, Slurm
 may put each in a cgroup of its own, where NCCL cannot reach the others. (`--gpu-bind=none` would leave
 CUDA_VISIBLE_DEVICES unset in Slurm 22.05.)"""
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
 """Key of launcher.slurm -> option of sbatch."""
+_FREE_TEXT = re.compile(
+    r"(--(?:comment|extra|wckey|export|chdir|output|error))(?:=|\s+)(?![\s\"'])(.*?)(\s+--?[a-zA-Z].*)?"
+)
+"""An option that takes arbitrary text, its unquoted value, and any options that follow."""
 
 
 class Slurm(Batch):
-    """Has Slurm start the agents of a run on its nodes; see `Launcher`."""
+    """Submits each run as a Slurm job; see `Launcher`."""
 
     name = "Slurm"
 
     def _request(self, options: Mapping[str, Any]) -> Request:
         memory = str(options["memory"] or 0)
         number, unit = (memory, "M") if memory.isdigit() else (memory[:-1], memory[-1])
-        guessed = super()._request(options)
-        return guessed._replace(
+        generic = super()._request(options)
+        return generic._replace(
             ram=int(number) * 1024 ** (1 + "KMGT".index(unit)) or None,
             ram_key="launcher.slurm.memory",
             gpu_per_worker=bool(options.get("gpus")),
@@ -71,20 +75,24 @@ class Slurm(Batch):
 
     def submit(self, host: Host, script: str, after: str) -> str:
         options = [f"--dependency=afterany:{after}"] if after else []
-        return ask(host, "sbatch", "--parsable", *options, script).split()[-1].partition(";")[0]
+        done = host.run([*clean("sbatch"), "--parsable", *options, script], ASK_TIMEOUT)
+        if done.code and (limit := re.search(r"(?:Assoc|QOS)(?:Max|Grp)Submit\w+", done.err)):
+            raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
+        return output_of(self.name, host, done).split()[-1].partition(";")[0]
+
+    def _active_in_study(self, host: Host, study: str) -> list[str]:
+        active = [entry.number for entry in jobs(host, slurm_name(f"{study}/")).values() if entry.is_active]
+        return [str(number) for number in sorted(active)]
 
     def jobs(self, host: Host, names: Sequence[str]) -> Mapping[str, Entry]:
-        return jobs(host, names)
+        return jobs(host)
 
     def cancel(self, host: Host, numbers: Sequence[str]) -> None:
         ask(host, "scancel", *numbers)
 
     def described(self, host: Host, run_ids: Iterable[str]) -> dict[str, Entry]:
         found = self.entries(host, run_ids)
-        found |= recorded(host, sorted(set(run_ids) - found.keys()))
-        waiting = queue(host) if any(entry.waits for entry in found.values()) else []
-        places: dict[int | str, int] = {number: place for place, number in enumerate(waiting, 1)}
-        return {name: entry._replace(place=places.get(entry.number, 0)) for name, entry in found.items()}
+        return found | recorded(host, sorted(set(run_ids) - found.keys()))
 
     def stop_processes(self, host: Host, folders: Mapping[str, str], grace: float, jobs: Mapping[str, Entry]) -> None:
         def stop_on_nodes(name: str) -> None:
@@ -122,7 +130,7 @@ class Slurm(Batch):
         return _srun_now(config, [*_per_task(config), *words, "--nodes=1", "--ntasks=1"])
 
     def _probe(self, host: Host, config: Mapping[str, Any], file: PurePosixPath) -> Check:
-        """Look from a node, if one is free now, for a file and for the interpreter."""
+        """Check that a compute node, if one is free now, sees a file and the interpreter."""
         test = 'test -e "$1" || { echo "there is no ${1%/*/*}" >&2; exit 3; }; "$2" -I -c ""'
         done = host.run([*self.probe_command(config), "sh", "-c", test, "sh", str(file), host.python], PROBE_TIMEOUT)
         said = (done.err.strip().splitlines() or [""])[0]
@@ -153,25 +161,27 @@ def _per_task(config: Mapping[str, Any]) -> list[str]:
     """Return the options for the cores and the GPU of a worker."""
     chosen = config["job"]["launcher"]["slurm"]
     gpus = [f"--gpus-per-task={chosen['gpus']}"] if chosen.get("gpus") else []
-    return [f"--cpus-per-task={chosen['cpus'] or config['conf']['threads']}", *gpus]
+    return [f"--cpus-per-task={chosen['cpus'] or cores_needed(config['conf'])}", *gpus]
 
 
 def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> str:
-    """Return the script that `sbatch` is given.
+    """Return the script for `sbatch`.
 
-    With GPUs only the workers are tasks, and servers run beside them (see remote/batch.py). Asked for fewer GPUs than
-    tasks, Slurm may give the cores on one node and the GPUs on another. A server in an NCCL group is a task too.
+    With GPUs, only the workers are tasks, and servers run beside them (see remote/slurm.py): given fewer GPUs than
+    tasks, Slurm may put the cores on one node and the GPUs on another. A server in an NCCL group is a task too.
     """
     job = config["job"]
     chosen = job["launcher"]["slurm"]
     has_gpus = chosen.get("gpus") and job["mode"] == "cluster"
-    tasks = chosen["workers"] if has_gpus and config["processes"][0]["device"] == "cpu" else len(folders)
+    is_collective = config["conf"]["transport"] == "collective"
+    in_group = is_collective and config["processes"][0].get("role", SERVER) == SERVER
+    tasks = chosen["workers"] if has_gpus and not in_group else len(folders)
     options = [
-        f"--job-name={job['run_id']}",
+        f"--job-name={slurm_name(job['job_name'], job['run_id'])}",
         f"--ntasks={tasks}",
         *_per_task(config),
         *(f"--{option}={chosen[key]}" for key, option in OPTIONS.items() if chosen[key]),
-        *([f"--time={_minutes(chosen['time'])}"] if chosen["time"] else []),
+        *(["--time={}:{:02}".format(*divmod(int(chosen["time"]), 60))] if chosen["time"] else []),
         f"--signal=B:USR1@{WARNING}",  # the limit may also be the partition's
         "--no-kill",  # when a node is lost the server decides if the job can go on
         "--no-requeue", "--chdir=/", "--output=/dev/null",
@@ -180,11 +190,37 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
     command = shlex.join([python, "-I", agent, "batch", *folders])
     lines = ["#!/bin/sh", *(directive([option]) for option in options)]
     lines += [directive(arguments(entry)) for entry in chosen["extra"]]
-    if has_gpus and config["conf"]["transport"] == "collective":
+    if has_gpus and is_collective:
         lines.append(SHARE_GPUS)
+    if chosen["cpus"] and job["mode"] == "cluster":
+        lines.append(f"export {SERVER_CPUS}={chosen['cpus']}")
     return "\n".join([*lines, f"exec {command} >> {shlex.quote(str(log))} 2>&1", ""])
 
 
-def _minutes(seconds: float) -> str:
-    """Return a time as sbatch takes it: minutes:seconds."""
-    return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
+def arguments(entry: str) -> list[str]:
+    """Split an entry of `launcher.slurm.extra` into arguments.
+
+    The unquoted value of an option such as --comment is taken literally, up to the next option. Anything else is split
+    as a shell would split it, so `--exclude n0`, `-N 2 --hold` and `--comment="my run"` all work.
+    """
+    if (found := _FREE_TEXT.fullmatch(entry.strip())) and not re.search(r"=[\"']|\\[ #]", found[2]):
+        return [f"{found[1]}={found[2]}", *arguments(found[3] or "")]
+    for text in (re.sub(r"\s#.*", "", entry), entry):  # the # may be inside quotes
+        try:
+            return shlex.split(text)
+        except ValueError:
+            continue
+    return [entry]
+
+
+def directive(words: Sequence[str]) -> str:
+    """Return the `#SBATCH` line with these arguments."""
+    return " ".join(["#SBATCH", *map(_quoted, words)])
+
+
+def _quoted(word: str) -> str:
+    """Quote for sbatch, in which a backslash escapes the next character even inside single quotes."""
+    if word and not re.search(r"""[\s#"'\\]""", word):
+        return word
+    option, equals, value = word.partition("=") if re.match(r"--[\w-]+=", word) else ("", "", word)
+    return option + equals + '"' + re.sub(r'(["\\])', r"\\\1", value) + '"'

@@ -22,6 +22,7 @@ from kuiper.files import traces
 from kuiper.files.user_paths import data_folder, expanded, in_full, is_path
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.client_count import samples_by_client
+from kuiper.spec.launcher_block import advice
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 
 if TYPE_CHECKING:
@@ -62,7 +63,9 @@ def missing_data(spec: Spec) -> Iterator[Problem]:
 
 
 def oversubscription(config: Mapping[str, Any]) -> list[str]:
-    """Return warnings if a job computes with more threads than this machine has cores."""
+    """Return warnings if a job computes with more threads than it has cores, here or under a scheduler."""
+    if config["job"].get("launcher"):
+        return advice(config)
     conf, cores = config["conf"], len(usable_cores())
     threads, pool = conf["threads"], conf.get("pool")
     if threads > cores:
@@ -74,8 +77,6 @@ def oversubscription(config: Mapping[str, Any]) -> list[str]:
                 f"pool is {pool}{by}, and this machine has {cores} cores: it is fastest with one core for each, "
                 f"`pool: {cores // threads}`"
             ]
-        return []
-    if config["job"].get("launcher"):
         return []
     on_cpu = ("cpu",) if has_driver() else ("cpu", "auto")
     here = sum(

@@ -153,7 +153,7 @@ def _hashes_today(runs: Sequence[Job], jobs: Sequence[tuple[Spec, Mapping[str, A
 
 
 def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[str, str]]:
-    """Leave out the jobs of a spec that have succeeded.
+    """Leave out the jobs of a spec that have succeeded, and those that its scheduler has if others are to be added.
 
     Returns:
         The spec with the others, None without any; and the run directory of each cell whose run is not the newest one
@@ -165,7 +165,11 @@ def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[s
         for cell, one in done.items()
         if one.job and (one.superseded or one.job.job_name != f"{spec.job_name}/{cell}")
     }
-    return (None if all(one.need is Need.DONE for one in found) else spec.without(done)), reused
+    if all(one.need is Need.DONE for one in found):
+        return None, reused
+    running = [(one.spec, one.job) for one in found if one.need is Need.RUNNING and one.job and spec.launcher]
+    queued = [one.cell.name for one, job in running if one.cell and job.job_name == one.job_name]
+    return spec.without([*done, *(queued if len(done) + len(queued) < len(found) else ())]), reused
 
 
 def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:

@@ -22,7 +22,7 @@ from kuiper.cluster.remote.processes import alive
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
-from kuiper.cluster.runs.start import START_TIMEOUT
+from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError, HostError, KuiperError
@@ -89,13 +89,18 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any]) -> int:
 
 @contextmanager
 def run_directories(
-    jobs: Sequence[Job], config: Mapping[str, Any], progress: Progress, study: StudyRecord | None = None
+    jobs: Sequence[Job],
+    config: Mapping[str, Any],
+    progress: Progress,
+    study: StudyRecord | None = None,
+    but: Collection[str] = (),
 ) -> Iterator[None]:
     """Create and record the run directories of jobs. They are removed from all hosts if the `with` block fails.
 
     Args:
         config: the configuration of the first job.
         study: the new record of the study that the jobs belong to.
+        but: names of the study's other jobs that may be running.
 
     Raises:
         ConflictError: a job of the same name is running, or the ports are taken.
@@ -104,7 +109,7 @@ def run_directories(
     created: list[Job] = []
     try:
         with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([study.name] if study else [job.job_name for job in jobs])
+            refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but)
             check_ports(config, len(jobs))
             ledger.register(make_folder(jobs[0].paths.log_path))
             for job in jobs:
@@ -116,10 +121,12 @@ def run_directories(
         yield
     except BaseException:
         for job in created:
-            in_parallel(_remove, (host_run for host_run in job.host_runs if host_run.address.host != LOCAL))
-            shutil.rmtree(job.run_dir, ignore_errors=True)
-            studies.remove_empty(job.run_dir)
+            _discard(job)
         raise
+    if jobs[0].host_runs[0].address.launcher:  # the new jobs replace those that a submit limit has left over
+        for old in ledger.of_names(job.job_name for job in jobs):
+            if (old.failure or "").startswith(NOT_SUBMITTED) and not old.resumes:
+                _discard(old)
 
 
 def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent) -> None:
@@ -133,8 +140,10 @@ def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent
 
 
 def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
-    """Raise ConflictError if a job or study with one of these names is running. Run ids in `but` are ignored."""
-    same = [job for job in ledger.of_names(names) if job.final is None and job.run_id not in but]
+    """Raise ConflictError if a job or study of one of these names is running. Ignores run ids and names in `but`."""
+    same = [
+        job for job in ledger.of_names(names) if job.final is None and job.run_id not in but and job.job_name not in but
+    ]
     for job, status in zip(same, watch.observe(same), strict=True):
         # Until a resume has submitted its job, the scheduler still reports the previous attempt.
         state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
@@ -145,6 +154,13 @@ def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
                 f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
                 "or give this job another job_name",
             )
+
+
+def _discard(job: Job) -> None:
+    """Remove the run directories of a job that has never started."""
+    in_parallel(_remove, (host_run for host_run in job.host_runs if host_run.address.host != LOCAL))
+    shutil.rmtree(job.run_dir, ignore_errors=True)
+    studies.remove_empty(job.run_dir)
 
 
 def _remove(host_run: HostRun) -> None:

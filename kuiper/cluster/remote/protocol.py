@@ -27,7 +27,8 @@ COMMANDS = {
     "warm": "warm:warm_command",
     "builder": "builds:builder_command",
     "sweep": "stop:sweep_command",
-    "batch": "batch:main",
+    "batch": "slurm:main",
+    "slurm-task": "slurm:task_command",
     "task": "task:main",
 }
 """The function of each command, as module:name. Its docstring gives the words that it takes.
@@ -63,5 +64,3 @@ STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endp
 """Files that say how far a process has come; `renew` removes them."""
 PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop"
 """Files that are not brought to the submitter."""
-FIRST_RANK = "KUIPER_FIRST_RANK"
-"""Variable with the rank of the first task of a step of a Slurm job."""

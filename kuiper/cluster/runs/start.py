@@ -12,7 +12,7 @@ from typing import Any
 
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.base import START_TIMEOUT
+from kuiper.cluster.launchers.base import START_TIMEOUT, SubmitLimit
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
@@ -21,7 +21,7 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
 from kuiper.cluster.runs.stop import stop_all
-from kuiper.errors import ConflictError, HostError, JobFailed, KuiperError
+from kuiper.errors import ConflictError, HostError, JobFailed, KuiperError, PartlyDone
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import not_reached
 from kuiper.spec.placement import PlacedProcess
@@ -29,13 +29,31 @@ from kuiper.spec.placement import PlacedProcess
 POLL = 0.15
 FIRST_POLL = 0.03
 """Seconds until the second look for an endpoint, which a server writes as soon as its Python has started."""
+NOT_SUBMITTED = "not submitted: "
+"""Beginning of the `failure` of a job that a scheduler's submit limit has left over."""
 
 
 @contextlib.contextmanager
 def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
-    """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list."""
+    """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list.
+
+    At a scheduler's submit limit, the jobs that it has accepted are kept, and the error says how many are left.
+    """
     try:
         yield
+    except SubmitLimit as limit:
+        left = [job for job in jobs if job.run_id in limit.left]
+        ledger.update([job for job in jobs if job.run_id not in limit.left], submitter=None)
+        _roll_back(left, HostError(NOT_SUBMITTED + limit.message), progress)
+        when = "all" if jobs[0].resumes or jobs[0].retry_of else "some"  # only `submit` adds to a running study
+        if len(left) == len(jobs):
+            count = "the job was" if len(jobs) == 1 else f"{len(jobs)} jobs were"
+            remedy = "repeat this command when some of your other jobs have ended"
+            raise HostError(f"{limit.message}: {count} not submitted", remedy) from None
+        raise PartlyDone(
+            f"{limit.message}: {len(jobs) - len(left)} of {len(jobs)} jobs were accepted and go on, {len(left)} left",
+            f"repeat this command to add the rest when {when} of the accepted jobs have ended",
+        ) from None
     except BaseException as error:
         if jobs:
             progress(

@@ -1,11 +1,12 @@
-"""The script of a Slurm job: starts the agents of a run on the job's nodes, and ends with the exit code of the run.
+"""The script of a Slurm job, which starts the agents of a run on the job's nodes, and its tasks.
 
-Before the time limit Slurm sends it USR1. The run is then ended and the job queued again, to continue from the newest
-checkpoint; unless there is none newer than at its start, for it would never come further.
+Before the time limit Slurm sends the script USR1. It then ends the run and requeues the job, which continues from the
+newest checkpoint. A run without a new checkpoint fails instead, because it would never get further.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import os
 import re
@@ -20,14 +21,18 @@ from .files import read, say, write, write_bytes
 from .folders import in_hand, plan_of, write_end
 from .look import newest_checkpoint
 from .processes import alive, boot_id
-from .protocol import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
-from .task import OUTLIVED, end_unsupervised, has, interrupted
+from .protocol import CANNOT_START, PROGRAM, STATE_FILES
+from .task import OUTLIVED, BatchJob, end_unsupervised, has, interrupted, run
 
 SWEEP_SECONDS = 60
 POLL = 0.1
 REQUEUE_SECONDS = 90
-OF_WORKERS = "SLURM_GPU", "SLURM_TRES_", "SLURM_CPUS_PER_", "SLURM_MEM_PER_", "SLURM_NTASKS_PER_"
-"""Beginnings of the variables from which `srun` takes what each task needs."""
+MAX_PAUSE = 60.0
+"""Longest time between two calls of squeue by a task."""
+ONE_GPU = "KUIPER_ONE_GPU"
+"""Variable that a script sets in place of SLURM_GPUS_PER_TASK, so that Slurm binds no GPU to a task."""
+SERVER_CPUS = "KUIPER_SERVER_CPUS"
+"""Variable that a script sets to the number of cores with which servers and observers score."""
 APART = 'exec 3<&0 4>&1 >&2; "$@" & (exec 4>&-; read _ <&3; kill -s KILL 0) &'
 """Starts a command that keeps the standard output open and writes to the errors; kills it at the end of the input."""
 RESUME = "resume"
@@ -36,6 +41,7 @@ RESUME = "resume"
 
 def main(folders: list[str]) -> int:
     """Run the processes of FOLDER..., by rank; exit code 0 if the first one has succeeded."""
+    os.environ["SLURM_EXPORT_ENV"] = "ALL"  # `sbatch --export` has filtered this environment; srun must not, too
     here = [sys.executable, "-I", PROGRAM]
     server, job = folders[0], os.environ["SLURM_JOB_ID"]
     run_id = os.path.basename(os.path.dirname(server))
@@ -51,7 +57,7 @@ def main(folders: list[str]) -> int:
         signal.signal(number, lambda number, _: signals.add(number))
     if os.environ.get("SLURM_RESTART_COUNT"):  # as at its first start: only `renew` makes a run ready for another one
         subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=0"])
-    for ended in [start_apart([*srun, *here, "task", *folders]) for srun in steps(len(folders))]:
+    for ended in start_tasks(here, folders):
         while not select.select([ended], [], [], POLL)[0]:
             attend(folders, signals)
         os.close(ended)
@@ -86,22 +92,23 @@ def exit_code(server: str) -> int:
     return 0 if end.get("reason") == "finished" else int(end.get("code") or 1)
 
 
-def steps(processes: int) -> list[list[str]]:
-    """Return the `srun` of each step: one for all processes, unless only the workers are tasks of the job.
+def start_tasks(here: list[str], folders: list[str]) -> list[int]:
+    """Start a task for each process; return pipes that close when they end, the server's first.
 
-    Servers are then the first step, without GPUs, on the cores that the job has on this node.
+    If the job has tasks for the workers only, the servers run as children of this script. There they can use the job's
+    cores and GPUs on this node; before Slurm 22.05, two steps could not share a GPU.
     """
-    srun = ["srun", "--input=none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0"]
-    tasks = [*srun, "--cpus-per-task=%s" % os.environ.get("SLURM_CPUS_PER_TASK", "1")]
-    servers = processes - int(os.environ.get("SLURM_NTASKS", processes))
-    if servers <= 0:
-        return [tasks]
-    unset = [word for name in os.environ if name.startswith(OF_WORKERS) for word in ("-u", name)]
-    where = ["--nodes=1", "--nodelist=" + os.environ["SLURMD_NODENAME"], "--ntasks=%d" % servers]
-    return [
-        ["env", *unset, *srun, *where, "--overlap", "--overcommit", "--gres=none", "--mem=0"],
-        ["env", "%s=%d" % (FIRST_RANK, servers), *tasks, "--overlap"],
-    ]
+    servers = max(0, len(folders) - int(os.environ.get("SLURM_NTASKS", len(folders))))
+    pipes = []
+    for rank in map(str, range(servers)):
+        ended, held = os.pipe()
+        env = dict(os.environ, SLURM_PROCID=rank, SLURM_LOCALID=rank)
+        subprocess.Popen([*here, "slurm-task", "0", *folders], env=env, stdin=subprocess.DEVNULL, pass_fds=[held])
+        os.close(held)
+        pipes.append(ended)
+    cpus = "--cpus-per-task=" + os.environ.get("SLURM_CPUS_PER_TASK", "1")
+    srun = ["srun", "--input=none", "--no-kill", "--kill-on-bad-exit=0", "--wait=0", cpus]
+    return [*pipes, start_apart([*srun, *here, "slurm-task", str(servers), *folders])]
 
 
 def start_apart(words: list[str]) -> int:
@@ -166,12 +173,65 @@ def requeue(job: str, signals: set[int]) -> int:
 
 def clean_up(here: list[str], job: str, run_id: str) -> None:
     """End, on every node, what processes have left: those whose agents were killed."""
-    said = subprocess.run(
-        ["squeue", "--noheader", "--jobs=" + job, "--format=%D|%N"], stdout=subprocess.PIPE, universal_newlines=True
-    ).stdout
-    count, _, names = said.strip().partition("|")
+    count, _, names = output("squeue", "--noheader", "--jobs=" + job, "--format=%D|%N").partition("|")
     words = ["srun", "--overlap", "--input=none", "--nodes=" + count, "--ntasks=" + count, "--nodelist=" + names]
     try:
         subprocess.call([*words, *here, "sweep", run_id], timeout=SWEEP_SECONDS)
     except subprocess.TimeoutExpired:
         say("a node does not answer: what runs there ends when its slurmd is back")
+
+
+def task_command(words: list[str]) -> int:
+    """Run one process of FIRST_RANK FOLDER...; the tasks of a step have consecutive ranks from FIRST_RANK."""
+    rank, folders = int(words[0]) + int(os.environ["SLURM_PROCID"]), words[1:]
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(",")
+    if "1" in (os.environ.get("SLURM_GPUS_PER_TASK"), os.environ.get(ONE_GPU)) and len(visible) > 1:
+        # The script, and tasks under Slurm 20.11 or with ONE_GPU, see all of the job's GPUs on their node.
+        os.environ["CUDA_VISIBLE_DEVICES"] = visible[int(os.environ["SLURM_LOCALID"]) % len(visible)]
+    if SERVER_CPUS in os.environ and not os.path.basename(folders[rank]).startswith("worker"):
+        os.environ.setdefault("KUIPER_SCORE_THREADS", os.environ[SERVER_CPUS])
+    return run(folders, rank, SlurmJob())
+
+
+class SlurmJob(BatchJob):
+    """The Slurm job that this task belongs to."""
+
+    is_watched = True
+
+    def __init__(self) -> None:
+        self._number = os.environ["SLURM_JOB_ID"]
+        self.start = "%s.%s" % (self._number, os.environ.get("SLURM_RESTART_COUNT", "0"))
+        self._pause, self._asked = 1.0, time.monotonic()
+
+    def address(self) -> str:
+        """Return the address that srun has connected from, or else the one that Slurm has for this node.
+
+        The first is a loopback address if NodeAddr is the host name and /etc/hosts maps it to 127.0.1.1 (Debian).
+        """
+        launched_from = os.environ.get("SLURM_LAUNCH_NODE_IPADDR", "")
+        with suppress(ValueError):
+            if not ipaddress.ip_address(launched_from).is_loopback:
+                return launched_from
+        found = re.search(r"\bNodeAddr=(\S+)", output("scontrol", "show", "node", os.environ["SLURMD_NODENAME"]))
+        return found[1] if found else super().address()
+
+    def check(self) -> None:
+        """Cancel the job if its first node is lost: the script ran there, and nothing else would end the job."""
+        if time.monotonic() - self._asked > self._pause:
+            left = hosts(output("squeue", "--noheader", "--jobs=" + self._number, "--format=%N"))
+            if left and hosts(os.environ["SLURM_JOB_NODELIST"])[0] not in left:
+                self.cancel()
+            self._pause, self._asked = min(2 * self._pause, MAX_PAUSE), time.monotonic()
+
+    def cancel(self) -> None:
+        subprocess.call(["scancel", self._number])
+
+
+def hosts(names: str) -> list[str]:
+    """Expand a list of nodes such as n[0-3]."""
+    return output("scontrol", "show", "hostnames", names).split() if names else []
+
+
+def output(*words: str) -> str:
+    """Return the output of a command; "" if it fails."""
+    return subprocess.run(words, stdout=subprocess.PIPE, universal_newlines=True).stdout.strip()
