@@ -29,7 +29,7 @@ PROBE = """
 import json, sys
 from docs.generate import pages
 from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.cluster.prepare.reuse import differing
+from kuiper.cluster.commands.reuse import differing
 from kuiper.compat.keys import with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
@@ -135,6 +135,13 @@ def test_every_key_has_a_description_and_a_valid_default() -> None:
         assert key.default is None or not schema.check(key, key.default)[1], name
     assert all(key.default is not None or key.null or key.required for key in schema.VALUES.values())
     assert ALWAYS_STORED - {*schema.GROUPS} <= schema.VALUES.keys()
+
+
+@pytest.mark.parametrize("name", schema.VALUES)
+def test_a_value_of_the_wrong_type_is_reported_under_its_key(name: str, spec_file: Path) -> None:
+    with pytest.raises(schema.InvalidSpec) as error:
+        compose(load(spec_file, [f"{name}=-1.5"]))
+    assert any(problem.key.startswith(f"job_conf.{name}") for problem in error.value.problems)
 
 
 def test_an_old_configuration_gets_typed_defaults_and_keeps_its_behaviour() -> None:
