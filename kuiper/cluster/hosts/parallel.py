@@ -103,5 +103,7 @@ def in_parallel(work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
 def combined(errors: Sequence[KuiperError]) -> KuiperError:
     """Combine errors into one of the type of the first; a shared remedy appears once."""
     *others, last = errors
+    if not others:
+        return last
     said = [each.message if each.remedy == last.remedy else str(each) for each in others]
     return type(errors[0])("\n".join(dict.fromkeys([*said, last.message])), last.remedy)

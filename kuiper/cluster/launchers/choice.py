@@ -1,7 +1,7 @@
-"""The launcher of the processes at an address.
+"""Find the launcher of an address.
 
-A launcher of the user's own is a class in a file beside a spec. A job's record has only its name, and this user's state
-folder says which file that is: so no record that somebody else can write to names code that is run.
+A custom launcher is a class in a file beside a spec. A job's record holds only its name, and this user's state folder
+maps the name to the file. A record that others can write therefore never names code to run.
 """
 
 from __future__ import annotations
@@ -27,11 +27,7 @@ LAUNCHERS: dict[str, Launcher] = {"": Direct(), "slurm": Slurm()}
 
 
 def launcher_of(address: Address) -> Launcher:
-    """Return what starts, watches and stops the processes whose folders are at an address.
-
-    Raises:
-        HostError: it is the user's own, and its file is not known here, gone or wrong.
-    """
+    """Return the launcher of an address. Raises HostError if the file of a custom one is unknown, gone or wrong."""
     name = address.launcher
     if name not in LAUNCHERS:
         try:
@@ -53,17 +49,13 @@ def request_of(block: Mapping[str, Mapping[str, Any]]) -> Request:
 
 
 def use(spec: Spec) -> None:
-    """Have `launcher_of` know the launcher of a spec.
-
-    Raises:
-        SpecError: it cannot be loaded.
-    """
+    """Load the custom launcher of a spec, if it has one. Raises SpecError if it cannot be loaded."""
     for name in spec.launcher if spec.launcher_class else ():
         LAUNCHERS[name] = _load(spec.launcher_class)
 
 
 def remember(spec: Spec) -> None:
-    """Have later commands know it, too: they have no spec."""
+    """Load the custom launcher of a spec, and record its file for later commands, which have no spec."""
     use(spec)
     for name in spec.launcher if spec.launcher_class else ():
         path = state_folder() / "launchers.json"

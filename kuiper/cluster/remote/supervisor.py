@@ -70,7 +70,7 @@ class Supervisor:
     def run(self, ready: Callable[[], None]) -> None:
         """Run the process, again as `retry` allows, and write exit.json; calls `ready` once it runs.
 
-        There is no exit.json of one that was interrupted to continue in another job of Slurm.
+        There is no exit.json of one that was interrupted to continue in a requeued batch job.
         """
         self.started, self.began = time.time(), time.monotonic()
         while True:
