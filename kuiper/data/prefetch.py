@@ -19,19 +19,17 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.dataset import Dataset
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.source import Batch, Source
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.errors import JobFailed
 
 _DEFAULT_THREADS = 4
 _FORKS = hasattr(signal, "sigtimedwait")  # macOS lacks it
 """Workers start like those of a DataLoader: forked on Linux, and spawned on macOS, where a fork is unsafe."""
 _worker_sources: Sequence[Source] = ()
-
-
-def usable_cores() -> int:
-    """Return the number of cores that this process may run on."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
@@ -42,7 +40,7 @@ def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
             generators. None starts up to 4 threads and no processes; 0 reads each batch when it is needed.
     """
     if workers is None:
-        workers = min(_DEFAULT_THREADS, usable_cores()) if data.train.threaded else 0
+        workers = min(_DEFAULT_THREADS, len(usable_cores())) if data.train.threaded else 0
     if data.in_memory or not workers:
         return data
     sources = [source for source in (data.train, data.test, data.validation) if source is not None]

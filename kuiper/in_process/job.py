@@ -21,7 +21,6 @@ from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.remote import files, folders, processes
 from kuiper.cluster.remote.files import first_error
-from kuiper.cluster.remote.supervisor import kept
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.start import rollback_on_failure
 from kuiper.cluster.runs.states import parse_events
@@ -105,7 +104,7 @@ def _folder(job: Job) -> Path:
 def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
     folder, config = _folder(job), read_config(job.run_dir)
     config["job"]["spec_folder"] = str(spec_folder)
-    plan = folders.plan_of(str(folder))
+    plan = folders.read_order(str(folder))
     variables = {name: plan["env"][name] for name in AT_IMPORT if name in plan["env"] and name not in os.environ}
     handlers = [bunyan_handler(folder.name, log), *([] if quiet else [_Console(job)])]
     process = None
@@ -116,7 +115,7 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
     with ExitStack() as stack:
         stack.enter_context(_stoppable(folder, job.grace, terminate))
         files.write(str(folder / "agent.lock"), processes.myself())  # from here on, `stop` sends SIGTERM
-        stack.enter_context(interpreter.borrowed(variables | kept(str(folder), plan)["secrets"]))
+        stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
         if config["job"]["allow"]:
             stack.enter_context(interpreter.fresh_modules(spec_folder, _module_names(job)))
         for handler in handlers:

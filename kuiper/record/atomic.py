@@ -1,15 +1,14 @@
-"""Atomic writes: a reader finds the old file or the new one, never half of one."""
+"""Atomic, durable writes of a run's record. They use the agent's writer, and raise `RecordError`."""
 
 from __future__ import annotations
 
 import json
-import os
-import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from kuiper.cluster.remote import files
 from kuiper.compat import formats
 from kuiper.errors import RecordError
 
@@ -33,7 +32,7 @@ def write_parts(path: Path, parts: Sequence[bytes | memoryview], mode: int = 0o6
         RecordError: the disk is full, the folder is read-only or missing; an earlier file is unchanged.
     """
     with replacing(path) as temporary:
-        _write_and_sync(temporary, parts, mode)
+        files.write_new(str(temporary), parts, mode)
 
 
 @contextmanager
@@ -43,18 +42,8 @@ def replacing(path: Path) -> Iterator[Path]:
     Raises:
         RecordError: as `write_parts`.
     """
-    path = Path(path)
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
-    try:
-        try:
-            yield temporary
-            os.replace(temporary, path)
-        except BaseException:
-            temporary.unlink(missing_ok=True)
-            raise
-        _sync_folder(path.parent)
-    except OSError as error:
-        raise RecordError(f"cannot write {path}: {error.strerror or error}", REMEDY) from error
+    with _as_record_error(path), files.replacing(str(path), sync_folder=True) as temporary:
+        yield Path(temporary)
 
 
 def write_json(path: Path, value: Any, mode: int = 0o644) -> None:
@@ -72,34 +61,15 @@ def write_reserved_json(path: Path, value: Any) -> None:
     Raises:
         RecordError: none is reserved, or it is too little.
     """
-    reserved = path.with_name(f"{path.name}.reserved")
+    with _as_record_error(path):
+        if (size := len(json.dumps(value))) > files.RESERVED_BYTES:
+            raise OSError(f"{size} bytes, {files.RESERVED_BYTES} are reserved")
+        files.write_reserved(str(path), value)
+
+
+@contextmanager
+def _as_record_error(path: Path) -> Iterator[None]:
     try:
-        with open(reserved, "r+b", buffering=0) as file:
-            reserved_bytes = os.fstat(file.fileno()).st_size
-            data = json.dumps(value).encode()
-            if len(data) > reserved_bytes:
-                raise OSError(f"{len(data)} bytes, {reserved_bytes} are reserved")
-            file.write(data.ljust(reserved_bytes))
-            os.fsync(file.fileno())
-        os.replace(reserved, path)
+        yield
     except OSError as error:
         raise RecordError(f"cannot write {path}: {error.strerror or error}", REMEDY) from error
-
-
-def _write_and_sync(path: Path, parts: Sequence[bytes | memoryview], mode: int) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
-    with os.fdopen(descriptor, "wb", buffering=0) as file:
-        for part in parts:
-            view = memoryview(part)
-            while view:  # an unbuffered write may take only part
-                view = view[file.write(view) :]
-        os.fsync(file.fileno())
-
-
-def _sync_folder(folder: Path) -> None:
-    """Make the rename itself durable."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

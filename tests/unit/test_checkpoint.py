@@ -89,7 +89,7 @@ def test_a_write_that_fails_leaves_the_earlier_one(tmp_path: Path, monkeypatch: 
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(atomic.os, "fsync", full)
+    monkeypatch.setattr("os.fsync", full)
     with pytest.raises(RecordError, match="No space left"):
         save(path, {}, {})
     assert load(path)[0] == VALUES and [each.name for each in tmp_path.iterdir()] == [path.name]

@@ -12,7 +12,7 @@ from kuiper.analysis.curves import load_curves
 from kuiper.analysis.overview import overview
 from kuiper.analysis.summary import compare
 from kuiper.cli.status import _clients
-from kuiper.cluster.remote.look import facts_of
+from kuiper.cluster.remote.look import report
 from kuiper.cluster.runs.states import ProcessStatus, process_status
 from kuiper.display.output import evaluation_text
 from kuiper.record import Recorder
@@ -45,7 +45,7 @@ def test_the_last_evaluation_is_found_behind_many_steps_and_long_lines(tmp_path:
             recorder.evaluation(step, 0.0, 2.0, top_1=accuracy, top_5=99.0)
         for step in range(2, 80):
             recorder.step(step, loss=1.0, clients=list(range(clients)))
-    status = process_status("ps", "localhost", {**RUNNING, "metrics": facts_of(str(tmp_path), {})["metrics"]}, BOOT, 1.0)
+    status = process_status("ps", "localhost", {**RUNNING, "metrics": report([str(tmp_path)])["folders"][str(tmp_path)]["metrics"]}, BOOT, 1.0)
     assert status.evaluation and (status.evaluation["top_1"], status.step) == (60.0, 79) and status.rate
 
 

@@ -1,4 +1,4 @@
-"""Run one command of this folder, whatever the folder is called and wherever it lies."""
+"""Entry point of the agent. Its folder may have any name and be anywhere."""
 
 from __future__ import annotations
 
@@ -11,26 +11,22 @@ UNKNOWN = 2
 
 
 def main(words: list[str]) -> int:
-    """Run the command that the first word names.
-
-    Returns:
-        Its exit code: 1 where a file or a folder could not be used, 2 for an unknown command.
-    """
-    commands = importlib.import_module("remote.protocol").COMMANDS
-    if not words or words[0] not in commands:
-        sys.stderr.write("commands: %s\n" % ", ".join(commands))
+    """Run the command that the first word names, and return its exit code."""
+    protocol = importlib.import_module("remote.protocol")
+    if not words or words[0] not in protocol.COMMANDS:
+        sys.stderr.write("commands: %s\n" % ", ".join(protocol.COMMANDS))
         return UNKNOWN
-    module, _, function = commands[words[0]].partition(":")
+    module, _, function = protocol.COMMANDS[words[0]].partition(":")
     try:
         code: int = getattr(importlib.import_module("remote." + module), function)(words[1:])
         return code
     except OSError as error:
         sys.stderr.write("%s\n" % error)
-        return 1
+        return int(error.code if isinstance(error, protocol.StartError) else protocol.FAILED)
 
 
 if __name__ == "__main__":
-    if "remote" not in sys.modules:  # it is a folder; as text, the loader has made the package
+    if "remote" not in sys.modules:  # the loader of hosts/agent.py creates it, if the agent came as text
         package = types.ModuleType("remote")
         package.__path__ = [os.path.dirname(os.path.abspath(__file__))]
         sys.modules["remote"] = package

@@ -1,6 +1,7 @@
-"""Start, watch and cancel the build of a virtual environment. A build outlives the connection that started it.
+"""Build a virtual environment with uv, or with venv and pip. A build outlives the connection that started it.
 
-Each build has a folder of its own, WORK, with order.json, log, and state.json: {step} or, at the end, {result}.
+Each build has its own folder, WORK, with order.json, state.json and a log. The environment is made there and renamed
+into place once it works. So builds are safe when they are interrupted, or run on hosts that share the folder.
 """
 
 from __future__ import annotations
@@ -18,85 +19,16 @@ import subprocess
 import sys
 import time
 import zipfile
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
-from .files import read, tail, write, write_bytes
-from .processes import alive, identity, machine, send
+from .files import answer, has, read, tail, write, write_bytes
+from .processes import alive, full_identity, send
+from .protocol import BuildOrder, BuildResult, BuildState
 from .survey import RECIPE
 from .unpack import put_in_place
 
 ORDER, STATE, OWNER, LOG = "order.json", "state.json", "owner.json", "log"
 WATCH_SECONDS, CANCEL_SECONDS, TICK = 1.0, 15.0, 0.05
-
-
-def start(work: str, argv: list[str]) -> None:
-    """Run a command below a detached parent, which passes SIGTERM on to it and ends with it."""
-    write(os.path.join(work, STATE), {"step": ""}, sync=False)
-    pid = os.fork()
-    if pid:
-        write(os.path.join(work, OWNER), dict(identity(pid) or {}, **machine()), sync=False)
-        return
-    try:
-        os.setsid()
-        log = os.open(os.path.join(work, LOG), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        for number, file in enumerate((os.open(os.devnull, os.O_RDONLY), log, log)):
-            os.dup2(file, number)
-        child = subprocess.Popen(argv)
-        signal.signal(signal.SIGTERM, lambda *_: child.terminate())
-        child.wait()
-    finally:
-        os._exit(0)
-
-
-def is_running(work: str) -> bool:
-    """Tell if the build in a folder is running on this host."""
-    owner = read(os.path.join(work, OWNER)) or {}
-    return "pid" in owner and alive(owner)
-
-
-def is_abandoned(work: str) -> bool:
-    """Tell if a build was started on this host and died. Hosts may share the folder."""
-    here = (read(os.path.join(work, OWNER)) or {}).get("node") == machine()["node"]
-    return here and not is_running(work) and "result" not in (read(os.path.join(work, STATE)) or {})
-
-
-def watch(work: str, known: str) -> dict[str, Any]:
-    """Return {step} once it differs from `known` or a second has passed; {result} once the build has ended."""
-    deadline = time.monotonic() + WATCH_SECONDS
-    while is_running(work):
-        step = (read(os.path.join(work, STATE)) or {}).get("step", known)
-        if step != known or time.monotonic() > deadline:
-            return {"step": step}
-        time.sleep(TICK)
-    died = {"error": "the installation was ended early. " + tail(os.path.join(work, LOG), 500).strip()}
-    return {"result": (read(os.path.join(work, STATE)) or {}).get("result") or died}
-
-
-def cancel(work: str) -> None:
-    """End a build if it is running, and remove its folder."""
-    if is_running(work):
-        send(read(os.path.join(work, OWNER)) or {}, signal.SIGTERM)
-    deadline = time.monotonic() + CANCEL_SECONDS
-    while is_running(work) and time.monotonic() < deadline:
-        time.sleep(TICK)
-    shutil.rmtree(work, ignore_errors=True)
-
-
-def builds_command(words: list[str]) -> int:
-    """Run `start WORK COMMAND...`, `watch WORK STEP` or `cancel WORK`, and print the answer as JSON."""
-    action, work = words[:2]
-    answer = {}
-    if action == "start":
-        start(work, words[2:])
-    elif action == "watch":
-        answer = watch(work, words[2])
-    else:
-        cancel(work)
-    sys.stdout.write(json.dumps(answer) + "\n")
-    return 0
-
-
 UV_FOLDERS = ("~/.local/bin", "~/.cargo/bin")
 """Folders of uv's installer. They are often missing from PATH in a shell that is not interactive."""
 REDIRECTING = (
@@ -117,6 +49,18 @@ ABOUT = (
     "import importlib.util, os, sys; print('%d.%d' % sys.version_info[:2], "
     "all(map(importlib.util.find_spec, ('venv', 'ensurepip'))), os.path.realpath(sys.executable))"
 )
+MARKERS = """
+import json, os, platform, sys
+version = platform.python_version()
+print(json.dumps({
+    "implementation_name": sys.implementation.name, "implementation_version": version, "os_name": os.name,
+    "platform_machine": platform.machine(), "platform_release": platform.release(), "sys_platform": sys.platform,
+    "platform_system": platform.system(), "platform_version": platform.version(), "python_full_version": version,
+    "platform_python_implementation": platform.python_implementation(),
+    "python_version": "%d.%d" % sys.version_info[:2],
+}))
+"""
+"""Prints the values of environment markers (PEP 508), which decide the dependencies of a package."""
 
 
 class Failed(Exception):
@@ -153,7 +97,7 @@ def uv_is_configured() -> bool:
 
 
 class Installer:
-    """Installer of one virtual environment.
+    """Installer of one virtual environment. Its methods raise `Failed` if a tool fails.
 
     Args:
         work: a folder for the environment, `venv`, and for temporary files: /tmp is often too small for CUDA's wheels.
@@ -179,11 +123,7 @@ class Installer:
                 self.uv_options.append("--no-index")
 
     def run(self, argv: Sequence[str]) -> str:
-        """Run a command and return its output.
-
-        Raises:
-            Failed: it did not succeed.
-        """
+        """Run a command and return its output, or raise Failed."""
         lines = []
         try:
             with subprocess.Popen(
@@ -207,9 +147,6 @@ class Installer:
         Args:
             versions: acceptable versions of Python, the preferred one first.
             only_own: the spec chose this interpreter, so take it if its version is acceptable.
-
-        Raises:
-            Failed: venv or uv failed.
         """
         own = "%d.%d" % sys.version_info[:2]
         others = [] if only_own and own in versions else [shutil.which("python" + version) for version in versions]
@@ -244,9 +181,6 @@ class Installer:
 
         Args:
             impatient: give up early on an index that does not answer.
-
-        Raises:
-            Failed: the installer failed.
         """
         if self.uv:
             options = [option for option in self.uv_options if option not in words]
@@ -262,35 +196,8 @@ def find_uv() -> str | None:
     return shutil.which("uv", path=os.pathsep.join([os.environ.get("PATH", ""), *map(os.path.expanduser, UV_FOLDERS)]))
 
 
-MARKERS = """
-import json, os, platform, sys
-version = platform.python_version()
-print(json.dumps({
-    "implementation_name": sys.implementation.name, "implementation_version": version, "os_name": os.name,
-    "platform_machine": platform.machine(), "platform_release": platform.release(), "sys_platform": sys.platform,
-    "platform_system": platform.system(), "platform_version": platform.version(), "python_full_version": version,
-    "platform_python_implementation": platform.python_implementation(),
-    "python_version": "%d.%d" % sys.version_info[:2],
-}))
-"""
-"""Prints the values of environment markers (PEP 508), which decide the dependencies of a package."""
-
-
 class Offline(Exception):
     """The host cannot get the packages by itself."""
-
-
-@contextlib.contextmanager
-def locked(path: str, report: Callable[[str], None]) -> Iterator[None]:
-    """Wait for other builds of the same environment, where the file system has locks."""
-    with open(path, "ab") as file:
-        with contextlib.suppress(OSError):
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                report("waiting for another installation of this environment")
-                fcntl.flock(file, fcntl.LOCK_EX)
-        yield
 
 
 def sent_uv(work: str) -> str | None:
@@ -305,7 +212,7 @@ def sent_uv(work: str) -> str | None:
     return None
 
 
-def install_torch(installer: Installer, order: dict[str, Any]) -> str:
+def install_torch(installer: Installer, order: BuildOrder) -> str:
     """Install the first build of torch that a source has, without its dependencies; return its requirement.
 
     The configured sources are tried before PyTorch's index. Only torch and torchvision come from that index.
@@ -336,7 +243,7 @@ def install_torch(installer: Installer, order: dict[str, Any]) -> str:
     raise Offline("no source has torch %s as %s: %s" % (pins["torch"], " or ".join(builds), reason))
 
 
-def install(installer: Installer, order: dict[str, Any]) -> None:
+def install(installer: Installer, order: BuildOrder) -> None:
     """Install all packages: from the wheels that the submitter has sent, or else from the host's sources.
 
     Raises:
@@ -371,8 +278,8 @@ def relocate(folder: str, target: str) -> None:
                 write_bytes(entry.path, text.replace(old, new), entry.stat().st_mode & 0o777, sync=False)
 
 
-def build(work: str, order: dict[str, Any], report: Callable[[str], None]) -> dict[str, Any]:
-    """Build the environment, or return what the submitter must send first: {needs: uv or wheels, why}."""
+def build(work: str, order: BuildOrder, report: Callable[[str], None]) -> BuildResult:
+    """Build the environment, or return what the submitter must send first."""
     installer, target = Installer(work, find_uv() or sent_uv(work), report), order["folder"]
     if not os.path.exists(installer.python):  # else an earlier round of this build has made it
         reason = installer.create(order["pythons"], bool(order["recipe"]["python"]))
@@ -386,33 +293,35 @@ def build(work: str, order: dict[str, Any], report: Callable[[str], None]) -> di
     report("importing torch")
     installer.run([installer.python, "-I", "-c", "import torch"])
     relocate(installer.folder, target)
-    write_bytes(os.path.join(installer.folder, RECIPE), json.dumps(order["recipe"]).encode(), 0o600)  # URLs have tokens
-    if os.path.isdir(target) and not os.path.exists(os.path.join(target, RECIPE)):  # partly removed
+    write(os.path.join(installer.folder, RECIPE), order["recipe"], mode=0o600)  # URLs may have tokens
+    if os.path.isdir(target) and not has(target, RECIPE):  # partly removed
         os.rename(target, os.path.join(work, "damaged"))
     put_in_place(installer.folder, target)
     return {"ready": True}
 
 
 def builder_command(words: list[str]) -> int:
-    """Build the environment that WORK/order.json describes, and write the result to WORK/state.json.
-
-    The order has: folder, recipe, pythons (acceptable versions), builds ({build of torch: its index}), download (the
-    host may do so), wheels (a folder) and, once that is filled, sent (the requirements to install from it).
-    """
+    """Run `builder WORK`: build the environment of WORK/order.json, and write the result to WORK/state.json."""
     work = words[0]
-    order = read(os.path.join(work, ORDER)) or {}
+    order: BuildOrder = read(work, ORDER) or {}
 
     def report(step: str) -> None:
-        write(os.path.join(work, STATE), {"step": step}, sync=False)
+        _write_state(work, {"step": step})
 
     stem = work.rpartition(".")[0]
-    result: dict[str, Any] = {"ready": True}
+    result: BuildResult = {"ready": True}
     try:
-        with locked(stem + ".lock", report):
-            for other in filter(is_abandoned, glob.glob(glob.escape(stem) + ".*")):
-                if other != work:
+        with open(stem + ".lock", "ab") as lock:
+            with contextlib.suppress(OSError):  # the lock only saves work, and not every file system has locks
+                try:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    report("waiting for another installation of this environment")
+                    fcntl.flock(lock, fcntl.LOCK_EX)
+            for other in glob.glob(glob.escape(stem) + ".*"):
+                if other != work and _is_abandoned(other):
                     shutil.rmtree(other, ignore_errors=True)
-            if not os.path.exists(os.path.join(order["folder"], RECIPE)):
+            if not has(order["folder"], RECIPE):
                 result = build(work, order, report)
             if result.get("ready"):
                 shutil.rmtree(order["wheels"], ignore_errors=True)
@@ -421,5 +330,76 @@ def builder_command(words: list[str]) -> int:
     except (Failed, OSError) as error:
         result = {"error": str(error)}
         shutil.rmtree(os.path.join(work, "venv"), ignore_errors=True)  # the submitter may be gone
-    write(os.path.join(work, STATE), {"result": result}, sync=False)
+    _write_state(work, {"result": result})
     return 0
+
+
+def _write_state(work: str, state: BuildState) -> None:
+    write(os.path.join(work, STATE), state, sync=False)
+
+
+def _is_abandoned(work: str) -> bool:
+    """Tell if a build was started on this host and died. Hosts may share the folder."""
+    owner = read(work, OWNER) or {}
+    return owner.get("node") == os.uname().nodename and not _is_running(work) and "result" not in _read_state(work)
+
+
+def _is_running(work: str) -> bool:
+    owner = read(work, OWNER)
+    return bool(owner) and "pid" in owner and alive(owner)
+
+
+def _read_state(work: str) -> BuildState:
+    return read(work, STATE) or {}
+
+
+def builds_command(words: list[str]) -> int:
+    """Run `builds start WORK COMMAND...`, `builds watch WORK STEP` or `builds cancel WORK`."""
+    action, work = words[:2]
+    if action == "start":
+        _start(work, words[2:])
+    elif action == "cancel":
+        _cancel(work)
+    answer(_watch(work, words[2]) if action == "watch" else {})
+    return 0
+
+
+def _start(work: str, argv: list[str]) -> None:
+    """Run a command below a detached parent, which passes SIGTERM on to it and ends with it."""
+    _write_state(work, {"step": ""})
+    pid = os.fork()
+    if pid:
+        write(os.path.join(work, OWNER), full_identity(pid), sync=False)
+        return
+    try:
+        os.setsid()
+        log = os.open(os.path.join(work, LOG), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        for number, file in enumerate((os.open(os.devnull, os.O_RDONLY), log, log)):
+            os.dup2(file, number)
+        child = subprocess.Popen(argv)
+        signal.signal(signal.SIGTERM, lambda *_: child.terminate())
+        child.wait()
+    finally:
+        os._exit(0)
+
+
+def _watch(work: str, known: str) -> BuildState:
+    """Return {step} once it differs from `known` or a second has passed; {result} once the build has ended."""
+    deadline = time.monotonic() + WATCH_SECONDS
+    while _is_running(work):
+        step = _read_state(work).get("step", known)
+        if step != known or time.monotonic() > deadline:
+            return {"step": step}
+        time.sleep(TICK)
+    died: BuildResult = {"error": "the installation was ended early. " + tail(os.path.join(work, LOG), 500).strip()}
+    return {"result": _read_state(work).get("result") or died}
+
+
+def _cancel(work: str) -> None:
+    """End a build if it is running, and remove its folder."""
+    if _is_running(work):
+        send(read(work, OWNER), signal.SIGTERM)
+    deadline = time.monotonic() + CANCEL_SECONDS
+    while _is_running(work) and time.monotonic() < deadline:
+        time.sleep(TICK)
+    shutil.rmtree(work, ignore_errors=True)

@@ -1,122 +1,128 @@
-"""Files that are whole or not there: written under another name, synced, renamed."""
+"""Atomic writes, and reading of status files and logs. This is the only atomic writer of the package."""
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import sys
 import time
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 RESERVED, RESERVED_BYTES = "%s.reserved", 4096
-RECENT, FARTHEST, FEW = 8192, 1 << 22, 4
+RECENT_BYTES, RECENT_LINES, SEARCHED_BYTES = 8192, 4, 1 << 22
 EVALUATION = '{"event": "evaluation"'
 
 
 def say(text: str) -> None:
-    """Write a line to the log, if the disk has room for it."""
-    with contextlib.suppress(OSError):
+    """Write a line to the log, unless the disk is full."""
+    with suppress(OSError):
         sys.stderr.write("agent: %s\n" % text)
 
 
-def write_bytes(path: str, data: bytes, mode: int = 0o644, sync: bool = True) -> None:
-    """Create or replace a file.
+def answer(value: object) -> None:
+    """Print the answer of a command as one line of JSON."""
+    sys.stdout.write(json.dumps(value) + "\n")
+
+
+@contextmanager
+def replacing(path: str, sync_folder: bool = False) -> Iterator[str]:
+    """Yield a temporary path to write, then rename that file to `path`. After an error, `path` is unchanged.
 
     Args:
-        sync: make sure that it survives a crash of the machine.
-
-    Raises:
-        OSError: the place is full, read-only or missing; an earlier file is unchanged.
+        sync_folder: make the rename itself survive a crash of the machine.
     """
     folder, name = os.path.split(path)
-    # machines may share the folder: a pid would not do
-    temporary = os.path.join(folder, ".%s.%s.tmp" % (name, os.urandom(8).hex()))
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    temporary = os.path.join(folder, ".%s.%s.tmp" % (name, os.urandom(8).hex()))  # pids repeat across machines
     try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
-            if sync:
-                os.fsync(file.fileno())
+        yield temporary
         os.replace(temporary, path)
     except BaseException:
-        os.unlink(temporary)
+        with suppress(OSError):
+            os.unlink(temporary)
         raise
+    if sync_folder:
+        descriptor = os.open(folder or os.curdir, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
-def write(path: str, value: Any, sync: bool = True) -> None:
-    """Create or replace a file with `value` as JSON; see `write_bytes`."""
-    write_bytes(path, json.dumps(value).encode(), sync=sync)
+def write_new(path: str, parts: Iterable[bytes | memoryview], mode: int, sync: bool = True) -> None:
+    """Create a file that does not exist yet. With `sync`, wait until its content is on the disk."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        file.writelines(parts)
+        file.flush()
+        if sync:
+            os.fsync(file.fileno())
+
+
+def write_bytes(path: str, data: bytes, mode: int = 0o644, sync: bool = True) -> None:
+    """Create or replace a file atomically."""
+    with replacing(path) as temporary:
+        write_new(temporary, [data], mode, sync)
+
+
+def write(path: str, value: object, sync: bool = True, mode: int = 0o644) -> None:
+    """Create or replace a JSON file atomically."""
+    write_bytes(path, json.dumps(value).encode(), mode, sync)
 
 
 def reserve(path: str) -> None:
-    """Take room on the disk for `path` now; a full disk is an error here, without waiting for the disk."""
-    with open(RESERVED % path, "wb") as file:
-        file.write(b" " * RESERVED_BYTES)
+    """Reserve disk space for `write_reserved`, unless it is reserved already."""
+    if not os.path.exists(RESERVED % path):
+        with open(RESERVED % path, "wb") as file:
+            file.write(b" " * RESERVED_BYTES)
 
 
-def write_reserved(path: str, value: Any) -> None:
-    """Write `value` as JSON into the room that was reserved for it."""
+def write_reserved(path: str, value: object, sync: bool = True) -> None:
+    """Write a JSON file into the space that was reserved for it, which works on a full disk."""
     with open(RESERVED % path, "r+b") as file:
         file.write(json.dumps(value).encode().ljust(RESERVED_BYTES))
+        file.flush()
+        if sync:
+            os.fsync(file.fileno())
     os.replace(RESERVED % path, path)
 
 
-def persist(path: str, value: Any, tries: int = 60, sync: bool = True) -> None:
-    """Call `write`, then `write_reserved`, and both again every second: a disk may not stay full or read-only."""
-    while True:
-        tries -= 1
-        attempts: list[Callable[[str, Any], None]] = [partial(write, sync=sync), write_reserved]
-        for last, attempt in enumerate(attempts):
+def persist(path: str, value: object, tries: int = 60, sync: bool = True) -> None:
+    """Try `write`, then `write_reserved`, once per second: a disk may be full or read-only only for a while."""
+    for left in reversed(range(tries)):
+        for writer in (write, write_reserved):
             try:
-                return attempt(path, value)
+                return writer(path, value, sync)
             except OSError as error:
                 say("cannot write %s: %s" % (path, error))
-                if not tries and last:
+                if not left and writer is write_reserved:
                     raise
         time.sleep(1)
 
 
-def read(path: str) -> dict[str, Any] | None:
-    """Return the JSON object in a file; None when there is none, or only a part of one."""
+def read(*path: str) -> Any:
+    """Return the JSON object in the file at the joined path; None if it is missing or incomplete."""
     try:
-        with open(path, errors="replace") as file:
+        with open(os.path.join(*path), errors="replace") as file:
             value = json.load(file)
     except (OSError, ValueError):
         return None
     return value if isinstance(value, dict) else None
 
 
-def end_of_record(path: str, evaluates: bool) -> str:
-    """Return the last lines of a metrics.jsonl, RECENT bytes or FEW lines, after its last evaluation; '' without one.
+def has(*path: str) -> bool:
+    """Tell if the joined path exists."""
+    return os.path.exists(os.path.join(*path))
 
-    Args:
-        evaluates: whether to look for an evaluation before them, up to FARTHEST bytes from the end.
-    """
-    size = RECENT
-    while True:
-        text = tail(path, size)
-        at = text.rfind(EVALUATION) if evaluates else 0
-        if len(text) < size or size >= FARTHEST or (text.count("\n") > FEW and at >= 0):
-            break
-        size *= 8
-    recent = text[-RECENT:]
-    if recent.count("\n") <= FEW:
-        recent = "\n".join(text.split("\n")[-FEW - 1 :])
-    if evaluates and 0 <= at < len(text) - len(recent):
-        recent = text[at:].partition("\n")[0] + "\n" + recent
-    return recent
+
+def remove(*path: str) -> None:
+    """Remove the file at the joined path, if it exists."""
+    if has(*path):  # on a read-only disk, unlink fails even for a missing file
+        os.unlink(os.path.join(*path))
 
 
 def tail(path: str, size: int = 65536, since: int = 0) -> str:
-    """Return the last `size` bytes of a file as text, '' without one.
-
-    Args:
-        since: bytes that are left out at its beginning, unless it is shorter.
-    """
+    """Return the last `size` bytes of a file, or "". Its first `since` bytes are skipped, unless it has shrunk."""
     try:
         with open(path, "rb") as file:
             end = os.fstat(file.fileno()).st_size
@@ -126,13 +132,30 @@ def tail(path: str, size: int = 65536, since: int = 0) -> str:
         return ""
 
 
+def recent_metrics(path: str, evaluates: bool) -> str:
+    """Return the last lines of a metrics.jsonl. With `evaluates`, its last evaluation precedes them if it is older."""
+    size = RECENT_BYTES
+    while True:
+        text = tail(path, size)
+        at = text.rfind(EVALUATION) if evaluates else 0
+        if len(text) < size or size >= SEARCHED_BYTES or (text.count("\n") > RECENT_LINES and at >= 0):
+            break
+        size *= 8
+    recent = text[-RECENT_BYTES:]
+    if recent.count("\n") <= RECENT_LINES:
+        recent = "\n".join(text.split("\n")[-RECENT_LINES - 1 :])
+    if evaluates and 0 <= at < len(text) - len(recent):
+        recent = text[at:].partition("\n")[0] + "\n" + recent
+    return recent
+
+
 def first_error(folder: str, since: int = 0) -> str | None:
-    """Return what went wrong, in a line: error.json, else the last traceback's last line, else the log's.
+    """Describe the error of a process in one line: from error.json, the last traceback, or the end of the log.
 
     Args:
-        since: bytes of the log that are of attempts before.
+        since: the size of the log before this attempt.
     """
-    error = read(os.path.join(folder, "error.json"))
+    error = read(folder, "error.json")
     if error:
         return "%s: %s" % (error.get("type", "Error"), error.get("message", ""))
     lines = [line for line in tail(os.path.join(folder, "log"), since=since).splitlines() if line.strip()]
@@ -140,12 +163,12 @@ def first_error(folder: str, since: int = 0) -> str | None:
     for line in lines[starts[-1] + 1 :] if starts else []:
         if not line[0].isspace():
             return line.strip()
-    spoken = [text for text in map(eventful, lines) if text]
-    return spoken[-1].strip()[-500:] if spoken else None
+    messages = [text for text in map(_error_text, lines) if text]
+    return messages[-1].strip()[-500:] if messages else None
 
 
-def eventful(line: str) -> str:
-    """Return the message of a Bunyan record of an error, '' for a record below that level, any other line as it is."""
+def _error_text(line: str) -> str:
+    """Return the message of a Bunyan error record, "" for a lower level, and any other line unchanged."""
     try:
         record = json.loads(line)
         return str(record["msg"]).partition("\n")[0] if record["level"] >= 50 else ""
@@ -154,19 +177,19 @@ def eventful(line: str) -> str:
 
 
 def rotate(log: str, limit: int, keep: int) -> None:
-    """Copy a log that outgrew `limit` bytes aside and empty it; its writers append, so they go on."""
+    """Copy a log of more than `limit` bytes to LOG.1 and truncate it. Its writers append, so they can continue."""
     try:
         if os.path.getsize(log) <= limit:
             return
         for number in range(keep - 1, 0, -1):
             if os.path.exists("%s.%d" % (log, number)):
                 os.replace("%s.%d" % (log, number), "%s.%d" % (log, number + 1))
-        import shutil  # most agents do without it
+        import shutil  # slow to import, and rarely needed
 
         with open(log, "rb") as source, open(log + ".part", "wb", buffering=0) as copy:
             shutil.copyfileobj(source, copy)
             os.replace(log + ".part", log + ".1")
-            shutil.copyfileobj(source, copy)  # what came meanwhile: from here to the cut, microseconds
+            shutil.copyfileobj(source, copy)  # lines written meanwhile; only microseconds remain until the truncation
             os.truncate(log, 0)
     except OSError as error:  # a full disk must not end the job
         say("cannot rotate %s: %s" % (log, error))

@@ -1,19 +1,22 @@
-"""Sockets that a process listens on, and whether a server can be connected to."""
+"""Bind the port of a process, and check that a server can be reached."""
 
 from __future__ import annotations
 
 import socket
 import time
-from typing import Any
+
+from .protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN, StartError
 
 BACKLOG = 1024
 REACH_SECONDS = 6.0
 
 
 def listen(address: str, ports: str | None) -> socket.socket:
-    """Return a socket that listens on the first of `ports` ("first-last"; None: any) that is free.
+    """Listen on the first free port of a range, or raise StartError.
 
-    The address "" is every one of this host's, of IPv4 and of IPv6.
+    Args:
+        address: "" for all IPv4 and IPv6 addresses of this host.
+        ports: "first-last"; None for any port.
     """
     both = not address and has_ipv6()
     first, _, last = (ports or "0").partition("-")
@@ -30,11 +33,11 @@ def listen(address: str, ports: str | None) -> socket.socket:
         except OSError as error:
             listener.close()
             problem = error.strerror or str(error)
-    raise OSError("ports %s: %s" % (ports, problem))
+    raise StartError("cannot listen: ports %s: %s" % (ports, problem), PORTS_TAKEN)
 
 
 def has_ipv6() -> bool:
-    """Return whether one socket here can listen on IPv6 and IPv4."""
+    """Tell if one socket can listen on both IPv6 and IPv4."""
     try:
         with socket.socket(socket.AF_INET6) as trial:
             trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -44,15 +47,14 @@ def has_ipv6() -> bool:
         return False
 
 
-def reach(server: dict[str, Any] | None) -> str:
-    """Return '' once {host, port} can be connected to, or why not after some seconds."""
+def reach(host: str, port: int) -> None:
+    """Connect to a server, or raise StartError after trying for some seconds."""
     deadline = time.monotonic() + REACH_SECONDS
-    while server:
+    while True:
         try:
-            socket.create_connection((server["host"], server["port"]), REACH_SECONDS / 2).close()
-            break
+            return socket.create_connection((host, port), REACH_SECONDS / 2).close()
         except OSError as error:
             if time.monotonic() > deadline:
-                return "cannot reach the server at %s port %d: %s" % (server["host"], server["port"], error)
+                code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
+                raise StartError("cannot reach the server at %s port %d: %s" % (host, port, error), code) from error
         time.sleep(0.2)
-    return ""

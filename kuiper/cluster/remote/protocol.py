@@ -1,8 +1,14 @@
-"""Names that processes and files on a host are found by."""
+"""The protocol between the submitter and the agent: commands, variables, exit codes, orders and answers.
+
+Orders and answers are JSON. A run outlives an upgrade of the submitter, so a key never changes its meaning, and the
+reader of a stored file must not require a key that an earlier release did not write.
+"""
 
 from __future__ import annotations
 
+import json
 import os
+from typing import Any, NamedTuple, TypedDict
 
 COMMANDS = {
     "start": "start:start_command",
@@ -34,34 +40,290 @@ COMMANDS = {
 
 The names never change, because stored batch scripts and the queues of earlier releases use them.
 """
-
 PROGRAM = os.path.dirname(os.path.abspath(__file__))
-"""The folder of this program."""
-RUN_MARKER, PROCESS_MARKER, ATTEMPT = "KUIPER_RUN", "KUIPER_PROCESS", "KUIPER_ATTEMPT"
-"""Variables of a process's environment: its run, its name there, and how often its agent has started it again."""
-TRIAL_MARKER = "KUIPER_TRIAL"
-"""Variable in the environment of a command on trial; it names the trial's supervisor."""
-PROCESS_TABLE = "KUIPER_PROCESS_TABLE"
-"""On macOS: the path of the submitter's module that reads the process table."""
-LISTENER, QUEUED = "KUIPER_LISTENER", "KUIPER_QUEUED"
-"""The number of the socket that was bound for it; set if the run was queued behind others."""
-ENDPOINT = "KUIPER_ENDPOINT"
-"""For endpoint.json of a process that a batch scheduler starts: its host, and start, another one after a requeue"""
-RANK = "KUIPER_RANK"
-"""Number of a process among those of its run, which the script of a batch scheduler sets."""
-ROOM = "KUIPER_ROOM"
-"""Keeps room in the environment that /proc shows, where a fork writes its run and its name."""
-NOT_REACHED, PORTS_TAKEN = 4, 5
-"""Exit codes of `start`: the server cannot be connected to; none of the ports is free."""
-OVERDUE = 124
-"""Exit code of `trial`: the command took too long."""
-CANNOT_START = 127
-"""Exit code that is recorded of a process that could not be started."""
-FINISHED = "finished"
-"""File that a process of a job with `retry` writes once its record is complete."""
+
+# Environment variables of a process.
+RUN_MARKER, PROCESS_MARKER = "KUIPER_RUN", "KUIPER_PROCESS"  # its run id and name; `stop` finds it by them
+TRIAL_MARKER = "KUIPER_TRIAL"  # the supervisor of a command that `trial` runs
+ATTEMPT = "KUIPER_ATTEMPT"  # how often it has been restarted
+LISTENER = "KUIPER_LISTENER"  # the file descriptor of its listening socket
+QUEUED = "KUIPER_QUEUED"  # set if its run was queued behind others
+RANK = "KUIPER_RANK"  # set by the script of a batch scheduler
+FIRST_RANK = "KUIPER_FIRST_RANK"  # the rank of the first task of a Slurm step
+ENDPOINT = "KUIPER_ENDPOINT"  # under a batch scheduler: `host` and `start` for its endpoint.json
+PROCESS_TABLE = "KUIPER_PROCESS_TABLE"  # on macOS: the path of the module that replaces /proc
+
+# Exit codes.
+FAILED = 1
+NOT_REACHED = 4  # start: the server does not accept a connection
+PORTS_TAKEN = 5  # start: no port of the range is free
+NAME_UNKNOWN = 6  # start: the server's host name cannot be resolved
+SETUP_FAILED = 10  # a setup command failed before a survey or a trial
+OVERDUE = 124  # trial: the command took too long
+CANNOT_START = 127  # in exit.json: the process could not be started
+
+# Files in the folder of a process.
+FINISHED = "finished"  # written by a process of a job with `retry` once its record is complete
 STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock", FINISHED
-"""Files that say how far a process has come; `renew` removes them."""
-PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop"
-"""Files that are not brought to the submitter."""
-FIRST_RANK = "KUIPER_FIRST_RANK"
-"""Variable with the rank of the first task of a step of a Slurm job."""
+PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop"  # never copied to the submitter
+
+
+class Listen(TypedDict):
+    address: str  # to bind; "" for all
+    host: str  # for others to connect to
+    ports: str | None  # "first-last"; None for any
+
+
+class SeriesPlace(TypedDict):
+    file: str  # series.json: {at_once, runs: run directories in order, "" for a run on other hosts}
+    position: int
+
+
+class Order(TypedDict, total=False):
+    """agent.json: how to run one process. Only the first three keys are required."""
+
+    run_id: str
+    process: str
+    argv: list[str]
+    env: dict[str, str]
+    cwd: str
+    setup_commands: list[str]
+    choose_python: bool  # the setup commands may replace the interpreter in argv
+    secrets: list[str]  # names; the values are in secrets.json, which is deleted once read
+    duration: float | None
+    grace: float  # seconds between SIGTERM and SIGKILL
+    retry: int  # restarts after a failure
+    final_codes: list[int]  # exit codes after which a restart is pointless
+    log_bytes: int
+    log_keep: int
+    series: SeriesPlace | None  # set if the run waits in the queue
+    warm: str | None  # the process may be forked from a parent that has imported this module
+    listen: Listen | None
+    server: str | None  # the path of endpoint.json of a server on another host
+    join_timeout: float  # seconds that a task of a batch scheduler waits for the server's agent
+
+
+class _Identity(TypedDict):
+    boot_id: str
+    pid: int
+    start_time: int
+
+
+class Identity(_Identity, total=False):
+    """One process, even after its pid has been reused. agent.lock and proc.json add the optional keys."""
+
+    node: str
+    machine_id: str
+    queued: bool  # agent.lock: this is the queue, not an agent
+    attempt: int  # proc.json
+    started: float  # proc.json
+    time: float  # job.json: when the submitter recorded itself
+
+
+class _Exit(TypedDict):
+    reason: str  # finished, failed, stopped, duration or not started
+    code: int | None
+    signal: int | None
+    first_error: str | None
+    started: float | None
+    ended: float
+
+
+class Exit(_Exit, total=False):
+    """exit.json: how a process ended after its last attempt."""
+
+    attempts: int
+    boot_id: str
+    cause: str  # why a scheduler ended it
+
+
+class Heartbeat(TypedDict, total=False):
+    time: float
+    attempt: int
+    suspended: bool
+
+
+_StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
+
+
+class _FromScheduler(TypedDict, total=False):
+    node: str | None
+    queue: str  # why its job waits
+    lost: str  # why it will never write exit.json
+
+
+class ProcessFacts(_StatusFiles, _FromScheduler):
+    """The state of one process. A key that is named after a file holds its content, or None."""
+
+    staged: bool  # agent.json exists
+    stop: bool
+    alive: bool
+    agent: Identity | None  # agent.lock
+    agent_alive: bool
+    elsewhere: str | None  # the machine that runs it, if that is another one with the same file system
+    after: str | None  # the run directory that it is queued behind
+    heartbeat: Heartbeat | None
+    endpoint: dict[str, Any] | None
+    wandb: dict[str, str] | None
+    degraded: dict[str, Any] | None
+    starting: dict[str, Any] | None
+    checkpoint: int | None  # the step of the newest one
+    metrics: str  # the end of metrics.jsonl
+
+
+class Report(TypedDict):
+    """The answer of `look`."""
+
+    boot_id: str
+    time: float
+    folders: dict[str, ProcessFacts | str]  # a launcher may replace the facts by the reason why they are unknown
+
+
+class Survivors(TypedDict):
+    """The answer of `stop` and `renew`, which exit with `FAILED` unless the list is empty."""
+
+    left: list[Identity]
+
+
+class Withdrawn(TypedDict):
+    """The answer of `withdraw`."""
+
+    withdrawn: list[str]
+
+
+class Stored(TypedDict, total=False):
+    bytes: int
+    age: float
+    file: list[Any]  # path, inode and ctime: equal if two hosts share the file
+    users: list[str]  # of code: the run directories that use it
+
+
+class Inventory(TypedDict):
+    """The answer of `inventory`."""
+
+    code: dict[str, Stored]
+    runs: dict[str, Stored]
+    used: list[str]  # all folders of code and interpreters that runs use
+    marked: dict[str, list[int]]  # pids by run id
+    node: str
+
+
+class SurveyOrder(TypedDict):
+    modules: list[str]  # to look for
+    code: str  # the folder of snapshots and environments, relative to kuiper's folder; "" to skip it
+    system: bool  # describe the system even if the host has no environment
+
+
+class Survey(TypedDict, total=False):
+    """The answer of `probe`; `survey` adds the last four keys."""
+
+    path: str  # the interpreter of the agent
+    executable: str  # the interpreter of processes, after the setup commands
+    python: str
+    base: str  # kuiper's folder
+    free: int
+    place: str  # why `base` is unusable, or ""
+    there: list[str]  # the requested files that exist
+    ram: int | None
+    user: str
+    machine: str
+    cores: int | None
+    time: float
+    torch: str | None
+    why: str  # why torch is None
+    gpus: int | None  # None if only torch can tell
+    gpu_mask: str | None
+    runs: list[str]  # thorough: ids of live runs
+    capability: str  # thorough: of the CPU
+    memory: list[list[int]]  # thorough: free and total bytes of each GPU
+    kuiper: str  # thorough: why it cannot be imported, or ""
+    missing: list[str]
+    environments: dict[str, dict[str, Any]]  # recipes by path
+    system: dict[str, str]
+    nvidia: dict[str, Any] | None
+
+
+class BuildOrder(TypedDict, total=False):
+    """order.json of the build of a virtual environment."""
+
+    folder: str
+    recipe: dict[str, Any]
+    pythons: list[str]  # acceptable versions, the preferred one first
+    builds: dict[str, str]  # index URLs by build of torch
+    download: bool  # the host may download packages
+    wheels: str  # a folder for wheels from the submitter
+    sent: list[str]  # the requirements to install from that folder, once it is filled
+
+
+class BuildResult(TypedDict, total=False):
+    """The outcome of a build: `ready`, `error`, or `needs` with `why`."""
+
+    ready: bool
+    error: str
+    needs: str  # uv, python or wheels
+    why: str
+    markers: dict[str, str]  # with wheels: the values of PEP 508's environment markers
+
+
+class BuildState(TypedDict, total=False):
+    """state.json and the answer of `builds watch`: `step` while the build runs, then `result`."""
+
+    step: str
+    result: BuildResult
+
+
+class QueueRequest(TypedDict, total=False):
+    """Add `folders`, whose agents get `env`, or `withdraw` folders. The queue sends one `Reply` per folder."""
+
+    env: dict[str, str]
+    folders: list[str]
+    withdraw: list[str]
+
+
+class Handover(TypedDict, total=False):
+    """The resources that are held for a process until it runs."""
+
+    secrets: dict[str, str]
+    listener: int | None  # a file descriptor
+    queue: Identity  # the queue that passes them to the agent
+
+
+READY, SUPERVISED, ENDED = "ready", "already supervised", "already ended"
+WITHDRAWN, NOT_WAITING = "withdrawn", "does not wait here"
+
+
+class Reply(NamedTuple):
+    """One line about one folder, from its agent or the queue. `start` prints `text` and exits with `code`.
+
+    A reply with code 0 is one of the five constants above, which all releases share. A failure is sent as JSON.
+    """
+
+    text: str
+    code: int = 0
+
+    def line(self) -> str:
+        return json.dumps(self._asdict()) if self.code else self.text
+
+
+def parse_reply(line: str) -> Reply:
+    """Parse a reply. An empty line, from an agent that died, is a failure without text."""
+    line = line.strip()
+    if line in (READY, SUPERVISED, ENDED, WITHDRAWN, NOT_WAITING):
+        return Reply(line)
+    try:
+        return Reply(**json.loads(line))
+    except (ValueError, TypeError):
+        return _failure_of_0_3(line)
+
+
+def _failure_of_0_3(message: str) -> Reply:
+    """Classify a failure from a queue of kuiper 0.3.0 or earlier, which sends the message without a code."""
+    return Reply(message, PORTS_TAKEN if message.startswith("cannot listen") else FAILED)
+
+
+class StartError(OSError):
+    """A process cannot be started. The message is complete, and `code` is the exit code of `start`."""
+
+    def __init__(self, message: str, code: int = FAILED) -> None:
+        super().__init__(message)
+        self.code = code

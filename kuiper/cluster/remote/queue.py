@@ -1,14 +1,15 @@
-"""The queue of a host: one process in which the runs of a submit wait for their turn.
+"""The queue of a host: one process in which the runs of submits wait for their turn.
 
-An entry is a process of such a run: its agent is started once there is room for the run (see series.py), in the order
-of submission. Its agent.lock names the queue meanwhile. So an entry whose queue was killed, or whose host was
-rebooted, is seen to be dead like a process whose agent was, and nothing starts it a second time.
+It starts the agent of each entry, in the order of submission, once the entry's series has room. Until then, the entry's
+agent.lock names the queue. So if the queue is killed or the host reboots, its entries count as lost, like a process
+whose agent died, and nothing starts them a second time.
 
-SIGTERM makes it look for entries that are to be stopped, and ends no other. It ends when it has nothing left to do.
+SIGTERM only makes the queue look for entries with a `stop` file. It exits when it is empty.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import resource
@@ -21,210 +22,252 @@ import tempfile
 import time
 import zipfile
 from contextlib import suppress
-from typing import IO, Any
+from typing import IO
 
-from .files import say, write, write_bytes
-from .folders import Series, Taken, claim, in_hand, make_room, plan_of, sign, write_end
+from .files import has, remove, say, write
+from .folders import Series, Taken, claim, owner, read_order, refusal, reserve_space, sign, take_resources, write_end
 from .ports import BACKLOG
 from .processes import myself, same
-from .protocol import CANNOT_START, PROGRAM
-from .queue_client import PATIENCE, check_peer, read_all, take
-from .start import agent_of, block_signals
-from .supervisor import kept
+from .protocol import CANNOT_START, NOT_WAITING, PROGRAM, READY, WITHDRAWN, Handover, QueueRequest, Reply, parse_reply
+from .queue_client import TIMEOUT, address, check_peer, read_all
+from .start import block_signals, spawn_agent
 from .system import HAS_PROC, allow_more_files
-from .warm import Parent, Parents
+from .warm import Parent, can_fork
 
-TICK, SOON, SOON_SECONDS = 0.5, 0.002, 0.1
-"""Seconds between two looks at the runs that others wait for; shorter ones for a moment after an agent has ended."""
-STOP_TICK, STOP_SHARE = 2.0, 0.02
-"""Seconds between two looks at who is to be stopped without a signal: at least, and for each of them."""
+TICK, FAST_TICK, FAST_SECONDS = 0.5, 0.002, 0.1
+"""Seconds between checks for room. For `FAST_SECONDS` after an agent has ended, `FAST_TICK` applies."""
+STOP_TICK, STOP_TICK_PER_ENTRY = 2.0, 0.02
+"""Seconds between searches for `stop` files without a signal: the minimum, and the time per entry."""
 REQUEST_SECONDS = 5.0
 
 
-class Queue:
-    """All entries of this host, in the order of their submission.
+class Entry:
+    """A waiting process. Creating the entry makes the queue the owner of its folder.
 
-    Args:
-        door: the socket at which it is asked to take one more.
-
-    Attributes:
-        waiting: by the path of their series.json, and there by the position of their run.
-        starting: the entries whose agent has not yet said that the process runs, by where it says so.
+    Raises:
+        Taken: the folder has an owner, or the process has ended.
+        OSError: none of its ports is free, or its folder is not writable.
     """
 
-    def __init__(self, door: socket.socket) -> None:
+    def __init__(self, folder: str, env: dict[str, str]) -> None:
+        self.folder, self.env = folder, env
+        with claim(folder) as lock:
+            order = read_order(folder)
+            reserve_space(folder)
+            open(os.path.join(folder, "log"), "ab").close()  # creating it later could fail on a full disk
+            self.handover: Handover = {**take_resources(folder, order), "queue": myself()}
+            self.listener, listen = self.handover["listener"], order.get("listen")
+            try:
+                if listen and self.listener is not None:  # others connect while the process still waits
+                    with socket.socket(fileno=os.dup(self.listener)) as listener:
+                        port = listener.getsockname()[1]
+                    write(os.path.join(folder, "endpoint.json"), {"host": listen["host"], "port": port})
+                sign(lock, queued=True)
+            except OSError:
+                self.close()
+                raise
+        assert order["series"] is not None
+        self.series, self.position = sys.intern(order["series"]["file"]), order["series"]["position"]
+
+    def end(self, reason: str, code: int | None = None, error: str | None = None) -> None:
+        """Write exit.json of a process that never ran, and give up its folder."""
+        self.close()
+        try:
+            if not has(self.folder, "exit.json"):
+                write_end(self.folder, reason, code, error, tries=1)
+        except OSError as failure:  # the folder was removed, or the disk is full
+            say("cannot end %s: %s" % (self.folder, failure))
+        remove(self.folder, "agent.lock")  # it names the queue, which stays alive
+
+    def withdraw(self) -> None:
+        """Restore the folder as it was staged. After an OSError, the entry still waits."""
+        if self.handover["secrets"]:
+            write(os.path.join(self.folder, "secrets.json"), self.handover["secrets"], mode=0o600)
+        os.truncate(os.path.join(self.folder, "agent.lock"), 0)  # the file stays: others may be about to lock it
+        self.close()
+
+    def close(self) -> None:
+        """Close the queue's copy of the listening socket."""
+        if self.listener is not None:
+            os.close(self.listener)
+
+
+class Queue:
+    """The entries of this host.
+
+    Attributes:
+        waiting: entries by the path of their series.json and the position of their run.
+        starting: entries whose agent has not replied yet, by the file descriptor of the reply.
+        parents: the processes that agents are forked from, by everything that a fork inherits.
+    """
+
+    def __init__(self, server: socket.socket) -> None:
         self.waiting: dict[str, dict[int, list[Entry]]] = {}
         self.series: dict[str, Series] = {}
         self.starting: dict[int, Entry] = {}
+        self.parents: dict[str, Parent] = {}
         self.children: list[subprocess.Popen[bytes]] = []
         self.env: dict[str, str] = {}
-        self.served = self.look_for_stops = False
-        self.looked = time.monotonic()
-        self.ended = -SOON_SECONDS
-        files = resource.getrlimit(resource.RLIMIT_NOFILE)
-        allow_more_files()  # entries may keep sockets
-
-        def prepare() -> None:
-            block_signals()
-            resource.setrlimit(resource.RLIMIT_NOFILE, files)
-
-        self.prepare = prepare
-        self.program = packed_program()
-        self.parents = Parents(self.program.fileno(), prepare)
-        self.door = door
+        self.served = self.got_sigterm = False
+        self.last_stop_search, self.last_end = time.monotonic(), -FAST_SECONDS
+        self.file_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        allow_more_files()  # entries may hold sockets
+        self.program = _packed_program()
+        self.server = server
         self.events = selectors.DefaultSelector()
-        self.events.register(door, selectors.EVENT_READ, self.admit)
+        self.events.register(server, selectors.EVENT_READ, self._serve_request)
 
     def run(self) -> None:
-        """Serve until nothing waits."""
-        deadline = time.monotonic() + PATIENCE
+        """Serve until the queue is empty."""
+        deadline = time.monotonic() + TIMEOUT
         while self.waiting or self.starting or (not self.served and time.monotonic() < deadline):
-            soon = time.monotonic() - self.ended < SOON_SECONDS
-            for key, _ in self.events.select(SOON if soon else TICK):
+            for key, _ in self.events.select(FAST_TICK if time.monotonic() - self.last_end < FAST_SECONDS else TICK):
                 key.data()
-            self.stop_asked()
-            self.start_due()
+            self._end_stopped()
+            self._start_due()
             self.children = [child for child in self.children if child.poll() is None]
 
-    def admit(self) -> None:
-        """Answer one request."""
-        connection, _ = self.door.accept()
-        with connection:
+    def _serve_request(self) -> None:
+        connection, _ = self.server.accept()
+        with connection, suppress(OSError, ValueError, KeyError):  # the client is gone, too slow, or not kuiper
             connection.settimeout(REQUEST_SECONDS)
+            check_peer(connection)
+            request: QueueRequest = json.loads(read_all(connection))
+            self.served = True
             try:
-                check_peer(connection)
-                request = json.loads(read_all(connection))
-                self.served = True
                 if "withdraw" in request:
-                    answers = self.withdraw(request["withdraw"])
+                    entries = {entry.folder: entry for entry in self._entries()}
+                    replies = [self._withdraw(entries.pop(folder, None)) for folder in request["withdraw"]]
                 else:
-                    self.env = self.env if self.env == request["env"] else request["env"]  # one object for many
-                    answers = [self.add(folder).replace("\n", " ") for folder in request["folders"]]
-                for path, runs in self.waiting.items():
-                    self.series[path] = Series(path)
-                    self.series[path].look(runs)
-                connection.sendall("".join("%s\n" % answer for answer in answers).encode())
-            except (OSError, ValueError, KeyError):  # gone, too slow, or not one of ours
-                pass
+                    self.env = self.env if self.env == request["env"] else request["env"]  # entries share one dict
+                    replies = [self._add(folder) for folder in request["folders"]]
+            finally:
+                self.series = {path: Series(path, runs) for path, runs in self.waiting.items()}
+            connection.sendall("".join(reply.line() + "\n" for reply in replies).encode())
 
-    def add(self, folder: str) -> str:
-        """Take a folder in hand; return "ready", or why that cannot be done."""
+    def _add(self, folder: str) -> Reply:
         try:
             entry = Entry(folder, self.env)
-        except Taken as why:
-            return str(why)
-        except OSError as error:
-            said = str(error)
-            return said if said.startswith("cannot") else "cannot write in %s: %s" % (folder, error.strerror)
+        except (Taken, OSError) as error:
+            return refusal(folder, error)
         self.waiting.setdefault(entry.series, {}).setdefault(entry.position, []).append(entry)
-        return "ready"
+        return Reply(READY)
 
-    def withdraw(self, folders: list[str]) -> list[str]:
-        """Let go of the entries among these folders that have not begun; they are as before their start."""
-        waiting = {entry.folder: entry for entry in self.entries()}
-        answers = []
-        for folder in folders:
-            if folder in waiting:
-                waiting[folder].withdraw()
-                self.remove(waiting[folder])
-            answers.append("withdrawn" if folder in waiting else "does not wait here")
-        return answers
+    def _withdraw(self, entry: Entry | None) -> Reply:
+        if entry is None:
+            return Reply(NOT_WAITING)
+        entry.withdraw()
+        self._remove(entry)
+        return Reply(WITHDRAWN)
 
-    def entries(self) -> list[Entry]:
-        """Return all entries that wait."""
+    def _entries(self) -> list[Entry]:
         return [entry for runs in self.waiting.values() for run in runs.values() for entry in run]
 
-    def remove(self, entry: Entry) -> None:
-        """Take an entry out of those that wait."""
+    def _remove(self, entry: Entry) -> None:
         runs = self.waiting[entry.series]
         runs[entry.position].remove(entry)
         if not runs[entry.position]:
             del runs[entry.position]
         if not runs:
             del self.waiting[entry.series]
-            self.series.pop(entry.series, None)
 
-    def stop_asked(self) -> None:
-        """End the entries that are to be stopped; without a signal these are looked for now and then."""
-        now = time.monotonic()
-        if not self.look_for_stops and now - self.looked < STOP_TICK:
+    def _end_stopped(self) -> None:
+        """End the entries that were stopped. Without SIGTERM, the search runs only now and then."""
+        waited = time.monotonic() - self.last_stop_search
+        if not self.got_sigterm and (waited < STOP_TICK or waited < STOP_TICK_PER_ENTRY * len(self._entries())):
             return
-        entries = self.entries()
-        if not self.look_for_stops and now - self.looked < STOP_SHARE * len(entries):
-            return
-        self.look_for_stops, self.looked = False, now
-        for entry in entries:
-            if entry.stop_asked:
-                self.remove(entry)
+        self.got_sigterm, self.last_stop_search = False, time.monotonic()
+        for entry in self._entries():
+            if has(entry.folder, "stop") or has(entry.folder, "exit.json"):  # on a full disk, `stop` may be missing
+                self._remove(entry)
                 entry.end("stopped")
 
-    def start_due(self) -> None:
+    def _start_due(self) -> None:
         """Start the agents of the runs whose turn has come."""
-        for path in list(self.waiting):
-            while path in self.waiting:
-                series, runs = self.series[path], self.waiting[path]
-                position = min(runs)  # those after it wait at least as long
-                if not series.has_room(position):
-                    break
-                series.begun[position] = runs[position][0].run_dir
+        for path, runs in list(self.waiting.items()):
+            while runs and self.series[path].has_room(min(runs)):
+                position = min(runs)
+                self.series[path].started[position] = os.path.dirname(runs[position][0].folder)
                 for entry in list(runs[position]):
-                    self.remove(entry)
-                    self.begin(entry)
-        if not self.waiting:
-            self.children += self.parents.close()
+                    self._remove(entry)
+                    self._start(entry)
+        while self.parents and not self.waiting:
+            _, parent = self.parents.popitem()
+            parent.control.close()  # it exits after the forks that were requested
+            self.children.append(parent.process)
 
-    def begin(self, entry: Entry, cold: bool = False) -> None:
-        """Have the agent of an entry forked, or start it; `begun` hears of it."""
-        forked: tuple[Parent, socket.socket] | None = None
-        if not cold and (self.waiting or self.parents.by_environment):  # for one alone, a parent would not pay
-            with suppress(OSError):  # then it starts cold
-                forked = self.parents.fork(entry, plan_of(entry.folder))
-        if forked:
-            parent, talk = forked
-            output = talk.detach()
-        else:
-            parent = None
+    def _start(self, entry: Entry, cold: bool = False) -> None:
+        """Fork or start the agent of an entry. `_read_reply` takes over from there."""
+        parent = output = None
+        if not cold and (self.waiting or self.parents):  # a parent would not pay off for a single process
+            with suppress(OSError):
+                parent = self._parent_for(entry)
+                output = parent.fork(entry.folder, entry.handover) if parent else None
+        if output is None:
             try:
-                child = entry.begin(self.program, preexec_fn=self.prepare)
+                parent, output = None, self._spawn(entry)
             except (OSError, subprocess.SubprocessError) as error:
                 return entry.end("not started", CANNOT_START, "cannot start its agent: %s" % error)
-            self.children.append(child)
-            assert child.stdout is not None
-            with child.stdout:
-                output = os.dup(child.stdout.fileno())
         self.starting[output] = entry
-        self.events.register(output, selectors.EVENT_READ, lambda: self.begun(output, parent))
+        self.events.register(output, selectors.EVENT_READ, lambda: self._read_reply(output, parent))
 
-    def begun(self, output: int, parent: Parent | None) -> None:
-        """Let go of an entry whose agent says that it runs, or cannot; a forked one closes this when it ends.
+    def _parent_for(self, entry: Entry) -> Parent | None:
+        """Find or start the parent to fork an entry from; None if the entry needs a cold start."""
+        order = read_order(entry.folder)
+        if not can_fork(order):
+            return None
+        key = json.dumps([order["warm"], order["argv"][0], order["cwd"], order.get("env"), entry.env], sort_keys=True)
+        parent = self.parents.get(key)
+        if parent and parent.process.poll() is None:
+            return parent
+        if parent and not parent.has_worked:  # another one would fail too
+            return None
+        self.parents[key] = Parent(entry.folder, order, entry.env, self.program.fileno(), self._prepare_child)
+        return self.parents[key]
 
-        Args:
-            output: the number of the pipe or socket.
-            parent: what the agent was forked from.
-        """
-        line = os.read(output, 4096).decode(errors="replace").strip()
-        entry = self.starting.pop(output, None)
+    def _spawn(self, entry: Entry) -> int:
+        """Start the agent of an entry in a new interpreter, and return the file descriptor of its reply."""
+        inherited = [number for number in (self.program.fileno(), entry.listener) if number is not None]
+        if HAS_PROC:
+            path = "/proc/self/fd/%d" % self.program.fileno()
+        else:  # macOS removes temporary files that have not been used for some days
+            path = self.program.name if has(self.program.name) else PROGRAM
+        agent = spawn_agent(entry.folder, entry.env, path, True, pass_fds=inherited, preexec_fn=self._prepare_child)
+        self.children.append(agent)
+        assert agent.stdin is not None and agent.stdout is not None
+        with suppress(BrokenPipeError), agent.stdin:  # if the agent has died, its empty reply says so
+            agent.stdin.write(json.dumps(entry.handover).encode())
+        with agent.stdout:
+            return os.dup(agent.stdout.fileno())
+
+    def _prepare_child(self) -> None:
+        block_signals()
+        resource.setrlimit(resource.RLIMIT_NOFILE, self.file_limit)
+
+    def _read_reply(self, output: int, parent: Parent | None) -> None:
+        """Handle the reply of an agent, or the end of its output. A forked agent keeps that open until it exits."""
+        line = os.read(output, 1 << 16).decode(errors="replace").strip()
+        entry, reply = self.starting.pop(output, None), parse_reply(line)
         if not line:
             self.events.unregister(output)
             os.close(output)
-            self.ended = time.monotonic()
+            self.last_end = time.monotonic()
         if entry is None:
             return
-        if line == "ready" or line.startswith("already"):
-            entry.let_go()
+        if not reply.code:
+            entry.close()
             if parent:
-                parent.useful = True
-        elif not line and parent:  # the parent has ended before it could fork, or the agent was killed
-            self.begin(entry, cold=True) if entry.is_ours else entry.let_go()
-        else:
-            entry.end("not started", CANNOT_START, line or "its agent ended at once: see the log")
+                parent.has_worked = True
+        elif line or not parent:
+            entry.end("not started", CANNOT_START, reply.text or "its agent ended at once: see the log")
+        elif same(owner(entry.folder), entry.handover["queue"]):  # the parent ended before it could fork
+            self._start(entry, cold=True)
+        else:  # the forked agent was killed
+            entry.close()
 
 
-def packed_program() -> IO[bytes]:
-    """Return this program as a file without a name, which python runs as /proc/self/fd/NUMBER; named on macOS.
-
-    Whoever edits or removes the folder meanwhile changes nothing for those who wait.
-    """
+def _packed_program() -> IO[bytes]:
+    """Zip the agent into a temporary file, so that editing or removing its folder does not affect waiting runs."""
     file = tempfile.TemporaryFile() if HAS_PROC else tempfile.NamedTemporaryFile(prefix="kuiper-")
     with zipfile.ZipFile(file, "w") as archive:
         for name in sorted(os.listdir(PROGRAM)):
@@ -236,129 +279,30 @@ def packed_program() -> IO[bytes]:
 
 
 def queue_command(words: list[str]) -> int:
-    """Be the queue NAME; returns at once where there is one of that name."""
-    door = take(words[0])
-    if door is None:  # another one was faster
+    """Run `queue NAME`. It returns at once if another queue has that name."""
+    path, server = address(words[0]), socket.socket(socket.AF_UNIX)
+    try:
+        if not HAS_PROC:  # the socket file outlives its queue, so a lock decides who may replace it
+            fcntl.flock(os.open(path + ".lock", os.O_RDWR | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            remove(path)
+        server.bind(path)
+    except OSError:
         return 0
-    queue = Queue(door)
-    woken, wakes = socket.socketpair()
-    wakes.setblocking(False)
-    woken.setblocking(False)
-    signal.set_wakeup_fd(wakes.fileno(), warn_on_full_buffer=False)
+    queue = Queue(server)
+    wakeup_reader, wakeup_writer = socket.socketpair()
+    wakeup_reader.setblocking(False)
+    wakeup_writer.setblocking(False)
+    signal.set_wakeup_fd(wakeup_writer.fileno(), warn_on_full_buffer=False)
+    queue.events.register(wakeup_reader, selectors.EVENT_READ, lambda: wakeup_reader.recv(4096))
 
-    def asked(number: int, _: object) -> None:
-        queue.look_for_stops = queue.look_for_stops or number == signal.SIGTERM
+    def on_signal(number: int, _: object) -> None:
+        queue.got_sigterm |= number == signal.SIGTERM
 
-    signal.signal(signal.SIGTERM, asked)
-    signal.signal(signal.SIGCHLD, asked)  # an agent has ended: it may be the turn of the next one
+    signal.signal(signal.SIGTERM, on_signal)
+    signal.signal(signal.SIGCHLD, on_signal)  # an agent has ended, so there may be room
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
-    queue.events.register(woken, selectors.EVENT_READ, lambda: woken.recv(4096))
-    door.listen(BACKLOG)
+    server.listen(BACKLOG)
     queue.run()
     return 0
-
-
-class Entry:
-    """A process that waits; whoever makes one takes its folder in hand.
-
-    Args:
-        folder: of the process.
-        env: the environment that its agent will get.
-
-    Attributes:
-        series: the path of its series.json.
-        position: of its run there.
-
-    Raises:
-        Taken: somebody has the folder in hand, or the process has ended.
-        OSError: none of its ports is free, or its folder cannot be written to.
-    """
-
-    def __init__(self, folder: str, env: dict[str, str]) -> None:
-        self.folder, self.env = folder, env
-        with claim(folder) as lock:
-            plan = plan_of(folder)
-            make_room(folder)
-            with open(os.path.join(folder, "log"), "ab"):  # its agent will need it
-                pass
-            self.handed: dict[str, Any] = dict(kept(folder, plan), queue=myself())
-            try:
-                self.publish(plan)
-                sign(lock, queued=True)
-            except OSError:
-                self.let_go()
-                raise
-        self.run_dir = os.path.dirname(folder)
-        self.series: str = sys.intern(plan["series"]["file"])
-        self.position: int = plan["series"]["position"]
-
-    @property
-    def stop_asked(self) -> bool:
-        """True if it is to be stopped; exit.json is there if that could not be asked, as its disk is full."""
-        return any(os.path.exists(os.path.join(self.folder, name)) for name in ("stop", "exit.json"))
-
-    @property
-    def is_ours(self) -> bool:
-        """True while no agent has taken its folder over from this queue."""
-        return same(in_hand(self.folder), self.handed["queue"])
-
-    def publish(self, plan: dict[str, Any]) -> None:
-        """Write endpoint.json of a process that listens: others connect to it while it still waits."""
-        number = self.handed["listener"]
-        if number is not None:
-            with socket.socket(fileno=os.dup(number)) as listener:
-                port = listener.getsockname()[1]
-            write(os.path.join(self.folder, "endpoint.json"), {"host": plan["listen"]["host"], "port": port})
-
-    def begin(self, program: IO[bytes], **more: Any) -> subprocess.Popen[bytes]:
-        """Start its agent and hand over what was kept for it.
-
-        Args:
-            program: the file that is run.
-            more: for Popen.
-        """
-        handed = [number for number in (program.fileno(), self.handed["listener"]) if number is not None]
-        if HAS_PROC:
-            path = "/proc/self/fd/%d" % program.fileno()
-        else:  # macOS removes temporary files that have not been used for some days
-            path = program.name if os.path.exists(program.name) else PROGRAM
-        child = agent_of(self.folder, plan_of(self.folder), self.env, path, handed=True, pass_fds=handed, **more)
-        assert child.stdin is not None
-        with child.stdin:
-            try:
-                child.stdin.write(json.dumps(self.handed).encode())
-                child.stdin.flush()
-            except BrokenPipeError:  # it has ended at once, which its output tells
-                pass
-        return child
-
-    def end(self, reason: str, code: int | None = None, error: str | None = None) -> None:
-        """Write how the process has ended, which never ran."""
-        self.let_go()
-        lock = os.path.join(self.folder, "agent.lock")  # it names the queue, which lives on
-        try:
-            if not os.path.exists(os.path.join(self.folder, "exit.json")):
-                write_end(self.folder, reason, code, error, tries=1)
-        except OSError as failure:  # the folder was removed, or its disk is full for good
-            say("cannot end %s: %s" % (self.folder, failure))
-        if os.path.exists(lock):
-            os.unlink(lock)
-
-    def withdraw(self) -> None:
-        """Leave the folder as it was staged, with its secrets, in nobody's hand.
-
-        Raises:
-            OSError: they cannot be written; it waits on.
-        """
-        if self.handed["secrets"]:
-            path = os.path.join(self.folder, "secrets.json")
-            write_bytes(path, json.dumps(self.handed["secrets"]).encode(), 0o600)
-        os.truncate(os.path.join(self.folder, "agent.lock"), 0)  # the file stays: others may be about to lock it
-        self.let_go()
-
-    def let_go(self) -> None:
-        """Close the socket that was kept for it: now its agent has it, or nobody."""
-        if self.handed["listener"] is not None:
-            os.close(self.handed["listener"])

@@ -1,7 +1,4 @@
-"""Start processes that are staged: each gets an agent in a session of its own.
-
-One of a submit of several jobs gets it from the queue, when its turn has come.
-"""
+"""Start staged processes. Each gets an agent in a session of its own, at once or from the queue."""
 
 from __future__ import annotations
 
@@ -12,72 +9,68 @@ import sys
 from typing import Any
 
 from .files import first_error, read
-from .folders import plan_of
-from .protocol import NOT_REACHED, PORTS_TAKEN, PROCESS_MARKER, PROGRAM, RUN_MARKER
+from .folders import markers_of, read_order
+from .protocol import PROGRAM, Reply, parse_reply
 
 AGENT_SIGNALS = signal.SIGCHLD, signal.SIGTERM
 
 
-def start_command(folders: list[str]) -> int:
-    """Start the processes of FOLDER...; exit code 0 also for those that are supervised or have ended already."""
-    folders = [os.path.abspath(folder) for folder in folders]
-    plans = {folder: plan_of(folder) for folder in folders}
-    for path in {plan["server"] for plan in plans.values() if plan.get("server")}:
-        from .ports import reach  # on the server's host one does without it
+def start_command(words: list[str]) -> int:
+    """Run `start FOLDER...`, which returns once each process runs or is queued.
 
-        problem = reach(read(path))
-        if problem:
-            sys.stderr.write("%s\n" % problem)
-            return NOT_REACHED
-    waiting = [folder for folder in folders if plans[folder].get("series")]
-    begun = {folder: agent_of(folder, plans[folder], dict(os.environ)) for folder in folders if folder not in waiting}
-    said = {}
-    if waiting:
-        from .queue_client import enqueue  # most starts do without it
+    A process that is running or has ended is left alone, and is no error.
+    """
+    orders = {folder: read_order(folder) for folder in map(os.path.abspath, words)}
+    for server in filter(None, map(read, {order.get("server") or "" for order in orders.values()})):
+        from .ports import reach  # socket is slow to import
 
-        said = enqueue(waiting)
-    for folder, child in begun.items():
-        assert child.stdout is not None
-        said[folder] = child.stdout.readline().decode().strip()
-        child.returncode = 0  # not ours to wait for
-    return report({folder: said[folder] for folder in folders})
+        reach(server["host"], server["port"])
+    queued = [folder for folder, order in orders.items() if order.get("series")]
+    agents = {folder: spawn_agent(folder, dict(os.environ)) for folder in orders if folder not in queued}
+    replies: dict[str, Reply] = {}
+    if queued:
+        from .queue_client import enqueue  # as above
 
-
-def report(said: dict[str, str]) -> int:
-    """Print what became of each folder, and return the exit code for all of them."""
+        replies = enqueue(queued)
+    for folder, agent in agents.items():
+        replies[folder] = reply_of(agent)
+        agent.returncode = 0  # it outlives this process
     code = 0
-    for folder, line in said.items():
-        if not line or line.startswith("cannot"):
-            sys.stderr.write(
-                "%s: the agent ended at once: %s\n" % (os.path.basename(folder), line or first_error(folder))
-            )
-            code = PORTS_TAKEN if line.startswith("cannot listen") else 1
+    for folder in orders:
+        reply = replies[folder]
+        if reply.code:
+            why = reply.text or first_error(folder)
+            sys.stderr.write("%s: the agent ended at once: %s\n" % (os.path.basename(folder), why))
+            code = reply.code
         else:
-            print(line)
+            print(reply.text)
     return code
 
 
-def agent_of(
-    folder: str, plan: dict[str, Any], env: dict[str, str], program: str = PROGRAM, handed: bool = False, **more: Any
+def spawn_agent(
+    folder: str, env: dict[str, str], program: str = PROGRAM, handover: bool = False, **options: Any
 ) -> subprocess.Popen[bytes]:
-    """Start the agent of one process; it prints a line when the process runs.
+    """Start the agent of one process.
 
     Args:
-        env: the environment to run in.
-        program: where this program is.
-        handed: whether something is handed over to it through its standard input.
-        more: for Popen.
+        handover: the agent reads a `Handover` from its standard input.
+        options: further arguments of Popen.
     """
-    env = dict(env)
-    env.update({RUN_MARKER: plan["run_id"], PROCESS_MARKER: plan["process"]})
-    words = [sys.executable, "-I", program, "supervise", folder] + (["handed"] if handed else [])
+    env = {**env, **markers_of(read_order(folder))}
+    words = [sys.executable, "-I", program, "supervise", folder] + (["handed"] if handover else [])
     with open(os.path.join(folder, "log"), "ab") as log:
         return subprocess.Popen(
-            words, env=env, cwd="/", stdin=subprocess.PIPE if handed else subprocess.DEVNULL, stdout=subprocess.PIPE,
-            stderr=log, start_new_session=True, **{"preexec_fn": block_signals, **more},
+            words, env=env, cwd="/", stdin=subprocess.PIPE if handover else subprocess.DEVNULL, stdout=subprocess.PIPE,
+            stderr=log, start_new_session=True, **{"preexec_fn": block_signals, **options},
         )  # fmt: skip
 
 
+def reply_of(agent: subprocess.Popen[bytes]) -> Reply:
+    """Wait until an agent reports that its process runs, or why it cannot."""
+    assert agent.stdout is not None
+    return parse_reply(agent.stdout.readline().decode())
+
+
 def block_signals() -> None:
-    """Keep, in a new agent, the signals that come before it can take them."""
+    """Block the signals that an agent waits for, so that none is lost while it starts."""
     signal.pthread_sigmask(signal.SIG_BLOCK, AGENT_SIGNALS)

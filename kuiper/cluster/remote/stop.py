@@ -1,104 +1,102 @@
-"""Stop runs on this host: ask, wait, sweep for their markers, and say what is left."""
+"""Stop runs on this host, verify that nothing of them is left, and prepare them for another start."""
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import time
-from typing import Any
+from contextlib import suppress
 
-from .files import read, say, write
-from .folders import away, in_hand, write_end
-from .processes import alive, in_session, marked, of_runs, send, sweep
-from .protocol import RUN_MARKER, STATE_FILES
+from .files import answer, has, read, remove, say, write
+from .folders import other_machine, owner, write_end
+from .processes import LEFTOVER_GRACE, alive, in_session, marked, of_runs, send, sweep
+from .protocol import FAILED, RUN_MARKER, STATE_FILES, Identity, Survivors
 from .system import HAS_PROC
 from .trial import abandoned
 
-LEFTOVER_GRACE = 2.0
 MARGIN = 8.0
-"""Seconds that an agent may take on top of `grace`: it KILLs, and then sweeps."""
+"""Seconds that an agent may take after the grace period, to kill and to sweep."""
 
 
 def stop_command(words: list[str]) -> int:
-    """Stop RUN_ID[,RUN_ID...] with GRACE, in FOLDER..."""
-    return stop(words[0].split(","), float(words[1]), words[2:])
-
-
-def stop(run_ids: list[str], grace: float, folders: list[str]) -> int:
-    """Stop runs on this host and verify it; exit code 1 names what survived. Safe to repeat."""
-    before: dict[str, dict[str, Any] | None] = {}
+    """Run `stop RUN_ID,... GRACE FOLDER...`: stop these processes and the rest of their runs. Safe to repeat."""
+    run_ids, grace, folders = words[0].split(","), float(words[1]), words[2:]
+    procs: dict[str, Identity | None] = {}
     for folder in folders:
-        if os.path.isdir(folder) and not os.path.exists(os.path.join(folder, "exit.json")):
-            ask(folder, grace)
-            before[folder] = read(os.path.join(folder, "proc.json"))
-    others = {folder: node for folder, node in ((folder, away(folder)) for folder in before) if node}
-    alive_before = {folder for folder, proc in before.items() if folder not in others and (proc is None or alive(proc))}
-    asked: list[dict[str, Any]] = []
-    deadline = time.monotonic() + grace + LEFTOVER_GRACE + MARGIN
-    held = {folder: in_hand(folder) for folder in before}
-    while True:
-        held = {folder: in_hand(folder) for folder, who in held.items() if who}  # the queue hands over to an agent
-        holders = [who for who in held.values() if who]
-        for who in holders:
-            if who not in asked:
-                asked.append(who)
-                send(who, signal.SIGTERM)  # the queue only looks for `stop` then
-        if time.monotonic() > deadline or (not holders and not any(away(folder) for folder in others)):
-            break
-        time.sleep(0.02)
-    names = [os.path.basename(folder) for folder in folders]  # two of a job's hosts may be one machine
+        if os.path.isdir(folder) and not has(folder, "exit.json"):
+            _request_stop(folder, grace)
+            procs[folder] = read(folder, "proc.json")
+    foreign = [folder for folder in procs if other_machine(folder)]
+    stopped = [folder for folder, proc in procs.items() if folder not in foreign and (proc is None or alive(proc))]
+    _await_owners(list(procs), foreign, grace + LEFTOVER_GRACE + MARGIN)
+    names = [os.path.basename(folder) for folder in folders]  # two hosts of a job may be one machine
     # macOS hides the markers of Apple's programs, such as the shell of setup commands
-    sessions = [] if HAS_PROC else [proc["pid"] for proc in before.values() if proc and alive(proc)]
+    sessions = [] if HAS_PROC else [proc["pid"] for proc in procs.values() if proc and alive(proc)]
     sweep(abandoned, 0)
     left = sweep(
         lambda: of_runs(run_ids, names) + [who for session in sessions for who in in_session(session)],
         min(grace, LEFTOVER_GRACE),
     )
-    for folder in alive_before if not left else ():
-        if not os.path.exists(os.path.join(folder, "exit.json")):  # never started, or its agent had been killed
-            proc = before[folder] or {}
-            write_end(folder, "stopped", attempts=proc.get("attempt", 0), started=proc.get("started"), tries=1)
-    left += at_work_elsewhere(list(others))
-    print(json.dumps({"left": left}))
-    return 1 if left else 0
+    for folder in stopped if not left else ():
+        if not has(folder, "exit.json"):  # it never started, or its agent had been killed
+            proc = procs[folder]
+            attempts, started = (proc.get("attempt", 0), proc.get("started")) if proc else (0, None)
+            write_end(folder, "stopped", attempts=attempts, started=started, tries=1)
+    return _report(left + _foreign_agents(foreign))
 
 
-def ask(folder: str, grace: float) -> None:
-    """Leave the file `stop` with the grace that the agent then allows."""
+def _request_stop(folder: str, grace: float) -> None:
+    """Write the file `stop`, with the grace period that the agent should allow."""
     path = os.path.join(folder, "stop")
     try:
         write(path, {"grace": grace}, sync=False)
     except OSError as error:
         say("cannot write %s: %s" % (path, error))
-        try:  # one more name of agent.json needs no room on a full disk, and has the grace of its plan
-            os.link(os.path.join(folder, "agent.json"), path)
-        except OSError:  # an agent is asked by signal all the same
-            pass
+        with suppress(OSError):  # the signal still reaches the agent
+            os.link(os.path.join(folder, "agent.json"), path)  # needs no disk space, and has a key `grace` too
 
 
-def at_work_elsewhere(folders: list[str]) -> list[dict[str, Any]]:
-    """Return identities of the agents of these folders that are at work on other machines."""
-    locks = [read(os.path.join(folder, "agent.lock")) for folder in folders if away(folder)]
+def _await_owners(folders: list[str], foreign: list[str], seconds: float) -> None:
+    """Send SIGTERM to each owner of these folders, and wait until none is left here or on other machines.
+
+    The queue survives the signal: it only looks for `stop` files. It may also hand a folder to an agent meanwhile.
+    """
+    signalled: list[Identity] = []
+    deadline = time.monotonic() + seconds
+    while True:
+        owners = {folder: who for folder, who in zip(folders, map(owner, folders)) if who}
+        folders = list(owners)
+        for who in owners.values():
+            if who not in signalled:
+                signalled.append(who)
+                send(who, signal.SIGTERM)
+        if time.monotonic() > deadline or not (owners or any(map(other_machine, foreign))):
+            return
+        time.sleep(0.02)
+
+
+def _foreign_agents(folders: list[str]) -> list[Identity]:
+    """Return the agents of these folders that still run on other machines."""
+    locks = [read(folder, "agent.lock") for folder in folders if other_machine(folder)]
     return [who for who in locks if who]
 
 
+def _report(left: list[Identity]) -> int:
+    answer(Survivors(left=left))
+    return FAILED if left else 0
+
+
 def renew_command(words: list[str]) -> int:
-    """Remove, for RUN_ID[,RUN_ID...], what says in FOLDER... that they have ended; exit code 1 when one is alive."""
+    """Run `renew RUN_ID,... FOLDER...`: remove the state files of these processes, unless any of them is alive."""
     run_ids, folders = words[0].split(","), words[1:]
-    left = of_runs(run_ids, [os.path.basename(folder) for folder in folders]) + at_work_elsewhere(folders)
-    left += [who for who in map(in_hand, folders) if who and who not in left]
+    left = of_runs(run_ids, [os.path.basename(folder) for folder in folders]) + _foreign_agents(folders)
+    left += [who for who in map(owner, folders) if who and who not in left]
     for folder in folders if not left else ():
         for name in STATE_FILES:
-            if os.path.exists(os.path.join(folder, name)):
-                os.unlink(os.path.join(folder, name))
-    print(json.dumps({"left": left}))
-    return 1 if left else 0
-
-
-GRACE = 2.0
+            remove(folder, name)
+    return _report(left)
 
 
 def sweep_command(words: list[str]) -> int:
-    """End all that carries the marker of RUN_ID; exit code 1 if something survives that."""
-    return 1 if sweep(lambda: marked(**{RUN_MARKER: words[0]}), GRACE) else 0
+    """Run `sweep RUN_ID`: end every process on this host that is marked with the run."""
+    return FAILED if sweep(lambda: marked(**{RUN_MARKER: words[0]}), LEFTOVER_GRACE) else 0

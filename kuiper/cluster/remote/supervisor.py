@@ -1,8 +1,4 @@
-"""One process of a job, from its start to its exit.json.
-
-What it leaves behind is found by the marker KUIPER_RUN in its environment. KUIPER_ATTEMPT there says how often it has
-been started again, KUIPER_QUEUED that its run was queued, KUIPER_LISTENER which socket it listens on.
-"""
+"""The agent of one process: it locks the folder, runs and restarts the process, and writes exit.json."""
 
 from __future__ import annotations
 
@@ -12,228 +8,48 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from collections.abc import Sequence
+from contextlib import suppress
 
-from .files import first_error, read, rotate, say, write
-from .folders import Taken, claim, make_room, plan_of, sign, write_end
-from .processes import become_subreaper, boot_id, default_signals, identity, machine, offspring, send, suspended, sweep
-from .protocol import ATTEMPT, CANNOT_START, FINISHED, LISTENER, PROCESS_MARKER, QUEUED, RUN_MARKER
+from .files import first_error, has, read, remove, rotate, say, write
+from .folders import Taken, claim, markers_of, read_order, refusal, reserve_space, sign, take_resources, write_end
+from .processes import (
+    LEFTOVER_GRACE,
+    become_subreaper,
+    default_signals,
+    full_identity,
+    offspring,
+    reap,
+    send,
+    suspended,
+    sweep,
+)
+from .protocol import (
+    ATTEMPT,
+    CANNOT_START,
+    FAILED,
+    FINISHED,
+    LISTENER,
+    QUEUED,
+    READY,
+    Handover,
+    Heartbeat,
+    Identity,
+    Order,
+)
+from .start import AGENT_SIGNALS, block_signals
 from .system import next_signal, signal_group
 
-TICK, HEARTBEAT, RETRY_PAUSE = 0.25, 2.0, 1.0
-LEFTOVER_GRACE = 2.0
-ENDED, ENDED_SECONDS = "ended", 90.0
+TICK, HEARTBEAT, RETRY_PAUSE, NOTIFY_SECONDS = 0.25, 2.0, 1.0, 90.0
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
-"""Exit codes of a process that was sent TERM."""
-SERVER_KNOWS = 4, 100  # of a process that has lost the server, or that ends because the job has failed
+SERVER_KNOWS = 4, 100
+"""Exit codes of a process that has lost the server, or that ends because the job has failed."""
 
-
-class Child(Protocol):
-    """The process that an agent has started."""
-
-    pid: int
-    returncode: Any
-
-
-class Supervisor:
-    """One process: started, watched, and its end written down.
-
-    Args:
-        folder: of the process.
-        plan: what agent.json there says.
-        secrets: variables of its environment that are on no disk.
-        listener: the number of the socket that it listens on, if it does.
-    """
-
-    def __init__(self, folder: str, plan: dict[str, Any], secrets: dict[str, str], listener: int | None) -> None:
-        self.folder, self.plan, self.secrets = folder, plan, secrets
-        self.listener = listener
-        self.started: float | None = None
-        self.began = 0.0
-        self.beaten: float | None = None
-        self.kill_at: float | None = None
-        self.asked: str | None = None
-        self.child: Child | None = None
-        self.attempts = 0
-        self.terminated = False
-
-    @property
-    def over_time(self) -> bool:
-        """True once it was ended as its time was over."""
-        return self.asked == "duration"
-
-    def path(self, name: str) -> str:
-        """Return a file of the process."""
-        return os.path.join(self.folder, name)
-
-    def run(self, ready: Callable[[], None]) -> None:
-        """Run the process, again as `retry` allows, and write exit.json; calls `ready` once it runs.
-
-        There is no exit.json of one that was interrupted to continue in another job of Slurm.
-        """
-        self.started, self.began = time.time(), time.monotonic()
-        while True:
-            code, error = self.attempt(ready)
-            if self.asked is None and code and os.path.exists(self.path(FINISHED)):
-                say("it ended with %d after it had finished" % code)
-                code, error = 0, None
-            failed = self.asked is None and code != 0 and code not in self.plan.get("final_codes", ())
-            if not failed or self.child is None or self.attempts > self.plan.get("retry", 0):
-                break
-            time.sleep(RETRY_PAUSE)
-            if os.path.exists(os.path.join(self.folder, os.pardir, "ps", FINISHED)):  # no job is left to join
-                break
-        by_itself = "not started" if self.child is None else "finished" if code == 0 else "failed"
-        reason = self.asked or by_itself
-        if reason != "again":
-            write_end(self.folder, reason, code, error, self.attempts, self.started)
-        ready()
-        if reason == "failed" and code not in SERVER_KNOWS and self.plan.get("server"):
-            self.tell_server()
-
-    def tell_server(self) -> None:
-        """Have the server on another host told that the process will not come; on its own host it sees exit.json."""
-        try:
-            self.child = self.spawn(ENDED)
-        except (OSError, ValueError) as error:
-            return say("cannot tell the server: %s" % error)
-        deadline = time.monotonic() + ENDED_SECONDS
-        while self.reap() is None and time.monotonic() < deadline:
-            next_signal([signal.SIGCHLD], TICK)
-        sweep(self.left, 0, self.reap)
-
-    def attempt(self, ready: Callable[[], None]) -> tuple[int | None, str | None]:
-        """Run the process once; return its exit code or minus its signal, and its first error."""
-        self.attempts += 1
-        if os.path.exists(self.path("error.json")):
-            os.unlink(self.path("error.json"))
-        self.child = None
-        log = self.path("log")
-        said = os.path.getsize(log) if os.path.exists(log) else 0  # by attempts before
-        self.check()
-        if self.asked:
-            return None, None
-        try:
-            make_room(self.folder)
-        except OSError as error:  # an attempt before has used it up, and this one can do without
-            say("cannot reserve room: %s" % error)
-        try:
-            self.child = self.spawn()
-        except (OSError, ValueError) as error:
-            return CANNOT_START, "cannot start %s: %s" % (self.plan["argv"][0], error)
-        proc = identity(self.child.pid) or {"boot_id": boot_id(), "pid": self.child.pid, "start_time": -1}
-        try:
-            write(self.path("proc.json"), dict(proc, attempt=self.attempts, started=time.time(), **machine()))
-        except OSError as error:  # nobody could find it again
-            signal_group(self.child.pid, signal.SIGKILL)
-            self.reap()
-            self.child = None
-            return CANNOT_START, "cannot write proc.json: %s" % error
-        self.beaten = None
-        self.check()
-        ready()
-        status = self.await_end()
-        code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
-        late = "limits.duration (%g s) is over" % self.plan["duration"] if self.over_time else None
-        why = late or first_error(self.folder, said)
-        sweep(self.left, LEFTOVER_GRACE, self.reap)
-        if self.asked is None and code in TERMINATED and (self.terminated or signal.SIGTERM in signal.sigpending()):
-            self.asked = "stopped"  # `scancel` sends TERM to the process as well, which may end first
-        return code, why
-
-    def await_end(self) -> int:
-        """Return the wait status of the process; attends to all that is due meanwhile."""
-        status = self.reap()
-        while status is None:
-            self.terminated |= next_signal([signal.SIGCHLD, signal.SIGTERM], TICK) == signal.SIGTERM
-            status = self.reap()  # first: a process that had ended by itself was not stopped
-            if status is None and self.terminated:
-                self.ask("stopped")
-            if status is None:
-                self.check()
-        return status
-
-    def environment(self) -> dict[str, str]:
-        """Return the environment of the process."""
-        plan = self.plan
-        env = dict(os.environ)
-        env.update(plan.get("env") or {})
-        env.update(self.secrets)
-        env.update({RUN_MARKER: plan["run_id"], PROCESS_MARKER: plan["process"]})
-        env[ATTEMPT] = str(self.attempts - 1)
-        if (plan.get("series") or {}).get("position"):
-            env[QUEUED] = "1"
-        if self.listener is not None:
-            env[LISTENER] = str(self.listener)
-        return env
-
-    def spawn(self, *more: str) -> Child:
-        """Start the process, with more words at the end of its command."""
-        plan = self.plan
-        argv = with_setup(plan.get("setup_commands") or [], [*plan["argv"], *more], bool(plan.get("choose_python")))
-        handed = [] if self.listener is None else [self.listener]
-        with open(self.path("log"), "ab") as log:
-            return subprocess.Popen(
-                argv, env=self.environment(), cwd=plan.get("cwd") or None,
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                start_new_session=True, preexec_fn=default_signals, pass_fds=handed,
-            )  # fmt: skip
-
-    def check(self) -> None:
-        """Do what is due: a heartbeat, a rotation, a stop request, the end of the time allowed, a KILL."""
-        now = time.monotonic()
-        if self.child and (self.beaten is None or now - self.beaten >= HEARTBEAT):
-            self.beaten = now
-            beat = {"time": time.time(), "attempt": self.attempts, "suspended": suspended(self.child.pid)}
-            try:
-                write(self.path("heartbeat"), beat)
-            except OSError as error:  # a full disk must not end the job
-                say("cannot write a heartbeat: %s" % error)
-            rotate(self.path("log"), self.plan.get("log_bytes") or 64 << 20, self.plan.get("log_keep") or 3)
-        if os.path.exists(self.path("stop")):
-            self.ask("again" if (read(self.path("stop")) or {}).get("again") else "stopped")
-        duration = self.plan.get("duration")
-        if duration is not None and now - self.began > duration:
-            self.ask("duration")
-        if self.kill_at is not None and now > self.kill_at:
-            for who in self.left():
-                send(who, signal.SIGKILL)
-
-    def ask(self, reason: str) -> None:
-        """TERM the process's group, once; `check` sends the KILL when `grace` is over."""
-        if self.asked is None:
-            self.asked = reason
-            grace = (read(self.path("stop")) or {}).get("grace", self.plan.get("grace", 30))
-            self.kill_at = time.monotonic() + grace
-            if self.child:  # not reaped yet, so that its pid and group are still its own
-                signal_group(self.child.pid, signal.SIGTERM)
-
-    def left(self) -> list[dict[str, Any]]:
-        """Return what descends from this agent or keeps the process's marker."""
-        markers = {RUN_MARKER: self.plan["run_id"], PROCESS_MARKER: self.plan["process"]}
-        return offspring(self.child.pid if self.child else None, **markers)
-
-    def reap(self) -> int | None:
-        """Collect the dead, orphans too; return the process's own wait status once it is among them."""
-        status = None
-        while True:
-            try:
-                pid, value = os.waitpid(-1, os.WNOHANG)
-            except ChildProcessError:
-                return status
-            if pid == 0:
-                return status
-            if self.child and pid == self.child.pid:
-                status, self.child.returncode = value, 0
-
-
-# $1 says whether the python that the setup commands put first on PATH is to be taken, $2 is their number. Each is
-# evaluated by itself, so that an unbalanced quote in one cannot swallow the next, and without our arguments as its
-# own. They read nothing, and whatever ends the shell before the last (`exit`, `set -u`) counts as a failure, with a
-# code that is nobody else's. Then the command, which is never parsed.
+# Arguments: whether to choose the interpreter, the number of setup commands, those commands, and the final command.
+# Each setup command is evaluated by itself, without arguments or input, so an unbalanced quote cannot swallow the next
+# one. Ending the shell early (`exit`, `set -u`) counts as a failure. The final command is never parsed.
 SETUP = """
-kuiper_failed() { trap - EXIT; echo "setup command failed: $kuiper_line" >&2; exit 1; }
+kuiper_failed() { trap - EXIT; echo "setup command failed: $kuiper_line" >&2; exit %d; }
 kuiper_choose=$1; kuiper_setup=("${@:3:$2}"); kuiper_command=("${@:$(($2 + 3))}"); set --
 kuiper_python3=$(type -P python3); kuiper_python=$(type -P python)
 for kuiper_line in "${kuiper_setup[@]}"; do
@@ -251,87 +67,208 @@ exec "${kuiper_command[@]}"
 """
 
 
-def with_setup(commands: Sequence[str], argv: Sequence[str], choose: bool = False) -> list[str]:
-    """Return a command line that runs the setup commands in one shell, and then becomes `argv`.
+def with_setup(commands: Sequence[str], argv: Sequence[str], choose: bool = False, code: int = FAILED) -> list[str]:
+    """Return a command line that runs the user's setup commands in one shell, which then executes `argv`.
 
     Args:
-        choose: whether the python that they put first on PATH, if they do, takes the place of argv's first word.
+        choose: if the commands put another Python first on PATH, it replaces the first word of `argv`.
+        code: the exit code if one of the commands fails.
     """
     if not commands:
         return list(argv)
-    return ["bash", "-c", SETUP, "kuiper", "1" if choose else "", str(len(commands)), *commands, *argv]
+    return ["bash", "-c", SETUP % code, "kuiper", "1" if choose else "", str(len(commands)), *commands, *argv]
 
 
-def kept(folder: str, plan: dict[str, Any]) -> dict[str, Any]:
-    """Return what is kept for a process until it runs: its secrets, whose file is removed, and its bound socket.
+class Supervisor:
+    """Runs one process until it has ended for good.
 
-    Returns:
-        {secrets, listener}: the latter the socket's number, None where it does not listen.
-
-    Raises:
-        OSError: "cannot listen: ..."; none of its ports is free.
+    Attributes:
+        pid: the pid of the current attempt; None if that could not be started.
+        interrupted: why the agent ends the process: "stopped", "duration", or "again" to continue in another Slurm job.
     """
-    path = os.path.join(folder, "secrets.json")
-    secrets = read(path) or {}
-    if os.path.exists(path):
-        os.unlink(path)
-    order, number = plan.get("listen"), None
-    if order:
-        from .ports import listen  # workers do without it
 
+    def __init__(self, folder: str, order: Order, resources: Handover) -> None:
+        self.folder, self.order = folder, order
+        self.secrets, self.listener = resources["secrets"], resources["listener"]
+        self.log = os.path.join(folder, "log")
+        self.began = time.monotonic()
+        self.last_beat: float | None = None
+        self.kill_at: float | None = None
+        self.interrupted: str | None = None
+        self.pid: int | None = None
+        self.attempts = 0
+        self.got_sigterm = False
+
+    def run(self) -> None:
+        """Run the process, restart it as often as `retry` allows, and write exit.json."""
+        started = time.time()
+        while True:
+            code, error = self._attempt()
+            if not self.interrupted and code and has(self.folder, FINISHED):
+                say("it ended with %d after it had finished" % code)
+                code, error = 0, None
+            failed = not self.interrupted and code != 0 and code not in self.order.get("final_codes", ())
+            if not failed or self.pid is None or self.attempts > self.order.get("retry", 0):
+                break
+            time.sleep(RETRY_PAUSE)
+            if has(self.folder, os.pardir, "ps", FINISHED):  # no job is left to join
+                break
+        reason = self.interrupted or ("not started" if self.pid is None else "finished" if code == 0 else "failed")
+        if reason != "again":
+            write_end(self.folder, reason, code, error, self.attempts, started)
+        _report_ready()
+        if reason == "failed" and code not in SERVER_KNOWS and self.order.get("server"):
+            self._notify_server()
+
+    def _notify_server(self) -> None:
+        """Tell a server on another host that the process will not return; one on this host reads exit.json."""
         try:
-            number = listen(order["address"], order["ports"]).detach()
-        except OSError as error:
-            raise OSError("cannot listen: %s" % error) from error
-    return {"secrets": secrets, "listener": number}
+            self.pid = self.spawn("ended")  # see kuiper/run.py
+        except (OSError, ValueError) as error:
+            return say("cannot tell the server: %s" % error)
+        deadline = time.monotonic() + NOTIFY_SECONDS
+        while reap(self.pid) is None and time.monotonic() < deadline:
+            next_signal([signal.SIGCHLD], TICK)
+        sweep(self._offspring, 0, reap)
+
+    def _attempt(self) -> tuple[int | None, str | None]:
+        """Run the process once. Return its exit code or minus its signal, and its first error."""
+        self.attempts += 1
+        self.pid = None
+        remove(self.folder, "error.json")
+        logged = os.path.getsize(self.log) if has(self.log) else 0
+        self._tick()
+        if self.interrupted:
+            return None, None
+        try:
+            reserve_space(self.folder)
+        except OSError as error:  # an earlier attempt has used the space; this one can run without it
+            say("cannot reserve room: %s" % error)
+        try:
+            pid = self.spawn()
+        except (OSError, ValueError) as error:
+            return CANNOT_START, "cannot start %s: %s" % (self.order["argv"][0], error)
+        proc: Identity = {**full_identity(pid), "attempt": self.attempts, "started": time.time()}
+        try:
+            write(os.path.join(self.folder, "proc.json"), proc)
+        except OSError as error:  # nobody could find the process again
+            signal_group(pid, signal.SIGKILL)
+            reap()
+            return CANNOT_START, "cannot write proc.json: %s" % error
+        self.pid, self.last_beat = pid, None
+        self._tick()
+        _report_ready()
+        code = self._wait()
+        why = self._error(logged)
+        sweep(self._offspring, LEFTOVER_GRACE, reap)
+        if not self.interrupted and code in TERMINATED and (self.got_sigterm or signal.SIGTERM in signal.sigpending()):
+            self.interrupted = "stopped"  # `scancel` also sends SIGTERM to the process, which may end first
+        return code, why
+
+    def _error(self, logged: int) -> str | None:
+        if self.interrupted == "duration":
+            return "limits.duration (%g s) is over" % (self.order["duration"] or 0)
+        return first_error(self.folder, logged)
+
+    def _wait(self) -> int:
+        """Wait for the end of the process, and do the periodic work meanwhile."""
+        code = reap(self.pid)
+        while code is None:
+            self.got_sigterm |= next_signal(AGENT_SIGNALS, TICK) == signal.SIGTERM
+            code = reap(self.pid)  # first: a process that has already ended does not count as stopped
+            if code is None and self.got_sigterm:
+                self._interrupt("stopped")
+            if code is None:
+                self._tick()
+        return code
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment of the process."""
+        env = {**os.environ, **(self.order.get("env") or {}), **self.secrets, **markers_of(self.order)}
+        env[ATTEMPT] = str(self.attempts - 1)
+        place = self.order.get("series")
+        if place and place["position"]:
+            env[QUEUED] = "1"
+        if self.listener is not None:
+            env[LISTENER] = str(self.listener)
+        return env
+
+    def spawn(self, *words: str) -> int:
+        """Start the process in a new session, with `words` appended to its command, and return its pid."""
+        order = self.order
+        argv = with_setup(order.get("setup_commands") or [], [*order["argv"], *words], bool(order.get("choose_python")))
+        with open(self.log, "ab") as log:
+            child = subprocess.Popen(
+                argv, env=self.environment(), cwd=order.get("cwd") or None,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+                preexec_fn=default_signals, pass_fds=[] if self.listener is None else [self.listener],
+            )  # fmt: skip
+        child.returncode = 0  # keeps Popen from reaping it
+        return child.pid
+
+    def _tick(self) -> None:
+        """Write a heartbeat, rotate the log, and interrupt or kill the process, each when it is due."""
+        now = time.monotonic()
+        if self.pid and (self.last_beat is None or now - self.last_beat >= HEARTBEAT):
+            self.last_beat = now
+            beat = Heartbeat(time=time.time(), attempt=self.attempts, suspended=suspended(self.pid))
+            try:
+                write(os.path.join(self.folder, "heartbeat"), beat)
+            except OSError as error:  # a full disk must not end the job
+                say("cannot write a heartbeat: %s" % error)
+            rotate(self.log, self.order.get("log_bytes") or 64 << 20, self.order.get("log_keep") or 3)
+        if has(self.folder, "stop"):
+            self._interrupt("again" if (read(self.folder, "stop") or {}).get("again") else "stopped")
+        duration = self.order.get("duration")
+        if duration is not None and now - self.began > duration:
+            self._interrupt("duration")
+        if self.kill_at is not None and now > self.kill_at:
+            for who in self._offspring():
+                send(who, signal.SIGKILL)
+
+    def _interrupt(self, reason: str) -> None:
+        """Send SIGTERM to the process group, once. `_tick` sends SIGKILL after the grace period."""
+        if not self.interrupted:
+            self.interrupted = reason
+            grace = (read(self.folder, "stop") or {}).get("grace", self.order.get("grace", 30))
+            self.kill_at = time.monotonic() + grace
+            if self.pid:  # not reaped yet, so the pid is still its own
+                signal_group(self.pid, signal.SIGTERM)
+
+    def _offspring(self) -> list[Identity]:
+        return offspring(self.pid, **markers_of(self.order))
 
 
-def supervise(folder: str, handed: dict[str, Any] | None = None, kind: type[Supervisor] = Supervisor) -> None:
-    """Take the folder in hand and run the supervisor; prints one line when the process runs or cannot.
+def _report_ready() -> None:
+    """Send the reply to whoever started this agent, and close that pipe."""
+    with suppress(OSError):  # the starter is gone; the job continues
+        os.write(1, READY.encode() + b"\n")
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
-    Args:
-        handed: by the queue, if the process has waited there: {queue: its identity, secrets, listener}.
-        kind: how the process is started.
-    """
+
+def supervise(folder: str, handover: Handover | None = None, kind: type[Supervisor] = Supervisor) -> None:
+    """Lock a folder and run its process. Print one `Reply` as soon as the process runs or cannot be started."""
     try:
-        lock = claim(folder, handed and handed["queue"])
-        try:
-            plan = plan_of(folder)
-            own = handed or kept(folder, plan)
-            supervisor = kind(folder, plan, own["secrets"], own["listener"])
-            sign(lock)
-            make_room(folder)
-        except OSError as error:  # to who starts it: a full disk has no room in the log either
-            said = str(error)
-            print(
-                said if said.startswith("cannot") else "cannot write in %s: %s" % (folder, error.strerror), flush=True
-            )
-            return
-    except Taken as why:
-        print(why, flush=True)
+        lock = claim(folder, handover["queue"] if handover else None)
+        order = read_order(folder)
+        supervisor = kind(folder, order, handover or take_resources(folder, order))
+        sign(lock)
+        reserve_space(folder)
+    except (Taken, OSError) as error:  # not to the log, which may be on a full disk
+        print(refusal(folder, error).line(), flush=True)
         return
     become_subreaper()
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD, signal.SIGTERM])  # taken by next_signal
+    block_signals()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-
-    def ready() -> None:
-        try:
-            os.write(1, b"ready\n")
-            os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-        except OSError:  # who started us is gone; the job goes on
-            pass
-
-    supervisor.run(ready)
+    supervisor.run()
 
 
 def supervise_command(words: list[str]) -> int:
-    """Supervise FOLDER; with one more word, what the queue hands over comes as JSON through the standard input."""
-    handed = None
-    if words[1:]:
-        try:
-            handed = json.load(sys.stdin)
-        except ValueError:  # the queue was killed meanwhile, and what it kept is lost
-            return 1
-    supervise(words[0], handed)
+    """Run `supervise FOLDER [handed]`. With the second word, standard input has the queue's `Handover`."""
+    try:
+        handover = json.load(sys.stdin) if words[1:] else None
+    except ValueError:  # the queue was killed, and the resources are lost
+        return FAILED
+    supervise(words[0], handover)
     return 0

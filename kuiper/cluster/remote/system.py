@@ -7,6 +7,7 @@ import signal
 import stat
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -88,10 +89,8 @@ def next_signal(numbers: Collection[int], seconds: float) -> int | None:
 
 def signal_group(leader: int, number: int) -> None:
     """Signal the process group of a child that has not been reaped."""
-    try:
+    with suppress(PermissionError, ProcessLookupError):  # macOS, if only zombies are left in the group
         os.killpg(leader, number)
-    except (PermissionError, ProcessLookupError):  # macOS, if only zombies are left in the group
-        pass
 
 
 def socket_folder() -> str:
@@ -104,10 +103,8 @@ def socket_folder() -> str:
         OSError: it cannot be made, or it exists and is not private.
     """
     path = "/tmp/kuiper-%d" % os.getuid()
-    try:
+    with suppress(FileExistsError):
         os.mkdir(path, 0o700)
-    except FileExistsError:
-        pass
     found = os.lstat(path)
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
         raise PermissionError("%s is not a private folder of this user: remove it" % path)

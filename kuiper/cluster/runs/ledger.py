@@ -22,6 +22,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.remote import processes
+from kuiper.cluster.remote.protocol import Identity
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
@@ -39,20 +40,9 @@ UNSEEN = 3600.0
 """Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
 
 
-class Identity(TypedDict):
-    """Identifies a process even after its pid is reused. `time` is when this was recorded; see remote/processes.py."""
-
-    boot_id: str
-    pid: int
-    start_time: int
-    node: NotRequired[str]
-    machine_id: NotRequired[str]
-    time: NotRequired[float]
-
-
 def myself() -> Identity:
     """Identify the calling process."""
-    return cast(Identity, {**processes.myself(), "time": time.time()})
+    return {**processes.myself(), "time": time.time()}
 
 
 def is_alive(who: Identity | None) -> bool:

@@ -22,7 +22,7 @@ from kuiper.data._scale import Standardizer
 from kuiper.data.arrays import ArraySource, held_in_memory
 from kuiper.data.cache import Entry, cached, file_state
 from kuiper.data.dataset import Dataset
-from kuiper.data.prefetch import usable_cores
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.preprocessing import saved_scaler, scaling_of
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
@@ -48,7 +48,7 @@ class Decoder(ABC):
     def whole_pass(self, files: Sequence[Any]) -> Iterator[np.ndarray]:
         """Decode files in parallel threads, and yield them in order, a block at a time."""
         size = min(_CHUNK, max(1, _CHUNK_VALUES // math.prod(self.shape)))
-        threads, progress = min(16, usable_cores()), Progress("decoding", len(files))
+        threads, progress = min(16, len(usable_cores())), Progress("decoding", len(files))
         pending: deque[Future[np.ndarray]] = deque()
         with ThreadPoolExecutor(threads) as pool:
             for start in range(0, len(files), size):
