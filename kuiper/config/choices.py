@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
-from kuiper.compat.keys import RESERVED_KEYS
 from kuiper.config import inline
 from kuiper.config.metadata import MISSING
 from kuiper.config.reserved import is_reserved
 from kuiper.spec import launcher_block, schema, source
+from kuiper.spec.reserved import RESERVED_KEYS
 from kuiper.spec.schema import FOLDERS, GROUPS, InvalidSpec, Problem
 
 PACKAGE = registry.GROUPS

@@ -12,11 +12,11 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
 from hydra.errors import HydraException
 
-from kuiper.compat.keys import RESERVED_SECTIONS
 from kuiper.spec import schema
 from kuiper.spec.inheritance import folder_keys
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import ANY, Edit
+from kuiper.spec.reserved import RESERVED_SECTIONS
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.source import ARGUMENT, Document
 from kuiper.spec.study import MAX_CELLS

@@ -10,9 +10,9 @@ from typing import Any
 
 from hydra.core.override_parser.types import Override
 
-from kuiper.compat.keys import RESERVED_KEYS, RESERVED_SECTIONS
 from kuiper.spec import repository, schema, source
 from kuiper.spec.merge import Names, Node, merge
+from kuiper.spec.reserved import RESERVED_KEYS, RESERVED_SECTIONS
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.source import Document
 

@@ -25,7 +25,7 @@ TRACKERS = ("wandb", "tensorboard")
 SCORES = ("per_class", "confusion", "nodes", "client_models")
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(frozen=True, eq=False, repr=False)
 class JobConf:
     """The values of a resolved job_conf. Groups such as `optimizer` are not part of it."""
 

@@ -16,13 +16,14 @@ from kuiper.analysis.curves import load_curves
 from kuiper.cluster.commands.reuse import Need, search
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
-from kuiper.compat.keys import RELEASED_SETTINGS, RESERVED_KEYS, RESERVED_SECTIONS, with_defaults
+from kuiper.compat.keys import RELEASED_SETTINGS, with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.record import load_perf
 from kuiper.runtime.process import Process
 from kuiper.spec import schema
 from kuiper.spec.job_conf import DEFAULTS
+from kuiper.spec.reserved import RESERVED_KEYS, RESERVED_SECTIONS
 from tests.support.releases import released
 
 VALUES = {name.removeprefix("key values.") for name in released("0.3.0", "key") if name.startswith("key values.")}
