@@ -92,7 +92,7 @@ LAYERS = {
     "identity": Layer("Digests of code and configurations; certificates", "spec"),
     "registry": Layer("The table of choices", "files.yaml_text"),
     "files": Layer("Readers of users' files"),
-    "compat": Layer("Old names, keys and formats", "registry spec.job_conf"),
+    "compat": Layer("Old names, keys and formats", "registry spec.job_conf spec.reserved"),
     "retired": Layer("Functions that only old names lead to", "algorithms cluster.prepare.code identity link topology"),
     "compile_ahead": Layer("Compiles kernels at installation", "aggregation attacks cluster.prepare.code compression"),
     "errors": Layer("Errors and exit codes"),
