@@ -21,9 +21,7 @@ import torch
 
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.dataset import Dataset
-from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.source import Batch, Source
-from kuiper.cluster.remote.system import usable_cores
 from kuiper.errors import JobFailed
 
 _DEFAULT_THREADS = 4

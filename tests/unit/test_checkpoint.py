@@ -11,7 +11,6 @@ import pytest
 import torch
 
 from kuiper.errors import RecordError
-from kuiper.record import atomic
 from kuiper.record.checkpoint import load, save
 from kuiper.record.checkpoints import KEPT, CheckpointManager
 

@@ -16,12 +16,12 @@ import sys
 import time
 from contextlib import suppress
 
-from .files import read, say, write, write_bytes
-from .folders import in_hand, plan_of, write_end
+from .files import has, read, say, write, write_bytes
+from .folders import owner, read_order, write_end
 from .look import newest_checkpoint
 from .processes import alive, boot_id
 from .protocol import CANNOT_START, FIRST_RANK, PROGRAM, STATE_FILES
-from .task import OUTLIVED, end_unsupervised, has, interrupted
+from .task import OUTLIVED, end_unsupervised, interrupted
 
 SWEEP_SECONDS = 60
 POLL = 0.1
@@ -124,7 +124,7 @@ def attend(folders: list[str], signals: set[int]) -> None:
     if signal.SIGTERM in signals:  # it does not reach an agent whose task was killed
         ask(folders, {})
     elif signal.SIGUSR1 in signals:  # first the server, for others end without it, and not the other way round
-        ask(folders[:1] if in_hand(server) else folders, {"again": True})
+        ask(folders[:1] if owner(server) else folders, {"again": True})
     agent = read(os.path.join(server, "agent.lock"))
     dead = agent and agent["boot_id"] == boot_id() and not alive(agent)
     if dead and not has(server, "exit.json") and not interrupted(server):  # its task may have been killed with it
@@ -142,7 +142,7 @@ def ask(folders: list[str], request: dict[str, bool]) -> None:
 def renew(folders: list[str], secrets: dict[str, dict[str, str] | None]) -> None:
     """Make the processes ready to continue from their checkpoints."""
     for folder in folders:
-        plan = plan_of(folder)
+        plan = read_order(folder)
         plan["argv"] = [word for word in plan["argv"] if word != RESUME] + [RESUME]
         write(os.path.join(folder, "agent.json"), plan)
         if secrets[folder]:

@@ -203,7 +203,9 @@ def offspring(session: int | None, **markers: str) -> list[Identity]:
     return found + [who for who in others if who not in found]
 
 
-def sweep(find: Callable[[], list[Identity]], grace: float, poll: Callable[[], object] = lambda: None) -> list[Identity]:
+def sweep(
+    find: Callable[[], list[Identity]], grace: float, poll: Callable[[], object] = lambda: None
+) -> list[Identity]:
     """Send SIGTERM to the processes that `find` returns, and SIGKILL after `grace` seconds. Return the survivors.
 
     Args:

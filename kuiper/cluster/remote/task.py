@@ -9,12 +9,11 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from .files import read
-from .folders import plan_of, write_end
-from .processes import become_subreaper, marked, sweep
-from .protocol import CANNOT_START, ENDPOINT, FIRST_RANK, PROCESS_MARKER, RANK, RUN_MARKER
-from .start import agent_of
-from .stop import GRACE
+from .files import has, read
+from .folders import markers_of, read_order, write_end
+from .processes import LEFTOVER_GRACE, become_subreaper, marked, sweep
+from .protocol import CANNOT_START, ENDPOINT, FIRST_RANK, RANK
+from .start import reply_of, spawn_agent
 
 ONE_GPU = "KUIPER_ONE_GPU"
 """Variable that the script of a job sets in place of SLURM_GPUS_PER_TASK, so that Slurm binds no GPU to a task."""
@@ -46,7 +45,7 @@ def main(folders: list[str]) -> int:
             write_end(folder, "stopped")
         return 0
     become_subreaper()  # Slurm may find processes by descent only
-    child = agent_of(folder, plan_of(folder), dict(os.environ, **{ENDPOINT: json.dumps(start)}))
+    child = spawn_agent(folder, dict(os.environ, **{ENDPOINT: json.dumps(start)}))
     cancelled: list[int] = []
 
     def end(number: int, _: object) -> None:
@@ -55,10 +54,9 @@ def main(folders: list[str]) -> int:
 
     signal.signal(signal.SIGTERM, end)
     child.wait()
-    assert child.stdout is not None
-    said = child.stdout.readline().decode().strip()
-    if said.startswith("cannot"):  # `start` would tell the submitter
-        write_end(folder, "not started", CANNOT_START, said)
+    reply = reply_of(child)
+    if reply.code and reply.text:  # `start` would tell the submitter
+        write_end(folder, "not started", CANNOT_START, reply.text)
     if child.returncode:
         end_unsupervised(folder, bool(cancelled))
     if job is not None:
@@ -68,16 +66,11 @@ def main(folders: list[str]) -> int:
 
 def end_unsupervised(folder: str, cancelled: bool) -> None:
     """End a process of this node whose agent has died, and write its end: others wait for that."""
-    plan, proc = plan_of(folder), read(os.path.join(folder, "proc.json")) or {}
-    sweep(lambda: marked(**{RUN_MARKER: plan["run_id"], PROCESS_MARKER: plan["process"]}), GRACE)
+    plan, proc = read_order(folder), read(os.path.join(folder, "proc.json")) or {}
+    sweep(lambda: marked(**markers_of(plan)), LEFTOVER_GRACE)
     if not has(folder, "exit.json") and not interrupted(folder):
         reason = "stopped" if cancelled or has(folder, "stop") else "failed"
         write_end(folder, reason, -signal.SIGTERM, "its agent died", proc.get("attempt", 0), proc.get("started"))
-
-
-def has(folder: str, name: str) -> bool:
-    """Return whether a process has a file."""
-    return os.path.exists(os.path.join(folder, name))
 
 
 def interrupted(folder: str) -> bool:
@@ -91,7 +84,7 @@ def await_server(server: str, folder: str, done: Callable[[], bool]) -> bool:
     Cancels a job of Slurm whose first node is lost: its script ran there, and nothing else would end it.
     """
     job, pause, asked = os.environ.get("SLURM_JOB_ID"), 1.0, time.monotonic()
-    polls = 1 + int(plan_of(folder).get("join_timeout", MAX_PAUSE) / POLL)
+    polls = 1 + int(read_order(folder).get("join_timeout", MAX_PAUSE) / POLL)
     while not done():
         if has(server, "exit.json") or has(folder, "stop"):
             return False

@@ -16,7 +16,7 @@ from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
-from kuiper.cluster.remote.protocol import NOT_REACHED, PORTS_TAKEN
+from kuiper.cluster.remote.protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
@@ -110,7 +110,7 @@ def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress
         said = f"{host.name}: starting {names} failed: {(result.err or result.out).strip()}"
         if result.code == PORTS_TAKEN:
             raise ConflictError(said, "give job_conf.ports a range with a free port for each seed")
-        if result.code == NOT_REACHED:
+        if result.code in (NOT_REACHED, NAME_UNKNOWN):
             # if the server is dead, that is the error to report
             _check_none_ended(job, watch.observe([job], detailed=True)[0].processes[:1])
             raise HostError(said, not_reached(job.processes[0].host, said))

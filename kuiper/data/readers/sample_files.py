@@ -17,12 +17,12 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.data._blank import blank_pictures, warn_of_blank_pictures
 from kuiper.data._scale import Standardizer
 from kuiper.data.arrays import ArraySource, held_in_memory
 from kuiper.data.cache import Entry, cached, file_state
 from kuiper.data.dataset import Dataset
-from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.preprocessing import saved_scaler, scaling_of
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
