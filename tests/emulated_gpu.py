@@ -1,7 +1,8 @@
 """An emulated GPU: values are computed on the CPU, under CUDA's rules about devices.
 
-A tensor is on the GPU if its storage is marked, so its views are too. Moving a tensor copies it. CUDA's kernels,
-rounding, random numbers and streams are not emulated.
+A tensor is on the GPU if its storage is marked, so its views are too. Moving a tensor copies it. The rules also hold
+inside gradient hooks. A layer's weights must be aligned, and `counted` counts the calls that would wait for the GPU.
+CUDA's kernels, rounding and random numbers are not emulated, and all streams run at once.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,10 +21,11 @@ from torch import Tensor
 from torch._C import _functorch
 from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_map_only
 
 PROPERTIES = {"device": torch.device("cuda", 0), "is_cpu": False, "is_cuda": True}
 UNCHECKED = {"__set__", "_parse_to", "device", "_has_compatible_shallow_copy_type", "copy_", "view_as", "expand_as"}
-NEED_HOST_MEMORY = {"numpy", "__array__", "data_ptr"}
+NEED_HOST_MEMORY = {"numpy", "__array__"}
 TAKE_NO_CPU_SCALARS = {"stack", "cat"}
 TAKE_NO_INTEGERS = {"matmul", "__matmul__", "mm", "bmm", "mv", "dot", "addmm"}
 UNINITIALISED = {"empty", "empty_like", "new_empty"}
@@ -31,20 +33,47 @@ READS = {"tolist", "item", "__bool__", "__int__", "__float__", "__index__"}
 LAUNCHES = {"sort": 4, "nonzero": 3, "empty": 0, "empty_like": 0, "new_empty": 0, "_unsafe_view": 0, "_local_scalar_dense": 0}
 """Kernels of the operators that do not launch one. CUDA's sort of short slices also makes indices and copies twice."""
 PRODUCTS = {"mm", "bmm", "addmm", "baddbmm"}
+WAITS = READS | {"equal", "allclose", "nonzero", "argwhere", "masked_select", "unique", "unique_consecutive", "bincount"}
+"""Calls whose result, or the shape of it, the host has to read."""
+RECURRENT = {"lstm", "gru", "rnn_tanh", "rnn_relu"}
+LAYERS = RECURRENT | {"batch_norm", "instance_norm", "group_norm", "layer_norm", "linear", "embedding", "conv1d", "conv2d", "conv3d"}
+"""Their tensors after the input must be aligned. cuDNN's BatchNorm is the one that is known to fault otherwise."""
+ALIGNMENT = 16
+_thread = threading.local()
 
 
 class DeviceError(AssertionError):
     """A call that CUDA refuses; no RuntimeError, which the code under test may catch."""
 
 
-def _storage(tensor: Tensor) -> torch.UntypedStorage:
+def _unwrapped(tensor: Tensor) -> Tensor:
     while _functorch.is_functorch_wrapped_tensor(tensor):
         tensor = _functorch.get_unwrapped(tensor)
-    return tensor.untyped_storage()
+    return tensor
+
+
+def _storage(tensor: Tensor) -> torch.UntypedStorage:
+    return _unwrapped(tensor).untyped_storage()
 
 
 def _on_gpu(tensor: Tensor) -> bool:
     return hasattr(_storage(tensor), "on_gpu")
+
+
+def _is_pinned(value: Any) -> bool:
+    return isinstance(value, Tensor) and hasattr(_storage(value), "pinned")
+
+
+def _wait(name: str) -> None:
+    for usage in getattr(_thread, "usages", ()):
+        usage.waits[name] += 1
+
+
+def _copy(name: str, source: Any, to_gpu: bool, non_blocking: bool) -> None:
+    """Count a copy between the devices as a wait, unless it goes from pinned memory to the GPU without blocking."""
+    from_gpu = isinstance(source, Tensor) and _on_gpu(source)
+    if from_gpu != to_gpu and not (non_blocking and _is_pinned(source)):
+        _wait(name)
 
 
 def _tensors(values: Iterable[Any]) -> Iterator[Tensor]:
@@ -66,7 +95,17 @@ def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         scatters = any(np.ndim(one) for one in (index if isinstance(index, tuple) else [index]))
         if scatters and any(one.dim() and _on_gpu(one) != _on_gpu(indexed) for one in _tensors(value)):
             raise DeviceError("index_put of values on another device")
+        for one in (index if isinstance(index, tuple) else [index]) if _on_gpu(indexed) else ():
+            if np.ndim(one) and not (isinstance(one, Tensor) and _on_gpu(one) and one.dtype is not torch.bool):
+                _wait("index")  # it is copied to the GPU, or it is a mask whose entries are counted
+        for one in _tensors(value):
+            _copy(name, one, _on_gpu(indexed), False)
         return
+    if name in WAITS:
+        _wait(name)
+    for one in _tensors([*args[2 if name in RECURRENT else 1 :], *kwargs.values()]) if name in LAYERS else ():
+        if _on_gpu(one) and _unwrapped(one).data_ptr() % ALIGNMENT:
+            raise DeviceError(f"{name} with a tensor of shape {tuple(one.shape)} at a misaligned address")
     written = args[0] if name.endswith("_") and not name.endswith("__") else kwargs.get("out")
     for one in _tensors([*args, *kwargs.values()]):
         if not _on_gpu(one) and (one.dim() or one is written or name in TAKE_NO_CPU_SCALARS):
@@ -82,9 +121,19 @@ class _Rules(TorchFunctionMode):
         name, kwargs = function.__name__, dict(kwargs or {})
         if name == "__get__" and (asked := getattr(function.__self__, "__name__", "")) != "grad":
             return PROPERTIES[asked] if asked in PROPERTIES and _on_gpu(args[0]) else function(*args)
+        if name in ("copy_", "_foreach_copy_"):
+            for target, source in zip(_tensors(args[:1]), _tensors(args[1:2]), strict=False):
+                _copy(name, source, _on_gpu(target), kwargs.get("non_blocking", False))
         if name in UNCHECKED:
             return function(*args, **kwargs)
+        if name == "is_pinned":
+            return _is_pinned(args[0])
+        if name == "pin_memory":
+            return _pinned(args[0])
+        if name == "record_stream" and _on_gpu(args[0]):
+            return None
         if name == "numpy" and kwargs.get("force") and _on_gpu(args[0]):
+            _wait(name)
             args = (args[0].clone(),)
         to_gpu = False if name == "cpu" or (name in ("tensor", "as_tensor") and isinstance(args[0], list)) else None
         if str(kwargs.get("device")).startswith(("cpu", "cuda")):
@@ -99,7 +148,12 @@ class _Rules(TorchFunctionMode):
             to_gpu = name != "__getitem__" or _on_gpu(args[0])
         if to_gpu and kwargs.get("generator") is not None:
             raise DeviceError(f"{name} on the GPU with a generator of the CPU")
-        result = function(*args, **kwargs)
+        if name == "new_tensor" or (moves and name in ("to", "type_as", "cpu", "tensor", "as_tensor")):
+            _copy(name, args[name == "new_tensor"], bool(to_gpu), kwargs.get("non_blocking", False))
+        if to_gpu and name in RECURRENT and torch.is_autocast_enabled("cpu"):
+            result = _in_float16(function, args)
+        else:
+            result = function(*args, **kwargs)
         if moves and _on_gpu(result) != to_gpu:
             result = result.clone()
         for tensor in _tensors([result]) if to_gpu else ():
@@ -107,6 +161,69 @@ class _Rules(TorchFunctionMode):
             if name in UNINITIALISED and tensor.is_floating_point():
                 tensor.detach().fill_(torch.nan)  # CUDA's allocator hands out used memory
         return result
+
+
+def _pinned(tensor: Tensor) -> Tensor:
+    if _on_gpu(tensor) or tensor.layout is not torch.strided:
+        raise DeviceError("only dense tensors on the CPU can be pinned")
+    if not _is_pinned(tensor):
+        tensor = tensor.clone()
+        _storage(tensor).pinned = True
+    return tensor
+
+
+def _in_float16(function: Callable[..., Any], args: Any) -> Any:
+    """Call a recurrent layer as autocast does with cuDNN, whatever dtype was asked for."""
+    with torch.autocast("cpu", enabled=False):
+        return function(*tree_map_only(Tensor, lambda one: one.half() if one.is_floating_point() else one, args))
+
+
+class _Gradients(TorchDispatchMode):
+    """Marks what autograd computes from tensors on the GPU. Its own operators do not pass through `_Rules`."""
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # or the first operator imports torch._dynamo
+
+    def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        result = function(*args, **(kwargs or {}))
+        if not getattr(_thread, "in_call", False):
+            with torch._C.DisableTorchFunction():
+                if any(one.layout is torch.strided and _on_gpu(one) for one in _tensors(args)):
+                    for tensor in _tensors([result]):
+                        if tensor.layout is torch.strided:
+                            _storage(tensor).on_gpu = True
+        return result
+
+
+class _HookRules(_Rules):
+    """The rules inside a backward pass, where they alone decide on the device of a result."""
+
+    def __torch_function__(self, function: Callable[..., Any], types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if isinstance(function, torch._ops.OpOverload):  # autograd's, passed on by a dispatch mode
+            return function(*args, **(kwargs or {}))
+        _thread.in_call = True
+        try:
+            return super().__torch_function__(function, types, args, kwargs)
+        finally:
+            _thread.in_call = False
+
+
+def _backward_under_rules(run: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap autograd's engine. `backward` is itself a call under `_Rules`, which are off while it runs."""
+
+    def backward(outputs: Any, gradients: Any, *args: Any, **kwargs: Any) -> Any:
+        for output, gradient in zip(outputs, gradients, strict=True):
+            if isinstance(output, Tensor) and gradient is not None and _on_gpu(output):
+                _storage(gradient).on_gpu = True
+        outer, _thread.in_call = getattr(_thread, "in_call", False), False
+        try:
+            with _HookRules(), _Gradients():
+                return run(outputs, gradients, *args, **kwargs)
+        finally:
+            _thread.in_call = outer
+
+    return backward
 
 
 def _flatten_parameters(layer: torch.nn.RNNBase) -> None:
@@ -121,11 +238,12 @@ def _flatten_parameters(layer: torch.nn.RNNBase) -> None:
 
 @dataclass
 class Usage:
-    """Kernel launches, bytes copied from the GPU to the host, and multiplications of matrix products by dtype."""
+    """Kernel launches, bytes copied to the host, multiplications of matrix products by dtype, and waits by call."""
 
     launches: int = 0
     host_bytes: int = 0
     multiplications: Counter[torch.dtype] = field(default_factory=Counter)
+    waits: Counter[str] = field(default_factory=Counter)
 
 
 @contextmanager
@@ -149,8 +267,13 @@ def counted() -> Iterator[Usage]:
                 usage.multiplications[args[-1].dtype] += args[-2].numel() * args[-1].shape[-1]
             return function(*args, **(kwargs or {}))
 
-    with Copies(), Operators():
-        yield usage
+    outer = getattr(_thread, "usages", ())
+    _thread.usages = (*outer, usage)
+    try:
+        with Copies(), Operators():
+            yield usage
+    finally:
+        _thread.usages = outer
 
 
 @contextmanager
@@ -169,6 +292,10 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.cuda, "get_device_name", lambda: "emulated")
         patch.setattr(torch.cuda, "get_device_capability", lambda: (8, 0))
         patch.setattr(torch.cuda, "current_device", lambda: 0)
+        patch.setattr(torch.cuda, "Stream", lambda device=None: object())
+        patch.setattr(torch.cuda, "default_stream", lambda device=None: None)
+        patch.setattr(torch.cuda, "stream", nullcontext)
+        patch.setattr(torch.autograd, "_engine_run_backward", _backward_under_rules(torch.autograd._engine_run_backward))
         patch.setattr(torch.nn.RNNBase, "flatten_parameters", _flatten_parameters)
         patch.setattr(torch.cuda, "is_bf16_supported", lambda **_: True)
         with _Rules():

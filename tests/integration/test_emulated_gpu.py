@@ -15,7 +15,7 @@ from kuiper import registry
 from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
 from kuiper.runtime.build import Builder
-from tests.emulated_gpu import DeviceError, emulated_gpu
+from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.integration import forked, test_collective, test_tasks, test_virtual
 from tests.integration.jobs import events, write_spec
 from tests.integration.test_parity import COMMON, FAMILIES, NORMALISED
@@ -146,7 +146,14 @@ REFUSED: dict[str, Callable[[torch.Tensor, torch.Tensor], object]] = {
     "index_select": lambda gpu, cpu: gpu.index_select(0, cpu.long()),
     "index_put": lambda gpu, cpu: gpu.__setitem__([0, 1], cpu),
     "generator": lambda gpu, cpu: gpu.normal_(generator=torch.Generator()),
+    "misaligned": lambda gpu, cpu: torch.nn.functional.batch_norm(gpu[:, None], None, None, bias=gpu[1:], training=True),
+    "in a hook": lambda gpu, cpu: backward_with_hook(gpu, lambda gradient: gradient + cpu),
 }
+
+
+def backward_with_hook(tensor: torch.Tensor, hook: Callable[[torch.Tensor], Any]) -> None:
+    tensor.requires_grad_().register_hook(hook)
+    tensor.square().sum().backward()
 
 
 @pytest.mark.parametrize("call", REFUSED)
@@ -162,3 +169,26 @@ def test_the_emulation_copies_what_moves() -> None:
         gpu.cpu().zero_()
         assert gpu[cpu.long()].is_cuda and gpu.to("cuda") is gpu
     assert cpu.tolist() == [1, 1] and gpu.tolist() == [2, 2]
+
+
+WAITS: dict[str, tuple[int, Callable[[torch.Tensor, torch.Tensor], object]]] = {
+    "item": (1, lambda gpu, cpu: gpu.sum().item()),
+    "to the host": (1, lambda gpu, cpu: cpu.copy_(gpu)),
+    "to the GPU": (1, lambda gpu, cpu: cpu.to("cuda")),
+    "from pageable memory": (1, lambda gpu, cpu: cpu.to("cuda", non_blocking=True)),
+    "from pinned memory": (0, lambda gpu, cpu: cpu.pin_memory().to("cuda", non_blocking=True)),
+    "from a list": (1, lambda gpu, cpu: gpu.new_tensor([1.0])),
+    "mask": (1, lambda gpu, cpu: gpu[gpu > 0]),
+    "index on the GPU": (0, lambda gpu, cpu: gpu[gpu.long()]),
+    "address": (0, lambda gpu, cpu: gpu.data_ptr()),
+    "in a hook": (1, lambda gpu, cpu: backward_with_hook(gpu, lambda gradient: gradient * gradient.cpu().sum().item())),
+}
+
+
+@pytest.mark.parametrize("call", WAITS)
+def test_the_emulation_counts_waits(call: str) -> None:
+    with emulated_gpu():
+        gpu = torch.ones(2, device="cuda")
+        with counted() as usage:
+            WAITS[call][1](gpu, torch.ones(2))
+    assert usage.waits.total() == WAITS[call][0]
