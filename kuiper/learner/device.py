@@ -66,6 +66,18 @@ def _free_gpu(processes: Sequence[Mapping[str, Any]], rank: int) -> int:
     return claim_least_used(gpus if len(gpus) == count else [str(index) for index in range(count)], turn)
 
 
+def configure_kernels(conf: Mapping[str, Any]) -> None:
+    """Apply `tf32`, `cudnn_benchmark` and `deterministic`. Their defaults leave torch's settings as they are."""
+    if conf.get("tf32") is not None:
+        torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = conf["tf32"]
+    if conf.get("cudnn_benchmark"):
+        torch.backends.cudnn.benchmark = True
+    if conf.get("deterministic"):
+        os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")  # older versions of torch refuse cuBLAS without it
+        torch.backends.cudnn.deterministic = True
+        torch.use_deterministic_algorithms(True)
+
+
 def gpu_settings() -> dict[str, Any]:
     """Return the current GPU's index among the visible ones, library versions, and the settings that change results."""
     cudnn, matmul = torch.backends.cudnn, torch.backends.cuda.matmul

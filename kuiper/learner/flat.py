@@ -21,7 +21,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner._own_code import LOCAL_UPDATE, OwnCode
 from kuiper.learner.probe import Behaviour, eager, probe, recording_calls
-from kuiper.learner.recurrent import keep_weights_in_place
+from kuiper.learner.recurrent import keep_out_of_autocast, keep_weights_in_place
 from kuiper.learner.streaming import EarlyGradients
 from kuiper.learner.tensors import (
     FrozenGuard,
@@ -115,6 +115,8 @@ class FlatModel:
         self._device_type = torch.device(device).type
         self._modes = TrainingModes(module)
         self._own, self._streams = _own, _shortcuts and _own is None
+        if self._device_type != "cpu" and precision is not torch.float32:
+            keep_out_of_autocast(module)
         self.calls: list[str] = []
         """Names of the submodules, in the order in which the example called them."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device)
@@ -190,6 +192,9 @@ class FlatModel:
             tensor = held[name]
             view.copy_(tensor.detach())
             if name in running or tensor.dtype != view.dtype or not (channels_last or tensor.stride() == view.stride()):
+                self._copies[name] = (tensor, view)
+            elif _is_misaligned(view):
+                tensor.data = view.clone()
                 self._copies[name] = (tensor, view)
             else:
                 tensor.data = view  # not the view itself: autograd counts the writes to each of them apart
@@ -274,10 +279,10 @@ class FlatModel:
 
     def as_module_tensor(self, name: str, view: Tensor) -> Tensor:
         """Convert a tensor of `unflatten` to the dtype and memory format that the module computes with."""
-        if name not in self._copies:
-            return view
-        dtype = self._copies[name][0].dtype
-        return (view if dtype.is_floating_point else view.round()).to(dtype).contiguous()
+        if name in self._copies:
+            dtype = self._copies[name][0].dtype
+            view = (view if dtype.is_floating_point else view.round()).to(dtype).contiguous()
+        return view.clone() if _is_misaligned(view) else view
 
     def forward(self, inputs: Any, tensors: Mapping[str, Tensor] | None = None) -> Any:
         """Return outputs (B, ...) of inputs (B, ...) in float32, computed in `precision`.
@@ -386,6 +391,11 @@ class FlatModel:
     def unflatten(self, theta: Tensor) -> dict[str, Tensor]:
         """Return parameters, and statistics where rows hold them, by name: views into theta (size,) or (k, size)."""
         return shaped_views(theta, self.slices)
+
+
+def _is_misaligned(view: Tensor) -> bool:
+    """Return True for a view on a GPU that is not 16-byte aligned. cuDNN's BatchNorm faults on such a tensor."""
+    return not view.is_cpu and view.data_ptr() % 16 != 0
 
 
 def _same_kind(first: Tensor, second: Tensor) -> bool:

@@ -25,7 +25,7 @@ from kuiper.files.starting import WAITING, announce
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.device import device_of, name_of
+from kuiper.learner.device import configure_kernels, device_of, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
 from kuiper.link import Link
@@ -170,6 +170,8 @@ class Process:
         conf = self.conf
         torch.set_num_threads(conf["threads"])
         torch.autograd.set_multithreading_enabled(False)  # backward() runs on one device
+        if self.device != "cpu":
+            configure_kernels(self.builder.conf)
         if self.rank == 0:
             self.recorder.track(conf["tracker"], self.config)
             for line in client_data.warnings(conf):

@@ -458,6 +458,9 @@ VALUES: dict[str, Key] = {
         "dtype of the forward and backward pass; parameters and gradients stay float32",
         choices=("float32", "bfloat16"),
     ),
+    "tf32": Key("bool", "on a GPU, use TF32 in float32 layers; empty: PyTorch's defaults", null=True),
+    "cudnn_benchmark": Key("bool", "on a GPU, let cuDNN time its algorithms for each input shape and use the fastest"),
+    "deterministic": Key("bool", "on a GPU, use only deterministic algorithms; an operation that has none fails"),
     "engine": Key(
         "text",
         "compute gradients one node at a time (sequential) or vectorised over nodes (batched); auto: by model",

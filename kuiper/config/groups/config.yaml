@@ -54,6 +54,9 @@ unused_parameters: auto
 init_from: null
 save_model: null
 precision: float32
+tf32: null
+cudnn_benchmark: false
+deterministic: false
 engine: auto
 clock: auto
 transport: mesh
