@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -130,6 +131,8 @@ class _Rules(TorchFunctionMode):
             return _is_pinned(args[0])
         if name == "pin_memory":
             return _pinned(args[0])
+        if kwargs.pop("pin_memory", False):
+            return _pinned(function(*args, **kwargs))
         if name == "record_stream" and _on_gpu(args[0]):
             return None
         if name == "numpy" and kwargs.get("force") and _on_gpu(args[0]):
@@ -292,7 +295,8 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.cuda, "get_device_name", lambda: "emulated")
         patch.setattr(torch.cuda, "get_device_capability", lambda: (8, 0))
         patch.setattr(torch.cuda, "current_device", lambda: 0)
-        patch.setattr(torch.cuda, "Stream", lambda device=None: object())
+        patch.setattr(torch.cuda, "Stream", lambda device=None: SimpleNamespace(synchronize=lambda: _wait("synchronize")))
+        patch.setattr(torch.cuda, "set_device", lambda device: None)
         patch.setattr(torch.cuda, "default_stream", lambda device=None: None)
         patch.setattr(torch.cuda, "stream", nullcontext)
         patch.setattr(torch.autograd, "_engine_run_backward", _backward_under_rules(torch.autograd._engine_run_backward))

@@ -53,6 +53,7 @@ def check(
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
+    from kuiper.config.nccl import nccl_hint
     from kuiper.config.sizes import warnings
 
     notes: list[str] = []
@@ -67,7 +68,7 @@ def check(
             notes += spec.notes
             specs = spec.each()
             configs = [config for _, config in composed(spec, simulate)]
-        notes += oversubscription(configs[0])
+        notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)

@@ -18,6 +18,7 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper.errors import SpecError
+from kuiper.memory.transfer import upload
 
 
 def random_crop(images_bchw: Tensor, uniforms_b2: Tensor, padding: int | None = None) -> Tensor:
@@ -106,7 +107,7 @@ def augment(images_bchw: Tensor, names: Sequence[str], seed: int, node: int | np
         uniforms_kbu = random.uniforms(
             seed, f"augment {name}", nodes_k[:, None, None], step, samples_b[:, None], np.arange(draws)
         )
-        flat = function(flat, torch.from_numpy(uniforms_kbu.reshape(-1, draws)).to(flat.device))
+        flat = function(flat, upload(torch.from_numpy(uniforms_kbu.reshape(-1, draws)), flat.device))
     return flat.reshape(images_bchw.shape)
 
 

@@ -13,6 +13,7 @@ from kuiper import random
 from kuiper.data.dataset import IGNORED
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.data.tokens import MASK, SPECIAL
+from kuiper.memory.transfer import upload
 
 _MASKED, _REPLACED = 0.8, 0.9  # of the hidden tokens: MASK up to the first, a random word up to the second
 
@@ -47,7 +48,7 @@ def hide(
     samples = np.arange(inputs.shape[-2]) if samples is None else samples
     counters = np.atleast_1d(node)[:, None, None], step, samples[:, None], np.arange(inputs.shape[-1])
     chance, word = (
-        torch.from_numpy(random.uniforms(seed, purpose, *counters)).reshape(inputs.shape).to(inputs.device)
+        upload(torch.from_numpy(random.uniforms(seed, purpose, *counters)).reshape(inputs.shape), inputs.device)
         for purpose in ("hidden tokens", "random words")
     )
     hidden = (chance < part) & (targets != IGNORED)

@@ -20,7 +20,7 @@ import numpy as np
 import torch
 
 from kuiper.data.dataset import Dataset
-from kuiper.data.source import Batch, Source
+from kuiper.data.source import Batch, Source, tensors_in, to_device
 from kuiper.errors import JobFailed
 
 _DEFAULT_THREADS = 4
@@ -86,6 +86,25 @@ class _Workers:
         return ProcessPoolExecutor(self.count, context, _start_worker, (self.sources, os.getpid()))
 
 
+class _Uploader:
+    """A thread that copies batches to the current GPU on a stream of its own, while the GPU computes."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device, self._stream = device, torch.cuda.Stream()
+        self._executor = ThreadPoolExecutor(1, "uploader", torch.cuda.set_device, (torch.cuda.current_device(),))
+
+    def submit(self, batch: Future[Batch]) -> Future[Batch]:
+        return self._executor.submit(self._upload, batch)
+
+    def _upload(self, batch: Future[Batch]) -> Batch:
+        with torch.cuda.stream(self._stream):
+            moved: Batch = to_device(batch.result(), self._device)
+        self._stream.synchronize()
+        for tensor in tensors_in(moved):  # or the next upload could reuse its memory while a step still reads it
+            tensor.record_stream(torch.cuda.default_stream())
+        return moved
+
+
 class _Prefetched(Source):
     def __init__(self, workers: _Workers, number: int) -> None:
         self._workers, self._number = workers, number
@@ -93,6 +112,8 @@ class _Prefetched(Source):
         self.labels, self.independent, self.threaded = source.labels, source.independent, source.threaded
         self.lookahead = workers.count + 1
         self._pending: dict[tuple[bytes, int], Future[Batch]] = {}
+        self._uploads: dict[tuple[bytes, int], Future[Batch]] = {}  # of the next batch only
+        self._uploader: _Uploader | None = None
 
     def __len__(self) -> int:
         return len(self.source)
@@ -116,6 +137,17 @@ class _Prefetched(Source):
             return self.source.take(indices, key) if future is None else future.result()
         except BrokenExecutor as error:
             raise _worker_died() from error
+
+    def _take_on(self, device: torch.device, plan: Sequence[tuple[np.ndarray, int]], position: int) -> Batch:
+        if device.type != "cuda":
+            return super()._take_on(device, plan, position)
+        batch = self.take_planned(plan, position)
+        current, *following = ((indices.tobytes(), key) for indices, key in plan[position : position + 2])
+        early = self._uploads.get(current)
+        self._uploader = self._uploader or _Uploader(device)
+        self._uploads = {request: self._uploader.submit(self._pending[request]) for request in following}
+        # An upload fails if its read was cancelled as a wrong guess. Any other error is raised again here.
+        return to_device(batch, device) if early is None or early.exception() else early.result()
 
 
 def _worker_died() -> JobFailed:

@@ -13,6 +13,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
 from kuiper import random
+from kuiper.memory.transfer import upload
 
 Batch = tuple[Any, Any]
 """Inputs and targets. Each is a tensor, or a tuple or dict of tensors, with the samples along the first axis."""
@@ -59,6 +60,11 @@ class Source(ABC):
             self.prefetch(*request)
         return self.take(*plan[position])
 
+    def _take_on(self, device: torch.device, plan: Sequence[tuple[np.ndarray, int]], position: int) -> Batch:
+        """Return the batch of `take_planned` on a device."""
+        inputs, targets = self.take_planned(plan, position)
+        return to_device(inputs, device), to_device(targets, device)
+
     def batches(self, size: int) -> Iterator[Batch]:
         """Iterate over all samples in order. Random transforms draw the same values on every pass."""
         starts = np.arange(0, len(self), size)
@@ -89,7 +95,7 @@ class TensorSource(Source):
         return len(self.inputs)
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
-        index = torch.from_numpy(indices).to(self.inputs.device)
+        index = upload(torch.from_numpy(indices), self.inputs.device)
         return self.inputs.index_select(0, index), self.targets.index_select(0, index)
 
     def batches(self, size: int) -> Iterator[Batch]:
@@ -136,8 +142,8 @@ def shapes_in(batch: Batch) -> tuple[torch.Size, ...]:
 def to_device(nested: Any, device: torch.device | str) -> Any:
     """Move the tensors of a batch, or of its inputs or targets, to a device."""
     if isinstance(nested, Tensor):
-        return nested.to(device)
-    return tree_map_only(Tensor, lambda tensor: tensor.to(device), nested)
+        return upload(nested, device)
+    return tree_map_only(Tensor, lambda tensor: upload(tensor, device), nested)
 
 
 def probe_indices(length: int, count: int = 32) -> np.ndarray:

@@ -23,6 +23,7 @@ from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch, shapes_in, to_device
 from kuiper.errors import SpecError
+from kuiper.memory.transfer import upload
 
 _INDICES = 1 << 20  # drawn at once
 _VALUES = 1 << 17  # of inputs copied at once: they are still in the cache when they are used
@@ -98,7 +99,7 @@ class Batches:
         source = self.data.train
         if source.independent and not source.lookahead and all(map(torch.is_tensor, self.data.example)):
             index = self.indices(nodes, number)
-            x, y = (part.to(self.device).unflatten(0, index.shape) for part in source.take(index.ravel()))
+            x, y = (upload(part, self.device).unflatten(0, index.shape) for part in source.take(index.ravel()))
         else:
             plan = self._plan(nodes, range(number, number + 1))
             batches = [source.take_planned(plan, row) for row in range(len(nodes))]
@@ -124,17 +125,18 @@ class Batches:
     def _tensor_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """The fast path for tensors in memory: samples are copied for many batches at once."""
         inputs, size = self.data.train_x, self.batch_size
-        index = torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))).to(inputs.device)
+        index = upload(torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))), inputs.device)
         labels = self.data.train_y.index_select(0, index.flatten()).unflatten(0, index.shape)
-        labels = self._attack_labels(nodes, labels.to(self.device))
+        labels = self._attack_labels(nodes, upload(labels, self.device))
         at_once = size * max(1, _VALUES // (size * inputs[0].numel()))
 
         def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
             if len(numbers) == 1:
-                yield inputs.index_select(0, index).to(self.device), labels
+                yield upload(inputs.index_select(0, index), self.device), labels
                 return
             for part, y in zip(index.split(at_once), labels.split(at_once), strict=True):
-                yield from zip(inputs.index_select(0, part).to(self.device).split(size), y.split(size), strict=True)
+                x = upload(inputs.index_select(0, part), self.device)
+                yield from zip(x.split(size), y.split(size), strict=True)
 
         return map(walk, index, labels)
 
@@ -143,7 +145,7 @@ class Batches:
 
         def walk(row: int) -> Iterator[Batch]:
             for position in range(row * len(numbers), (row + 1) * len(numbers)):
-                x, y = (to_device(part, self.device) for part in source.take_planned(plan, position))
+                x, y = source._take_on(self.device, plan, position)
                 if self.adversary.acts_on == "labels":
                     y = self._attack_labels(nodes[row, None], y[None])[0]
                 yield x, y

@@ -25,7 +25,7 @@ from kuiper.learner.batches import Batches
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.training import Columns, LocalTraining, utilities
 from kuiper.memory.buffers import empty_like
-from kuiper.memory.pieces import Sink, into, is_large
+from kuiper.memory.pieces import Sink, into, is_large, is_split
 from kuiper.optim import SplitOptimizer
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise, step_in_place
 from kuiper.optim.layout import _copy_to_flat, to_flat
@@ -73,7 +73,7 @@ class Sequential:
     ) -> Columns:
         each: list[torch.Tensor] | None = [] if training.utility else None
         losses, squares, samples = [], [], _first_pass(self.batches, nodes, numbers)
-        large = is_large(self.model.size) and self.model._streams
+        large = is_split(theta) and self.model._streams  # a step per tensor takes many kernel launches
         in_pieces = large and training.plain and is_elementwise(training.optimizer)
         train = partial(self._train_in_pieces, len(numbers)) if in_pieces else self._train
         for index, walk in enumerate(self._walks(nodes, numbers)):

@@ -385,8 +385,8 @@ class FlatModel:
             gradients.append(gradient)
         if not self.flags:
             return gradients, []
-        flags = self.theta.new_tensor([0.0 if gradient is None else HAS_GRADIENT for gradient in found])
-        return gradients, [flags.expand(*lead, -1)]
+        flags = torch.tensor([0.0 if gradient is None else HAS_GRADIENT for gradient in found], dtype=torch.float32)
+        return gradients, [to_device(flags, self.theta.device).expand(*lead, -1)]
 
     def unflatten(self, theta: Tensor) -> dict[str, Tensor]:
         """Return parameters, and statistics where rows hold them, by name: views into theta (size,) or (k, size)."""

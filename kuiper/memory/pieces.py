@@ -29,6 +29,11 @@ def is_large(width: int) -> bool:
     return width >= LARGE
 
 
+def is_split(vector: Tensor) -> bool:
+    """Return True if a vector (..., d) is large, and on a GPU also longer than one piece."""
+    return is_large(vector.shape[-1]) and (vector.is_cpu or vector.shape[-1] > PIECE * _ON_GPU)
+
+
 def spans(width: int, like: Tensor, rows: int = 1) -> Iterator[slice]:
     """Iterate over the pieces of a vector on the device of `like`, shorter ones if several `rows` share the cache."""
     size = max(1, PIECE * (torch.get_num_threads() if like.is_cpu else _ON_GPU) // rows)

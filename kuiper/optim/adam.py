@@ -62,8 +62,12 @@ class Adam:
         """Step size and divisor of the root per node, (..., 1) in theta's dtype.
 
         Powers are Python's, one per node: torch's differ in the last bit between a vectorised (k,)
-        and a single (), and a node's bits would depend on the size of its block.
+        and a single (), and a node's bits would depend on the size of its block. On a GPU they do not differ,
+        and to read the counts would make the host wait.
         """
+        if not steps.is_cpu:
+            first, second = (1 - torch.pow(beta, steps[..., None].double()) for beta in (self.beta1, self.beta2))
+            return (self.lr * lr_scale / first).to(theta.dtype), second.sqrt().to(theta.dtype)
         counts = steps.reshape(-1).tolist()
         sizes = [self.lr * lr_scale / (1 - self.beta1**t) for t in counts]
         roots = [math.sqrt(1 - self.beta2**t) for t in counts]

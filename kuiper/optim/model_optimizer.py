@@ -10,6 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from kuiper.memory.transfer import upload
 from kuiper.optim.base import State
 from kuiper.optim.in_place import step_in_place
 from kuiper.optim.split import SplitOptimizer
@@ -106,7 +107,7 @@ class ModelOptimizer(SplitOptimizer):
                 for part, value in zip(self._parts(whole, members), new.split(sizes), strict=True):
                     part.copy_(value)
             for name, each in counters.items():
-                each[members] = after[name].clone()
+                each[upload(torch.tensor(members), each.device)] = after[name].clone()
 
     def _parts(self, flat: Tensor, members: list[int]) -> list[Tensor]:
         parts = flat.split(list(self.flagged))

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper.errors import SpecError
+from kuiper.memory.transfer import on_host
 from kuiper.optim._nested import nested
 from kuiper.optim.base import State
 from kuiper.optim.layout import Slices, shaped_views
@@ -79,6 +80,13 @@ class TorchOptimizer:
         self.learning_rates = learning_rates(self._optimizers)
         self._initial = {name: copy.deepcopy(self._state_of(name)) for name in slices}
         self._flat_keys = sorted({key for name in slices for key in self._templates[name] if self._is_flat(name, key)})
+        self._host_keys = [_STARTED] + [
+            f"optimizer {key} {name}"
+            for name, template in self._templates.items()
+            for key, value in template.items()
+            if not self._is_flat(name, key) and (not isinstance(value, Tensor) or value.is_cpu)
+        ]
+        """State that is needed on the CPU even if the model is on a GPU, such as Adam's step counts."""
 
     def _build(self, make: MakeOptimizer, groups: Sequence[ParameterGroup]) -> None:
         self._optimizers = optimizers(make, groups, self._parameters)
@@ -147,10 +155,10 @@ class TorchOptimizer:
         for group, lr in zip(self._groups, self.learning_rates, strict=True):
             group["lr"] = lr * lr_scale
         nodes: Sequence[Any] = range(len(theta)) if theta.dim() == 2 else [...]
-        with self._borrowed():
+        with self._borrowed(), on_host({key: state[key] for key in self._host_keys}) as counters:
             for node in nodes:
                 has_gradient = [True] * len(self._slices) if used is None else used[node].tolist()
-                own = {name: each[node] for name, each in state.items()}
+                own = {name: each[node] for name, each in {**state, **counters}.items()}
                 self._step_node(out[node], gradient[node], own, has_gradient)
         return out, state
 

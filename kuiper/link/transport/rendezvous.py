@@ -80,8 +80,15 @@ def agree_on_backend(store: dist.Store, rank: int, size: int, device: torch.devi
 
 
 def _identity(gpu: torch.device) -> str:
-    """Return a text that is equal in two processes only if they share this GPU."""
-    uuid = getattr(torch.cuda.get_device_properties(gpu), "uuid", None)  # older versions of torch lack it
+    """Return a text that is equal in two processes only if they share a card.
+
+    MIG slices of one card have different UUIDs, but NCCL tells GPUs apart by host and PCI address, and refuses them.
+    """
+    card = torch.cuda.get_device_properties(gpu)  # older versions of torch lack the address, and the UUID too
+    address = [getattr(card, f"pci_{part}_id", None) for part in ("domain", "bus", "device")]
+    if None not in address or "MIG" in card.name:
+        return str((socket.gethostname(), address))
+    uuid = getattr(card, "uuid", None)
     return str(uuid or (socket.gethostname(), os.environ.get("CUDA_VISIBLE_DEVICES"), gpu.index))
 
 

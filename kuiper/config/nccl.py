@@ -1,0 +1,28 @@
+"""The note of `check` that a job could use NCCL."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from kuiper.config.compose import problems
+from kuiper.roles import WORKER
+from kuiper.spec.job import Spec
+
+
+def nccl_hint(spec: Spec, config: Mapping[str, Any]) -> list[str]:
+    """Return a note if an `all_reduce` job names no transport, has a GPU per worker, and is valid with NCCL."""
+    if config["conf"]["algorithm"]["_name_"] != "all_reduce" or "transport" in spec.job_conf:
+        return []
+    places = [(each["host"], each["device"]) for each in config["processes"] if each["role"] == WORKER]
+    hosts = [host for host, _ in places]
+    named = all(device.startswith("cuda:") or (device == "cuda" and hosts.count(host) == 1) for host, device in places)
+    if len(places) < 2 or not (spec.slurm_gpus or (named and len(set(places)) == len(places))):
+        return []
+    if problems(replace(spec, job_conf={**spec.job_conf, "transport": "collective"})):
+        return []
+    return [
+        "each worker has a GPU of its own, and gradients go through the CPU: "
+        "`transport: collective` sends them with NCCL, without encryption"
+    ]
