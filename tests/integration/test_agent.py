@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kuiper.cluster.hosts.local import LocalHost
+from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.remote import files, marker, names, processes, setup
 from tests.support.agents import AGENT, LONG, RUN_ID, SLEEP, Case, series_of, sh, sleepers, until

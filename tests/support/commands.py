@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from kuiper.cli import app
-from kuiper.cluster.runs.host_run import HostRun
-from kuiper.cluster.runs.ledger import Job, PlacedProcess
+from kuiper.cluster.runs.ledger import HostRun, Job, PlacedProcess
 from kuiper.spec.address import Address
 
 
