@@ -102,6 +102,8 @@ def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         for one in _tensors(value):
             _copy(name, one, _on_gpu(indexed), False)
         return
+    if name in RECURRENT and isinstance(args[1], Tensor) and args[1].dtype is torch.int64:
+        args = (args[0], None, *args[2:])  # the batch sizes of a packed sequence
     if name in WAITS:
         _wait(name)
     for one in _tensors([*args[2 if name in RECURRENT else 1 :], *kwargs.values()]) if name in LAYERS else ():
@@ -127,6 +129,10 @@ class _Rules(TorchFunctionMode):
                 _copy(name, source, _on_gpu(target), kwargs.get("non_blocking", False))
         if name in UNCHECKED:
             return function(*args, **kwargs)
+        if name == "_pack_padded_sequence" and _on_gpu(args[0]):  # lengths and batch sizes stay on the CPU
+            data, batch_sizes = function(*args, **kwargs)
+            _storage(data).on_gpu = True
+            return data, batch_sizes
         if name == "is_pinned":
             return _is_pinned(args[0])
         if name == "pin_memory":

@@ -52,7 +52,8 @@ def test_slices_of_one_card_use_gloo(name: str, buses: Any, hosts: str, expected
 ])
 def test_check_says_when_a_job_could_use_nccl(top: Any, conf: Any, hinted: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     job = {"algorithm": "all_reduce", "num_workers": 4, "dataset": "digits", "model": "softmax", "steps": 2}
+    top = top if "launcher" in top else top | {"ps_ip": "a"}
     path = tmp_path / "conf.yml"
-    path.write_text(json.dumps({"job_name": "nccl", "ps_ip": "a", **top, "job_conf": job | conf}))
+    path.write_text(json.dumps({"job_name": "nccl", **top, "job_conf": job | conf}))
     assert check(path, [], False, True) == 0
     assert any("`transport: collective`" in note for note in json.loads(capsys.readouterr().out)["notes"]) == hinted
