@@ -11,12 +11,12 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.credentials import login_secrets
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.prepare.secrets import login_secrets
-from kuiper.cluster.remote import probe
-from kuiper.cluster.remote.names import OVERDUE, PROCESS_MARKER, RUN_MARKER
-from kuiper.cluster.remote.setup import with_setup
+from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER
+from kuiper.cluster.remote.supervisor import with_setup
+from kuiper.cluster.remote.survey import IMPORT_SECONDS, SURVEY
 from kuiper.errors import HostError
 from kuiper.spec.hostnames import LOCAL
 
@@ -98,7 +98,7 @@ def survey(
         file: a path below it to look for.
         thorough: also import torch and kuiper, which takes seconds.
         code: the folder to import kuiper from.
-        through: a command that runs the survey on another machine, such as `srun`.
+        through: a command that runs the survey on a compute node (see `Launcher.probe_command`).
         agent: an interpreter that replaces the last two of those.
         python: the interpreter of a virtual environment of kuiper's, which replaces all of them for processes.
         modules: names of modules to look for.
@@ -113,7 +113,7 @@ def survey(
     depth = "thorough" if thorough else "quick"
     env = environment(spec)
     env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
-    patience = TIMEOUT + (probe.SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
+    patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
     words = [
         *through,
         "sh",
@@ -177,7 +177,7 @@ def environment(spec: Spec) -> dict[str, str]:
     return {
         **login_secrets(spec.secrets),
         **values,
-        RUN_MARKER: f"{probe.SURVEY}{secrets.token_hex(4)}",
+        RUN_MARKER: f"{SURVEY}{secrets.token_hex(4)}",
         PROCESS_MARKER: "survey",
     }
 
