@@ -303,7 +303,7 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.cuda, "current_device", lambda: 0)
         patch.setattr(torch.cuda, "Stream", lambda device=None: SimpleNamespace(synchronize=lambda: _wait("synchronize")))
         patch.setattr(torch.cuda, "set_device", lambda device: None)
-        patch.setattr(torch.cuda, "default_stream", lambda device=None: None)
+        patch.setattr(torch.cuda, "default_stream", lambda device=None: torch.Stream(device="cpu"))
         patch.setattr(torch.cuda, "stream", nullcontext)
         patch.setattr(torch.autograd, "_engine_run_backward", _backward_under_rules(torch.autograd._engine_run_backward))
         patch.setattr(torch.nn.RNNBase, "flatten_parameters", _flatten_parameters)

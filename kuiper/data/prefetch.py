@@ -11,7 +11,7 @@ import signal
 import threading
 import time
 from collections.abc import Sequence
-from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import BrokenExecutor, CancelledError, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -146,8 +146,9 @@ class _Prefetched(Source):
         early = self._uploads.get(current)
         self._uploader = self._uploader or _Uploader(device)
         self._uploads = {request: self._uploader.submit(self._pending[request]) for request in following}
-        # An upload fails if its read was cancelled as a wrong guess. Any other error is raised again here.
-        return to_device(batch, device) if early is None or early.exception() else early.result()
+        if early is None or isinstance(early.exception(), CancelledError):  # its read was dropped as a wrong guess
+            return to_device(batch, device)
+        return early.result()
 
 
 def _worker_died() -> JobFailed:

@@ -36,7 +36,7 @@ FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1.0, "l
 LARGE = {"model": {"mlp": {"hidden": [1001, 1001], "norm": "batch"}}, "num_workers": 2, "optimizer": "adam"}
 
 
-@pytest.mark.parametrize("conf", [SERVER, SERVER | {"algorithm": "all_reduce"}, FEDAVG], ids=["server", "all_reduce", "fedavg"])
+@pytest.mark.parametrize("conf", [SERVER, SERVER | {"algorithm": "all_reduce"}, FEDAVG | {"rounds": 3}], ids=["server", "all_reduce", "fedavg"])
 def test_a_large_model_trains_as_on_the_cpu(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its gradients are handed over inside hooks, and most of its tensors begin at odd offsets."""
     monkeypatch.setattr(pieces, "_ON_GPU", 1)  # several pieces, as beyond 2^25 parameters
@@ -200,10 +200,10 @@ def test_recurrent_layers_keep_small_gradients_under_bfloat16(kind: type[nn.RNNB
 def restored_settings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     for name in ("allow_tf32", "benchmark", "deterministic"):
         monkeypatch.setattr(torch.backends.cudnn, name, getattr(torch.backends.cudnn, name))
-    monkeypatch.setattr(torch.backends.cuda.matmul, "allow_tf32", False)
     monkeypatch.setenv("CUBLAS_WORKSPACE_CONFIG", "")
     monkeypatch.delenv("CUBLAS_WORKSPACE_CONFIG")
     yield
+    torch.backends.cuda.matmul.allow_tf32 = False
     torch.use_deterministic_algorithms(False)
 
 
