@@ -9,6 +9,7 @@ from typing import Any
 from kuiper.config.compose import problems
 from kuiper.roles import WORKER
 from kuiper.spec.job import Spec
+from kuiper.spec.launcher_block import gpu_key
 
 
 def nccl_hint(spec: Spec, config: Mapping[str, Any]) -> list[str]:
@@ -18,7 +19,7 @@ def nccl_hint(spec: Spec, config: Mapping[str, Any]) -> list[str]:
     places = [(each["host"], each["device"]) for each in config["processes"] if each["role"] == WORKER]
     hosts = [host for host, _ in places]
     named = all(device.startswith("cuda:") or (device == "cuda" and hosts.count(host) == 1) for host, device in places)
-    if len(places) < 2 or not (SLURM_GPUS or (named and len(set(places)) == len(places))):
+    if len(places) < 2 or not (gpu_key(spec.launcher) or (named and len(set(places)) == len(places))):
         return []
     if problems(replace(spec, job_conf={**spec.job_conf, "transport": "collective"})):
         return []
