@@ -6,6 +6,7 @@ The traffic of the observer is not charged, and attacks do not act on it.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cached_property
@@ -23,6 +24,8 @@ from kuiper.roles import OBSERVER, WORKER
 from kuiper.topology import Exchange
 
 _NOTHING = np.empty(0, np.int64)
+_LEAD_BYTES = 1 << 28
+"""Size of the snapshots that may wait for the observer in a job whose peers need not be in step."""
 
 
 class PeerAlgorithm(Algorithm):
@@ -44,7 +47,7 @@ class PeerAlgorithm(Algorithm):
 
     @cached_property
     def snapshot(self) -> Channel:
-        return Channel("snapshot", 101, self.job.learner.size, WORKER, OBSERVER, charged=False)
+        return Channel("snapshot", 101, self.job.learner.size, WORKER, OBSERVER, charged=False, _acknowledged=True)
 
     @cached_property
     def reports(self) -> Exchange:
@@ -136,6 +139,8 @@ class PeerAlgorithm(Algorithm):
         """Report a step of a block of peers to the observer, and hand in its state."""
         await self._report(link, step, thetas, losses)
         if self.observes(step):
+            if not self.job.in_process:
+                await self._wait_for_observer(link, step)
             seen = np.isin(link.nodes, self.observed(step))
             if seen.any():
                 shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
@@ -143,6 +148,23 @@ class PeerAlgorithm(Algorithm):
                 await link.send(self.snapshot, step, link.nodes[seen], rows, along=self.snapshots(step))
         if self.keep("work", link, step, state):
             await link.meet(step)
+
+    @cached_property
+    def _unacknowledged(self) -> deque[int]:
+        """The last steps at which snapshots were due, as many as may wait for the observer.
+
+        That is one, unless the observer may lag for another reason than slow evaluation: it waits for stragglers, which
+        the peers of a job with a quorum or deadline do not, and it gets a snapshot of every step under budgets.
+        """
+        loose = self.several_quorums or self.job.deadline is not None or self.budgets
+        return deque(maxlen=max(1, _LEAD_BYTES // (self.snapshot.row_bytes * len(self.job.nodes))) if loose else 1)
+
+    async def _wait_for_observer(self, link: Link, step: int) -> None:
+        """Wait until there is room for the snapshots of a step. Peers that send none wait too, to stay in step."""
+        if len(self._unacknowledged) == self._unacknowledged.maxlen:
+            with self.job.recorder.phase("wait"):
+                await link.group.wait_gathered(self._unacknowledged[0])
+        self._unacknowledged.append(step)
 
     async def _report(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray) -> None:
         moved = link.traffic.take()

@@ -47,6 +47,7 @@ class Channel:
         unit: what one iteration is called, step or round; for logs and errors.
         work_after: samples that a node processes after it has sent a reply, while the reply and the next request
             travel. On the virtual clock, it begins its next reply only after them.
+        _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
     """
 
     name: str
@@ -67,6 +68,7 @@ class Channel:
     collected: bool = False
     unit: str = "step"
     work_after: float = field(default=0.0, compare=False)
+    _acknowledged: bool = field(default=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.compressor is not None and (self.layout == SUM or self.dtype != torch.float32):

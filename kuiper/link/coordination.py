@@ -17,6 +17,7 @@ from kuiper.topology import Exchange
 
 OFFER = Channel("offer", 300, 0, sender=None, receiver=None, columns=tuple("abcd"), charged=False)
 ANSWER = replace(OFFER, name="answer", number=301)
+GATHERED = Channel("gathered", 303, 0, sender=None, receiver=None, charged=False, newest=True)
 
 
 class Group:
@@ -28,6 +29,8 @@ class Group:
         self._attendance = schedule.transport.attendance
         self._leaders = np.array([block[0] for block in self._attendance.blocks])
         self._leader = schedule.transport.nodes[:1]
+        if self._transport.rank and not self._transport.in_process:
+            self._expect(GATHERED, self._leaders[:1])
 
     async def meet(self, step: int) -> None:
         """Wait until every process has reached this step.
@@ -45,6 +48,18 @@ class Group:
             if not self._transport.rank:
                 await self._tell([int(returned)], ANSWER, 1, [step, self._schedule.clock.now()])
                 self._attendance.on_readmit(int(returned))
+
+    async def acknowledge(self, step: int) -> None:
+        """On process 0, tell all others that it has gathered the rows of a step."""
+        await self._tell(np.flatnonzero(self._attendance.alive)[1:].tolist(), GATHERED, step, ())
+
+    async def wait_gathered(self, step: int) -> None:
+        """Wait until process 0 has acknowledged this step or a later one.
+
+        Raises:
+            JobFailed: process 0 is lost.
+        """
+        await self._receive(GATHERED, step)
 
     async def rejoin(self) -> tuple[int, float]:
         """Wait until the others let this restarted peer take part; return the step that they have reached, and when."""

@@ -230,6 +230,8 @@ class Link:
         edges = along.where(mine)
         receivers = np.unique(edges.receivers).tolist() if channel.to_one else [ANY]
         rows, in_time = await self._schedule.published(channel, step, receivers, along, quorum)
+        if channel._acknowledged and not self.transport.in_process:
+            await self.group.acknowledge(step)
         counts = edges if in_time is None else edges.where(in_time[mine])
         for node, got in rows.items():
             if got.late:
