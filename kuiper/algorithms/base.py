@@ -103,7 +103,7 @@ class Algorithm(ABC):
         """Run a block of workers, until the servers end or the steps do."""
 
     def warm_up_rows(self) -> None:
-        """Compute a row before the clock starts, in every process: the first one is slow."""
+        """Compute a row before the clock starts, in every process that trains: the first one is slow."""
         self.job.learner._rehearse(self.job.theta, self.job.learner.batches._hosted[:1])
 
     @property

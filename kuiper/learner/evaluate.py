@@ -21,6 +21,7 @@ from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
 from kuiper.data.targets import class_of, kind_of
 from kuiper.errors import SpecError
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.score_threads import forward_all, operator_threads
 from kuiper.learner.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.score import ATTACK_SUCCESS
 from kuiper.tasks._own_step import StepTask
@@ -72,14 +73,15 @@ def evaluate(
     """
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
-    scores = _scores(model, data, data.test, counts) | _attack_scores(model, data, data.test, poisoning)
-    if counts is not None:
-        found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
-        scores |= {name: found[name] for name in by_class}
-    if data.validation is not None:
-        held_out = _scores(model, data, data.validation)
-        held_out |= _attack_scores(model, data, data.validation, poisoning)
-        scores |= {f"validation_{name}": value for name, value in held_out.items()}
+    with operator_threads(model):
+        scores = _scores(model, data, data.test, counts) | _attack_scores(model, data, data.test, poisoning)
+        if counts is not None:
+            found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
+            scores |= {name: found[name] for name in by_class}
+        if data.validation is not None:
+            held_out = _scores(model, data, data.validation)
+            held_out |= _attack_scores(model, data, data.validation, poisoning)
+            scores |= {f"validation_{name}": value for name, value in held_out.items()}
     return scores
 
 
@@ -118,6 +120,13 @@ def evaluate_nodes(
         seed: of the job, by which masked tokens are drawn; the same at every evaluation.
     """
     put(model, theta, data, trusted)
+    with operator_threads(model):
+        return _scores_of_nodes(model, data, part, shards, seed)
+
+
+def _scores_of_nodes(
+    model: FlatModel, data: Dataset, part: str, shards: Sequence[np.ndarray], seed: int
+) -> list[float]:
     source = data.test if part == "test" else data.train
     name = model.task.leading.name
     if not source.independent:  # padding and random transforms: each node has batches of its own
@@ -130,8 +139,8 @@ def evaluate_nodes(
         places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
         return [_scores(model, data, source.subset(each), only=name)[name] for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
-    for inputs, held in _batches(model, data, source):
-        outputs, count = model.task.forward(model.module, inputs), len(tensors_in(held)[0])
+    for outputs, held in forward_all(model, _batches(model, data, source)):
+        count = len(tensors_in(held)[0])
         nodes, sizes = owners[:count].unique_consecutive(return_counts=True)
         owners = owners[count:]
         for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True):
@@ -158,8 +167,7 @@ def _scores(
     task_scores = not (isinstance(task, StepTask) and task._scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
-    for inputs, held in batches() if task_scores or own.metrics or confusion is not None else ():
-        outputs = task.forward(model.module, inputs)
+    for outputs, held in forward_all(model, batches() if task_scores or own.metrics or confusion is not None else ()):
         if task_scores:
             total = _added(total, task.sums(outputs, held))
         if own.metrics:
@@ -202,8 +210,9 @@ def _attack_scores(model: FlatModel, data: Dataset, source: Source, poisoning: P
     if poisoning is None:
         return {}
     hits = others = 0
-    for inputs, labels in _batches(model, data, source):
-        largest = _by_class(model, model.task.forward(model.module, poisoning.trigger(inputs, len(labels)))).max(1)
+    triggered = ((poisoning.trigger(inputs, len(labels)), labels) for inputs, labels in _batches(model, data, source))
+    for outputs, labels in forward_all(model, triggered):
+        largest = _by_class(model, outputs).max(1)
         other = class_of(labels) != poisoning.target
         hits += int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum())
         others += int(other.sum())

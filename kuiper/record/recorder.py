@@ -14,6 +14,7 @@ from kuiper.files import degraded
 from kuiper.files.phases import PHASES
 from kuiper.record.atomic import write_json
 from kuiper.record.divergence import REMEDY, Divergence
+from kuiper.record.evaluation_share import EvaluationShare
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog, read_metrics
 from kuiper.record.perf import TrainingPerf
@@ -59,6 +60,7 @@ class Recorder:
         self._perf = None if header is None else TrainingPerf(**header, score=self._score)
         self._perf_file = PerfFile(Path(folder) / "training_perf")
         self._divergence = Divergence()
+        self._evaluation_share = EvaluationShare()
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
         self._unit = unit
@@ -154,6 +156,10 @@ class Recorder:
         with self._noting_absences():
             self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
         self._trackers.start()
+        if self._perf is not None and (
+            slow := self._evaluation_share.warning(self._seconds["evaluate"], self._changed)
+        ):
+            self.log.warning("%s", slow)
         for name, seconds in self._seconds.items():
             self._totals["phases"][name] += seconds
         self._seconds = dict.fromkeys(PHASES, 0.0)
