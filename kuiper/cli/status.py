@@ -77,12 +77,13 @@ def _watch(
 
 def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
     from rich.console import Group
+    from rich.text import Text
 
     from kuiper.display import cells
+    from kuiper.display.devices import device_warnings
 
-    if cells.is_study(jobs):
-        return cells.view(jobs, seen)
-    return Group(*(_view(job, status) for job, status in zip(jobs, seen, strict=True)))
+    views = [cells.view(jobs, seen)] if cells.is_study(jobs) else map(_view, jobs, seen)
+    return Group(*views, *(Text(line, "yellow") for line in device_warnings(seen)))
 
 
 def _view(job: Job, seen: JobStatus) -> Group:
@@ -93,6 +94,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.states import State
     from kuiper.display.called import as_called
+    from kuiper.display.devices import device_lines
     from kuiper.display.fitted_table import FittedTable
     from kuiper.display.output import COLOURS, age, evaluation_text, marks_text, mode, number, short
 
@@ -105,6 +107,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
         f"\n{unit} {evaluation.get('step')}: {evaluation_text(evaluation, unit)}" if evaluation else "",
         f"\n{first.name}: {times_text(first.step_time, unit)}" if first and first.step_time else "",
         f"\n{unit} {first.step}: {_clients(first.clients)}" if first and first.clients else "",
+        *(f"\n{line}" for line in device_lines(seen)),
     )  # fmt: skip
     table = FittedTable(box=None, pad_edge=False)
     for column in ("process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from kuiper.cluster.runs.ledger import Job, study_of
 from kuiper.display.called import as_called
+from kuiper.display.devices import device_warnings
 from kuiper.display.output import COLOURS, LINE_INTERVAL, marks_text, number, score_text, span
 
 if TYPE_CHECKING:
@@ -114,14 +115,24 @@ def watch(jobs: Sequence[Job], console: Console, transient: bool = False) -> lis
     """
     from rich.live import Live
 
+    warned: set[str] = set()
+
+    def warn(statuses: Sequence[JobStatus]) -> None:
+        for line in device_warnings(statuses):
+            if line not in warned:
+                warned.add(line)
+                console.print(line, markup=False, highlight=False)
+
     if console.is_terminal:
         room = max(3, console.height - 4)
         with Live(console=console, auto_refresh=False, transient=transient) as live:
             for statuses in looks(jobs):
+                warn(statuses)
                 live.update(view(jobs, statuses, room), refresh=True)
         return statuses
     told, due = "", 0.0
     for statuses in looks(jobs):
+        warn(statuses)
         line = headline(jobs, statuses)
         ended = all(status.state.final for status in statuses)
         if line.partition(";")[0] != told and (not transient if ended else time.monotonic() >= due):

@@ -8,10 +8,12 @@ from typing import Any
 
 import torch
 
+from kuiper.cluster.remote.survey import has_driver
 from kuiper.errors import SpecError
 from kuiper.identity.gpus import MASK, claim_least_used, visible
 
 VARIABLES = ("CUDA_DEVICE_ORDER", "NVIDIA_TF32_OVERRIDE", "CUBLAS_WORKSPACE_CONFIG")
+_SLURM_GPUS = ("SLURM_JOB_GPUS", "SLURM_STEP_GPUS", "SLURM_GPUS_ON_NODE")
 
 
 def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
@@ -39,6 +41,26 @@ def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
         )
     torch.cuda.set_device(0 if wanted.startswith("cuda:") else _free_gpu(processes, rank))
     return "cuda"
+
+
+def fallback_warning() -> str:
+    """Return why torch finds no GPU, with the remedy; "" if there is no sign that this host has one."""
+    if not (has_driver() or any(os.environ.get(name) for name in _SLURM_GPUS)):
+        return ""
+    mask = os.environ.get(MASK)
+    remedy = "install a CUDA build of torch that fits the driver (`make install`, or `environment.torch` in the spec)"
+    if torch.version.cuda is None:
+        cause = f"torch {torch.__version__} is built without CUDA"
+    elif mask is not None and not visible(mask):
+        cause, remedy = f"{MASK}={mask} hides all GPUs", "correct that variable or ask the scheduler for a GPU"
+    else:
+        cause = f"torch {torch.__version__} for CUDA {torch.version.cuda} finds no GPU"
+        try:
+            torch.cuda.init()  # raises what `is_available` gives as a warning, and only once
+        except (RuntimeError, AssertionError) as error:
+            cause += f" ({str(error).partition('. ')[0].splitlines()[0]})"
+        remedy = f"check `nvidia-smi`, then update the driver or {remedy}"
+    return f"device: auto fell back to the CPU: {cause}; {remedy}, or write `device: cpu`"
 
 
 def _named_gpu(index: int, host: str) -> str:

@@ -25,7 +25,7 @@ from kuiper.files.starting import WAITING, announce
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.device import device_of, name_of
+from kuiper.learner.device import device_of, fallback_warning, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
 from kuiper.link import Link
@@ -134,6 +134,10 @@ class Process:
             self.unit,
             self.builder.leading,
         )  # older runs do not have it
+        warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
+        write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
+        if warning:
+            self.recorder.log.warning("%s", warning)
         self.checkpoints = CheckpointManager(
             self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
         )
@@ -245,7 +249,7 @@ class Process:
 
     def warm_up(self, algorithm: Algorithm) -> None:
         """Make the first calls, which import and compile, before the job's clock starts."""
-        if len(algorithm.job.learner.batches._hosted):
+        if self._trains and len(algorithm.job.learner.batches._hosted):
             algorithm.warm_up_rows()
         if self.rank == 0:
             algorithm.warm_up()

@@ -49,7 +49,7 @@ LAYERS: dict[str, str] = {
     "link": f"{_MATHS} identity.certificates compression topology devices attacks.adversary aggregation.sums",  # attacks act where rows leave and arrive
     "learner": f"{_MATHS} data models optim tasks score attacks.adversary attacks.poisoning aggregation.sums",  # and on labels
     "learner._node_states": "errors record.atomic record.checkpoint",
-    "learner.device": "errors identity.gpus",
+    "learner.device": "errors identity.gpus cluster.remote.survey",
     "learner.saved": "errors files.preprocessing score models.pretrained models.state_file record.atomic record.plain",
     "record": "errors files.degraded files.phases files.plain_pickle files.wandb_run score",
     "record.inputs": "files.user_paths record.atomic cluster.remote.inputs",  # the standard library only

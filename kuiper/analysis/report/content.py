@@ -13,7 +13,14 @@ from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Sect
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.partitions import partition_parts
 from kuiper.analysis.report.progress import curve_parts, target_grid, target_of
-from kuiper.analysis.report.provenance import environment_grid, gap_grid, runs_grid, shared_settings, spec_listings
+from kuiper.analysis.report.provenance import (
+    environment_grid,
+    fallback_warnings,
+    gap_grid,
+    runs_grid,
+    shared_settings,
+    spec_listings,
+)
 from kuiper.analysis.report.scores import choice_grid, score_parts
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tuning import Choice, choose
@@ -46,6 +53,7 @@ def compose(
     begun = runs.having([run for run in runs if run.rounds])
     target = target_of(runs) if target is None else target
     environments, warnings = environment_grid(whole)
+    warnings += fallback_warnings(whole)
     warnings += [note for note in runs.notes if "optimistic" in note]
     if degraded := [run for run in whole if run.degraded]:
         excluded = sum(run._excluded for run in degraded)

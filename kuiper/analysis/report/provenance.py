@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
@@ -74,6 +75,13 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []
     return Grid(header, rows, "Environments of the runs. Code is the digest of the files that they ran."), warnings
+
+
+def fallback_warnings(runs: Runs) -> list[str]:
+    """Return each warning of processes that fell back to the CPU, with the number of runs that have it."""
+    of_runs = [{read_json(path).get("warning") for path in run.folder.glob("*/device.json")} for run in runs]
+    counts = Counter(str(warning) for warnings in of_runs for warning in warnings if warning)
+    return [f"In {count} of {len(runs)} runs, {warning}." for warning, count in sorted(counts.items())]
 
 
 def _used_other_code(runs: Runs) -> bool:

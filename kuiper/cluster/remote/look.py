@@ -47,6 +47,7 @@ def facts_of(folder: str, known: dict[str, tuple[int, str] | None]) -> dict[str,
     facts["wandb"] = read(os.path.join(folder, "wandb.json"))
     facts["degraded"] = read(os.path.join(folder, "degraded.json"))
     facts["starting"] = read(os.path.join(folder, "starting.json"))
+    facts["device"] = read(os.path.join(folder, "device.json"))
     facts["stop"] = os.path.exists(os.path.join(folder, "stop"))
     facts["checkpoint"] = newest_checkpoint(os.path.join(folder, "checkpoint"))
     evaluates = os.path.exists(os.path.join(folder, "training_perf"))

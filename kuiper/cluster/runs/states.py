@@ -76,6 +76,8 @@ class ProcessStatus:
         wandb: of rank 0: `url` once its run has been online, and `offline`, the reason, after a fallback.
         degraded: absences of other processes that it has recorded.
         starting: what it is doing, while it runs and has not begun to train; else ''.
+        device: "cpu", or "cuda: " and the GPU's name; None until it has chosen, and in runs of older releases.
+        device_warning: cause and remedy if `device: auto` fell back to the CPU where a GPU was expected; else ''.
     """
 
     name: str
@@ -103,6 +105,8 @@ class ProcessStatus:
     wandb: dict[str, str] = field(default_factory=dict)
     degraded: list[Absence] = field(default_factory=list)
     starting: str = ""
+    device: str | None = None
+    device_warning: str = ""
 
 
 @dataclass(frozen=True)
@@ -181,6 +185,8 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
         checkpoint=facts.get("checkpoint"),
         wandb=facts.get("wandb") or {},
         degraded=(facts.get("degraded") or {}).get("absences", []),
+        device=(facts.get("device") or {}).get("device"),
+        device_warning=(facts.get("device") or {}).get("warning", ""),
         **_progress(events),
     )
     if state is not State.RUNNING:
