@@ -7,7 +7,7 @@ and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from inspect import cleandoc
 from pathlib import Path
 from typing import Any
@@ -15,22 +15,24 @@ from typing import Any
 import typer
 import yaml
 
-from kuiper import registry
+from docs import layers
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
-from kuiper.config.metadata import MISSING
 from kuiper.spec import schema
 
 FOLDER = Path(__file__).parent
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
+IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COMMON = ("json", "quiet", "verbose", "help")
 
 
 def pages() -> dict[str, str]:
     """Return name -> text of the pages that are generated, in whole or in part."""
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
-    return {"choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
+    imports = table(["Package", "Job", "May also import"], layers.rows())
+    architecture = IMPORTS.sub(lambda _: f"\n{imports}\n\n", (FOLDER / "architecture.md").read_text())
+    return {"architecture.md": architecture, "choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
 
 
 def choices_page() -> str:
@@ -85,13 +87,11 @@ def verb(name: str, command: Any) -> str:
 
 
 def keys(name: str) -> str:
-    """Return the table of the keys of one name in schema.py."""
-    defaults: Mapping[str, Any] = yaml.safe_load((registry.GROUPS / "config.yaml").read_text())
+    """Return the reference table of one table of keys in schema.py."""
     rows = []
     for key, one in getattr(schema, name).items():
-        default = defaults[key] if name == "VALUES" else one.default
-        shown = "required" if one.required or default == MISSING else f"`{written(default)}`"
-        rows.append([f"`{key}`", one.doc, schema.expects(one), shown])
+        default = "required" if one.required else f"`{written(one.default)}`"
+        rows.append([f"`{key}`" + ("" if one.identity else " †"), one.doc, schema.expects(one), default])
     return "\n" + table(["Key", "Description", "Allowed values", "Default"], rows) + "\n\n"
 
 

@@ -31,7 +31,7 @@ def shape(dataset: Conf) -> tuple[int, ...] | None:
 
 def has_client_datasets(conf: Mapping[str, Any]) -> bool:
     """Return True if the clients of a resolved job load their own data. A user's group may have the key's name."""
-    return bool((conf.get("client_dataset") or {}).get("_inline_"))
+    return isinstance(given := conf.get("client_dataset"), Mapping) and bool(given.get("_inline_"))
 
 
 def held_out(conf: Conf, total: int) -> int:

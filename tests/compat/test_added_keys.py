@@ -11,18 +11,18 @@ import pytest
 import yaml
 
 import kuiper
-from kuiper import registry
 from kuiper.analysis.cells import cells
 from kuiper.analysis.curves import load_curves
+from kuiper.cluster.commands.reuse import Need, search
 from kuiper.cluster.prepare.compose import composed, spec_hash
-from kuiper.cluster.prepare.reuse import Need, search
 from kuiper.cluster.runs import ledger
-from kuiper.compat.keys import RESERVED_KEYS, RESERVED_SECTIONS
+from kuiper.compat.keys import RELEASED_SETTINGS, RESERVED_KEYS, RESERVED_SECTIONS, with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.record import load_perf
 from kuiper.runtime.process import Process
 from kuiper.spec import schema
+from kuiper.spec.job_conf import DEFAULTS
 from tests.support.releases import released
 
 VALUES = {name.removeprefix("key values.") for name in released("0.3.0", "key") if name.startswith("key values.")}
@@ -69,6 +69,9 @@ def test_the_reserved_names_are_those_of_the_release() -> None:
     sections = {name.removeprefix("key spec.") for name in released("0.3.0", "key") if name.startswith("key spec.")}
     assert VALUES | groups == RESERVED_KEYS
     assert sections - {"environment", "requirements", "data"} == RESERVED_SECTIONS
+    inner = {name.removeprefix("key ") for name in released("0.3.0", "key")
+             if name.startswith(("key auth.", "key environment.", "key limits.", "key on_failure."))}
+    assert sections | inner == RELEASED_SETTINGS
     assert {"metrics", "evaluate"} <= set(ADDED)
 
 
@@ -79,10 +82,10 @@ def test_a_folder_named_after_a_newer_key_only_organizes_files(key: str, tmp_pat
     for defaults, arguments, interval in [
         ([{key: "often"}], [], 3), ([f"{key}/often"], [], 3), ([{key: ["often", "rarely"]}], [], 7),
         ([{key: "often"}], [f"{key}=rarely"], 7), ([], [f"+{key}=rarely"], 7),
-        ([{key: "often"}], [f"~{key}"], registry.values()["eval_interval"]),
+        ([{key: "often"}], [f"~{key}"], DEFAULTS["eval_interval"]),
     ]:
-        conf = compose(load(spec(tmp_path, {}, defaults=defaults), arguments=arguments))["conf"]
-        assert (conf["eval_interval"], conf[key]) == (interval, registry.values()[key])
+        conf = with_defaults(compose(load(spec(tmp_path, {}, defaults=defaults), arguments=arguments))["conf"])
+        assert (conf["eval_interval"], conf[key]) == (interval, DEFAULTS[key])
 
 
 def test_a_newer_key_can_still_be_set_beside_such_a_folder(tmp_path: Path) -> None:

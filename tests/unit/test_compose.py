@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import inspect
 import json
+import shutil
 
 import hydra
 import pytest
@@ -13,6 +14,7 @@ from omegaconf import OmegaConf
 
 from kuiper import registry
 from kuiper.cli.check import check, summary
+from kuiper.compat.keys import ALWAYS_STORED
 from kuiper.config import choices, compose, metadata, targets, tree
 from kuiper.config.load import load
 from kuiper.config.signatures import call_of
@@ -52,7 +54,7 @@ def test_resolved(job, tmp_path):
     assert config["processes"][2] == {"name": "worker_2", "host": "localhost", "device": "auto",
                                       "role": "worker", "nodes": [5, 6, 7, 8, 9]}
     conf = config["conf"]
-    assert list(conf) == [*schema.VALUES, *schema.EVERY_JOB, "aggregator", "compressor", "worker_momentum"]
+    assert list(conf) == [*(name for name in schema.VALUES if name in ALWAYS_STORED), *schema.EVERY_JOB, "aggregator", "compressor", "worker_momentum"]
     assert [conf[key] for key in ("seed", "f", "quorum", "deadline")] == [10, 2, 8, 120.0]
     assert [conf[key] for key in ("engine", "clock")] == ["batched", "wall"]
     assert conf["aggregator"] == {"_name_": "multi_krum", "_target_": "kuiper.aggregation.krum.multi_krum",
@@ -332,21 +334,19 @@ def test_every_choice_is_sound(group, name):
         assert set(keys) <= set(taken) or any(one.kind is one.VAR_KEYWORD for one in taken.values())
 
 
-def test_kuipers_own_groups_are_what_hydra_makes_of_them():
+def test_kuipers_own_groups_are_what_hydra_makes_of_them(tmp_path):
+    folder = shutil.copytree(choices.PACKAGE, tmp_path / "groups")
+    values = {name: metadata.MISSING if key.required else key.default for name, key in schema.VALUES.items()}
+    (folder / "config.yaml").write_text(yaml.safe_dump({"defaults": ["_self_"], **values}, sort_keys=False))
     files = choices.catalogue(choices.PACKAGE).files
     for index in range(max(len(files[group]) for group in schema.GROUPS)):  # the n-th choice of every group at once
         named = {group: sorted(files[group])[index] for group in schema.GROUPS if index < len(files[group])}
-        with hydra.initialize_config_dir(str(choices.PACKAGE), version_base="1.3"):
+        with hydra.initialize_config_dir(str(folder), version_base="1.3"):
             composed = hydra.compose("config", [f"+{group}='{name}'" for group, name in named.items()])
         assert repr(tree.composed(named, None)) == repr(OmegaConf.to_container(composed)), named
 
 
-def test_the_table_and_the_primary_config_agree():
-    conf = source.load(choices.PACKAGE / "config.yaml").data
-    assert set(conf) == {"defaults", *schema.VALUES}
-    for name, key in schema.VALUES.items():
-        assert key.doc and (conf[name] == metadata.MISSING) == key.required
-        assert key.required or not schema.check(key, conf[name])[1]
+def test_only_algorithm_model_and_dataset_have_no_default():
     defaults = choices.catalogue(choices.PACKAGE).defaults
     assert set(schema.GROUPS) - set(defaults) == {"algorithm", "model", "dataset"}
     assert defaults["aggregator"] == "average" and "pre_aggregator" not in defaults
