@@ -71,8 +71,8 @@ LAYERS = {
     ),
     "learner": Layer(
         "Gradients, local training and evaluation",
-        "aggregation.sums attacks.adversary attacks.poisoning data files.preprocessing identity.gpus models optim "
-        "record.atomic record.checkpoint record.plain tasks",
+        "aggregation.sums attacks.adversary attacks.poisoning cluster.remote data files.preprocessing identity.gpus "
+        "models optim record.atomic record.checkpoint record.plain tasks",
     ),
     "record": Layer("Metrics, checkpoints and trackers", "cluster.remote files"),
     "aggregation": Layer("Aggregators", "registry"),
