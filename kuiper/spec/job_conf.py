@@ -151,6 +151,9 @@ class JobConf:
     precision: Literal["float32", "bfloat16"] = declare(
         "dtype of the forward and backward pass; parameters and gradients stay float32", default="float32"
     )
+    tf32: bool | None = declare("on a GPU, use TF32 in float32 layers; empty: PyTorch's defaults")
+    cudnn_benchmark: bool = declare("on a GPU, let cuDNN time its algorithms and use the fastest", default=False)
+    deterministic: bool = declare("on a GPU, use only deterministic algorithms, or fail", default=False)
     engine: Literal["auto", "sequential", "batched"] = declare(
         "compute gradients one node at a time (sequential) or vectorised over nodes (batched); auto: by model",
         default="auto",

@@ -58,6 +58,7 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         "wandb": read(folder, "wandb.json"),
         "degraded": read(folder, "degraded.json"),
         "starting": read(folder, "starting.json"),
+        "device": read(folder, "device.json"),
         "stop": has(folder, "stop"),
         "checkpoint": newest_checkpoint(os.path.join(folder, "checkpoint")),
         "metrics": recent_metrics(os.path.join(folder, "metrics.jsonl"), has(folder, "training_perf")),

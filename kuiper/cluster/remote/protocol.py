@@ -167,6 +167,7 @@ class ProcessFacts(_StatusFiles, _FromScheduler):
     wandb: dict[str, str] | None
     degraded: dict[str, Any] | None
     starting: dict[str, Any] | None
+    device: dict[str, Any] | None
     checkpoint: int | None  # the step of the newest one
     metrics: str  # the end of metrics.jsonl
 
