@@ -71,8 +71,8 @@ LAYERS = {
     ),
     "learner": Layer(
         "Gradients, local training and evaluation",
-        "aggregation.sums attacks.adversary attacks.poisoning data files.preprocessing identity.gpus models optim "
-        "record.atomic record.checkpoint record.plain tasks",
+        "aggregation.sums attacks.adversary attacks.poisoning cluster.remote data files.preprocessing identity.gpus "
+        "models optim record.atomic record.checkpoint record.plain tasks",
     ),
     "record": Layer("Metrics, checkpoints and trackers", "cluster.remote files"),
     "aggregation": Layer("Aggregators", "registry"),
@@ -92,7 +92,7 @@ LAYERS = {
     "identity": Layer("Digests of code and configurations; certificates", "spec"),
     "registry": Layer("The table of choices", "files.yaml_text"),
     "files": Layer("Readers of users' files"),
-    "compat": Layer("Old names, keys and formats", "registry spec.job_conf"),
+    "compat": Layer("Old names, keys and formats", "registry spec.job_conf spec.reserved"),
     "retired": Layer("Functions that only old names lead to", "algorithms cluster.prepare.code identity link topology"),
     "compile_ahead": Layer("Compiles kernels at installation", "aggregation attacks cluster.prepare.code compression"),
     "errors": Layer("Errors and exit codes"),

@@ -20,14 +20,16 @@ from tests.support.jobs import manager
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10}
+also_with_gpus = pytest.mark.parametrize("starting", [0, 1], ids=["task", "beside"], indirect=True)
+"""With GPUs the server is a child of the job's script, and not a task of srun."""
 
 
 class Starting:
     """A job whose server never comes to listen, and whose worker waits for it."""
 
-    def __init__(self, lab: SlurmLab, folder: Path) -> None:
+    def __init__(self, lab: SlurmLab, folder: Path, gpus: int) -> None:
         self.lab, self.site = lab, Slurm(lab)
-        options = ["-o", "launcher.slurm.extra=[--hold]"]  # or the submit would wait for the worker
+        options = ["-o", "launcher.slurm.extra=[--hold]", "-o", f"launcher.slurm.gpus={gpus}"]  # or the submit would wait for the worker
         never = 'test "$KUIPER_PROCESS" != ps || exec sleep 987'
         self.job = submit(self.site.spec(folder, "job", CONF, 1, "1h", setup_commands=[never]), *options)
         self.number = lab.job(self.job["run_id"], "%i")
@@ -46,10 +48,11 @@ class Starting:
 
 
 @pytest.fixture
-def starting(slurm: SlurmLab, tmp_path: Path) -> Starting:
-    return Starting(slurm, tmp_path)
+def starting(slurm: SlurmLab, tmp_path: Path, request: pytest.FixtureRequest) -> Starting:
+    return Starting(slurm, tmp_path, getattr(request, "param", 0))
 
 
+@also_with_gpus
 def test_the_servers_agent_is_killed(starting: Starting) -> None:
     [agent] = starting.pids(f"supervise {starting.server} ")
     os.kill(agent, signal.SIGKILL)
@@ -63,11 +66,13 @@ def test_the_servers_node_fails_before_it_listens(starting: Starting) -> None:
     assert starting.ends().startswith("LOST")
 
 
+@also_with_gpus
 def test_the_time_limit_comes_before_the_server_listens(starting: Starting) -> None:
     starting.lab.run("scancel", "--signal=USR1", "--batch", starting.number)
     assert starting.ends().startswith("FAILED ps: duration")
 
 
+@also_with_gpus
 def test_term_for_the_script_alone_and_a_second_start(starting: Starting) -> None:
     starting.lab.run("scancel", "--signal=TERM", "--batch", starting.number)
     assert starting.ends() == "STOPPED"
@@ -86,6 +91,7 @@ def test_a_suspended_job_waits_and_is_stopped(starting: Starting) -> None:
     assert starting.ends() == "STOPPED"
 
 
+@also_with_gpus
 def test_a_preempted_job_says_so(starting: Starting) -> None:
     starting.lab.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
     starting.lab.run("srun", "--partition=urgent", f"--nodes={len(starting.lab.nodes)}", "true")

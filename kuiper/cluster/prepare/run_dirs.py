@@ -63,7 +63,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
             series=spec.job_name if one.cell else "",
             position=position,
             first=first_on_hosts.setdefault(names, str(folder)),
-            at_once=runs_at_once(spec, config) if len(configs) > 1 else 0,
+            at_once=runs_at_once(spec, config) if len(configs) > 1 or spec.launcher else 0,
             submitter=myself(),
             spec_hash=spec_hash(one, config),
             smoke=spec.smoke_test,
