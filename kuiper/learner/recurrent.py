@@ -29,7 +29,7 @@ def _do_nothing() -> None:
 
 
 def keep_out_of_autocast(module: nn.Module) -> None:
-    """Let the recurrent layers of a module compute in the dtype of their weights.
+    """Let the recurrent layers of a module that is on a GPU compute in the dtype of their weights.
 
     Autocast runs cuDNN's recurrent layers in float16 even if bfloat16 was asked for. Without loss scaling, small
     gradients would then underflow.

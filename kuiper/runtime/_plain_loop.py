@@ -22,6 +22,7 @@ from kuiper.learner._own_code import LOCAL_UPDATE, autocast, frozen_copy
 from kuiper.learner._own_engines import label_counts
 from kuiper.learner.flat import _micro_batches
 from kuiper.learner.probe import eager
+from kuiper.learner.recurrent import keep_out_of_autocast
 from kuiper.learner.tensors import TrainingModes, named_tensors
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build_model import offered
@@ -46,6 +47,8 @@ def plain_loop(builder: Builder, batches: Batches, node: int, nudged: bool = Fal
         with torch.no_grad(), restoring_modes(module):
             call_module(module.eval(), to_device(data.example[0], "cpu"))
     module.to(batches.device)
+    if batches.device.type != "cpu" and builder.conf["precision"] != "float32":
+        keep_out_of_autocast(module)
     if builder._channels_last:
         module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
     with eager(), restoring(module):

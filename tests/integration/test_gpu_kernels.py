@@ -196,6 +196,13 @@ def test_recurrent_layers_keep_small_gradients_under_bfloat16(kind: type[nn.RNNB
         assert (gradient - exact).norm() < 0.05 * exact.norm()
 
 
+def test_a_recurrent_model_passes_the_self_check_under_bfloat16(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with emulated_gpu():
+        run_dir = own_jobs.run(tmp_path, {"model": own_jobs.own("Recurrent"), "precision": "bfloat16",
+                                          "optimizer": {"_target_": "torch.optim.Adam", "eps": 1e-16}})
+    assert np.isfinite(losses(run_dir)).all() and "self_check" not in caplog.text
+
+
 @pytest.fixture
 def restored_settings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     for name in ("allow_tf32", "benchmark", "deterministic"):

@@ -48,6 +48,17 @@ def mlp(width=8):
     return nn.Sequential(nn.Flatten(), nn.Linear(32, width), nn.ReLU(), nn.Linear(width, width), nn.ReLU(), nn.Linear(width, CLASSES))
 
 
+class Recurrent(nn.Module):
+    """The gradients of its LSTM are below the range of float16."""
+
+    def __init__(self):
+        super().__init__()
+        self.rnn, self.head = nn.LSTM(16, 4, batch_first=True), nn.Linear(4, CLASSES)
+
+    def forward(self, x):
+        return self.head(self.rnn(x.flatten(2))[0][:, -1].float() * 1e-8)
+
+
 def pruned():
     model = mlp()
     prune.remove(prune.identity(model[3], "weight"), "weight")  # The bias now comes before the weight.
