@@ -11,7 +11,7 @@ import signal
 import threading
 import time
 from collections.abc import Sequence
-from concurrent.futures import BrokenExecutor, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import BrokenExecutor, CancelledError, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -19,19 +19,15 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper.cluster.remote.system import usable_cores
 from kuiper.data.dataset import Dataset
-from kuiper.data.source import Batch, Source
+from kuiper.data.source import Batch, Source, tensors_in, to_device
 from kuiper.errors import JobFailed
 
 _DEFAULT_THREADS = 4
 _FORKS = hasattr(signal, "sigtimedwait")  # macOS lacks it
 """Workers start like those of a DataLoader: forked on Linux, and spawned on macOS, where a fork is unsafe."""
 _worker_sources: Sequence[Source] = ()
-
-
-def usable_cores() -> int:
-    """Return the number of cores that this process may run on."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
@@ -42,7 +38,7 @@ def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
             generators. None starts up to 4 threads and no processes; 0 reads each batch when it is needed.
     """
     if workers is None:
-        workers = min(_DEFAULT_THREADS, usable_cores()) if data.train.threaded else 0
+        workers = min(_DEFAULT_THREADS, len(usable_cores())) if data.train.threaded else 0
     if data.in_memory or not workers:
         return data
     sources = [source for source in (data.train, data.test, data.validation) if source is not None]
@@ -86,6 +82,25 @@ class _Workers:
         return ProcessPoolExecutor(self.count, context, _start_worker, (self.sources, os.getpid()))
 
 
+class _Uploader:
+    """A thread that copies batches to the current GPU on a stream of its own, while the GPU computes."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device, self._stream = device, torch.cuda.Stream()
+        self._executor = ThreadPoolExecutor(1, "uploader", torch.cuda.set_device, (torch.cuda.current_device(),))
+
+    def submit(self, batch: Future[Batch]) -> Future[Batch]:
+        return self._executor.submit(self._upload, batch)
+
+    def _upload(self, batch: Future[Batch]) -> Batch:
+        with torch.cuda.stream(self._stream):
+            moved: Batch = to_device(batch.result(), self._device)
+        self._stream.synchronize()
+        for tensor in tensors_in(moved):  # or the next upload could reuse its memory while a step still reads it
+            tensor.record_stream(torch.cuda.default_stream())
+        return moved
+
+
 class _Prefetched(Source):
     def __init__(self, workers: _Workers, number: int) -> None:
         self._workers, self._number = workers, number
@@ -93,6 +108,8 @@ class _Prefetched(Source):
         self.labels, self.independent, self.threaded = source.labels, source.independent, source.threaded
         self.lookahead = workers.count + 1
         self._pending: dict[tuple[bytes, int], Future[Batch]] = {}
+        self._uploads: dict[tuple[bytes, int], Future[Batch]] = {}  # of the next batch only
+        self._uploader: _Uploader | None = None
 
     def __len__(self) -> int:
         return len(self.source)
@@ -116,6 +133,18 @@ class _Prefetched(Source):
             return self.source.take(indices, key) if future is None else future.result()
         except BrokenExecutor as error:
             raise _worker_died() from error
+
+    def _take_on(self, device: torch.device, plan: Sequence[tuple[np.ndarray, int]], position: int) -> Batch:
+        if device.type != "cuda":
+            return super()._take_on(device, plan, position)
+        batch = self.take_planned(plan, position)
+        current, *following = ((indices.tobytes(), key) for indices, key in plan[position : position + 2])
+        early = self._uploads.get(current)
+        self._uploader = self._uploader or _Uploader(device)
+        self._uploads = {request: self._uploader.submit(self._pending[request]) for request in following}
+        if early is None or isinstance(early.exception(), CancelledError):  # its read was dropped as a wrong guess
+            return to_device(batch, device)
+        return early.result()
 
 
 def _worker_died() -> JobFailed:

@@ -26,7 +26,7 @@ from kuiper.files.starting import WAITING, announce
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.device import device_of, name_of
+from kuiper.learner.device import configure_kernels, device_of, fallback_warning, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
 from kuiper.link import Link
@@ -135,6 +135,10 @@ class Process:
             self.unit,
             self.builder.leading,
         )
+        warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
+        write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
+        if warning:
+            self.recorder.log.warning("%s", warning)
         self.checkpoints = CheckpointManager(
             self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
         )
@@ -170,6 +174,9 @@ class Process:
         conf = self.conf
         torch.set_num_threads(conf["threads"])
         torch.autograd.set_multithreading_enabled(False)  # backward() runs on one device
+        if self.device != "cpu":
+            values = self.builder.values
+            configure_kernels(values.tf32, values.cudnn_benchmark, values.deterministic)
         if self.rank == 0:
             self.recorder.track(conf["tracker"], self.config)
             for line in client_data.warnings(conf):
@@ -248,7 +255,7 @@ class Process:
 
     def warm_up(self, algorithm: Algorithm) -> None:
         """Make the first calls, which import and compile, before the job's clock starts."""
-        if len(algorithm.job.learner.batches._hosted):
+        if self._trains and len(algorithm.job.learner.batches._hosted):
             algorithm.warm_up_rows()
         if self.rank == 0:
             algorithm.warm_up()
