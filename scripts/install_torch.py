@@ -26,7 +26,7 @@ sys.path.insert(0, str(ROOT))
 
 # kuiper's dependencies are not installed yet. These two modules need only the standard library.
 from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, OF_TORCH_BUILD, cuda_builds, index_of  # noqa: E402
-from kuiper.cluster.remote.survey import nvidia  # noqa: E402
+from kuiper.cluster.remote.survey import nvidia_driver  # noqa: E402
 
 PINNED = dict(re.findall(r"^(torch|torchvision)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
 PYPI_BUILD = "cu130"
@@ -56,7 +56,7 @@ def acceptable_builds(choice: str) -> list[str]:
         return []
     if choice != "auto":
         return [choice]
-    if (found := nvidia()) is None:  # the environment may be shared with hosts that have GPUs
+    if (found := nvidia_driver()) is None:  # the environment may be shared with hosts that have GPUs
         return []
     return cuda_builds(found["driver"], found["capabilities"]) or sys.exit(
         f"no build of PyTorch supports the NVIDIA driver {found['driver']} with GPUs of compute capability "

@@ -12,7 +12,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from kuiper.cluster.remote.survey import nvidia
+from kuiper.cluster.remote.survey import nvidia_driver
 
 LAYOUTS = torch.contiguous_format, torch.channels_last
 CLASSES, LR = 10, 0.05
@@ -56,4 +56,4 @@ def report(model: nn.Module, batches: Any, step: int, shape: Sequence[int], batc
             weight.detach().sum().item()  # waits for the device
             taken = time.perf_counter() - began
         seconds.append(taken / steps)
-    print(MARK + json.dumps({"seconds": min(seconds), "driver": (nvidia() or {}).get("driver")}), flush=True)
+    print(MARK + json.dumps({"seconds": min(seconds), "driver": (nvidia_driver() or {}).get("driver")}), flush=True)

@@ -19,7 +19,7 @@ import kuiper
 from evals.gpu import beside, federated, jobs, rows, training
 from evals.gpu.hosts import Hosts, private_texts, read_spec
 from evals.gpu.session import Session
-from kuiper.cluster.remote.survey import nvidia
+from kuiper.cluster.remote.survey import nvidia_driver
 from kuiper.errors import KuiperError
 
 OPTIONAL = ("batchnorm-aggregate", "batchnorm-reestimate", "step-time", "nccl", "pretrained", "benchmarks")
@@ -32,7 +32,7 @@ def this_machine(session: Session) -> str:
     about = torch.cuda.get_device_properties(0)
     return (
         f"On {about.name}: {about.total_memory / 1e9:.0f} GB, compute capability {about.major}.{about.minor}, "
-        f"driver {(nvidia() or {}).get('driver', 'unknown')}, CUDA {torch.version.cuda}. "
+        f"driver {(nvidia_driver() or {}).get('driver', 'unknown')}, CUDA {torch.version.cuda}. "
         f"float32 convolutions {'may' if torch.backends.cudnn.allow_tf32 else 'do not'} use TF32, float32 products "
         f"{'may' if torch.backends.cuda.matmul.allow_tf32 else 'do not'}."
     )

@@ -124,7 +124,8 @@ class Session:
 
     def seconds(self, call: Callable[[], object]) -> float:
         """The median of some passes after a first one; on a GPU between events on its stream."""
-        call()
+        if not self.small:
+            call()
         self.wait()
         taken: list[float] = []
         while len(taken) < (1 if self.small else REPEATS) and sum(taken) < LONGEST:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import statistics
 from collections.abc import Callable
+from contextlib import redirect_stderr
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,6 @@ from kuiper.runtime.process import Process
 WARM_UP = 3
 MODELS = {"mnist_cnn": ((28, 28), 64), "preact_resnet18": ((3, 32, 32), 32)}
 """Model -> the shape of its images, and the batch of one worker."""
-SMALL_SIDES = {"mnist_cnn": (16, 16), "preact_resnet18": (4, 4)}
 
 
 def samples(path: Path, shape: tuple[int, ...], count: int, test: int) -> Path:
@@ -56,9 +56,10 @@ def simulate(path: Path) -> tuple[Path, dict[str, Any]]:
     config = compose(load(path, simulate=True), simulate=True)
     run_dir = path.with_suffix("")
     (run_dir / "ps").mkdir(parents=True)
-    process = Process(config, run_dir, 0)
-    with process.recorder:
-        process.run()
+    with (run_dir / "ps" / "log").open("w") as log, redirect_stderr(log):
+        process = Process(config, run_dir, 0)
+        with process.recorder:
+            process.run()
     return run_dir, config
 
 
@@ -82,7 +83,7 @@ def plain(
 
 
 def measure(session: Session, folder: Path) -> None:
-    workers, steps = (2, 3) if session.small else (25, 30)
+    workers, steps = (2, 2) if session.small else (25, 30)
     session.show(
         "",
         "## Training",
@@ -96,7 +97,7 @@ def measure(session: Session, folder: Path) -> None:
     )
     for model, (shape, batch) in MODELS.items():
         if session.small:
-            shape, batch = (*shape[:-2], *SMALL_SIDES[model]), 2
+            shape, batch = (*shape[:-2], 16, 16), 1
         data = samples(folder / f"{model}.npz", shape, 2 * workers * batch, 20 if session.small else 1000)
         for precision in ("float32", "bfloat16"):
             name = f"{model}-{precision}"
@@ -107,6 +108,7 @@ def measure(session: Session, folder: Path) -> None:
                 if not session.fits(f"training {name}", 60):
                     continue
                 conf = {"num_workers": workers, "steps": steps, "eval_interval": steps, "precision": precision}
+                conf["self_check"] = not session.small  # on a CPU, it takes longer than these steps
                 taken, config = simulated(session, data, name, model=model, batch_size=batch, **conf)
                 total = workers * batch
                 loops = [total / session.seconds(plain(config, shape, total, session.device, one)) for one in LAYOUTS]

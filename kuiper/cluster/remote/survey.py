@@ -52,7 +52,7 @@ def survey_command(words: list[str]) -> int:
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     if order["system"] or facts["environments"]:
-        facts.update({"system": _system(), "nvidia": _nvidia_driver()})
+        facts.update({"system": _system(), "nvidia": nvidia_driver()})
     answer(facts)
     return 0
 
@@ -155,7 +155,7 @@ def gpus() -> int | None:
     return None if count == 0 and has("/dev/kfd") else count  # AMD's device
 
 
-def _nvidia_driver() -> dict[str, Any] | None:
+def nvidia_driver() -> dict[str, Any] | None:
     """Return the version of the NVIDIA driver and the compute capabilities of its GPUs; None without a driver."""
     for fields in ("driver_version,compute_cap", "driver_version"):  # old drivers lack the second field
         output = _ask_smi("--query-gpu=" + fields, "--format=csv,noheader") or ""
