@@ -97,7 +97,7 @@ def measure(session: Session, folder: Path) -> None:
     )
     for model, (shape, batch) in MODELS.items():
         if session.small:
-            shape, batch = (*shape[:-2], 16, 16), 1
+            shape, batch = (*shape[:-2], 16, 16), 2
         data = samples(folder / f"{model}.npz", shape, 2 * workers * batch, 20 if session.small else 1000)
         for precision in ("float32", "bfloat16"):
             name = f"{model}-{precision}"

@@ -23,13 +23,13 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.docs
 def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
-    words = [fork_server.python(), "-m", "evals.gpu.run", "--device", "cpu", "--small", "--skip", "pretrained",
-             "--out", str(tmp_path / "results.md")]
+    words = [fork_server.python(), "-m", "evals.gpu.run", "--device", "cpu", "--small", "--out", str(tmp_path / "results.md"),
+             "--skip=pretrained", "--skip=batchnorm-reestimate"]  # tests/pretrained/test_ssh.py runs these two
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=600)
     results = (tmp_path / "results.md").read_text()
     assert done.returncode == 0, results + done.stderr
     assert "## Failed\n\n- nothing" in results and "s were left" not in results
-    for check in ("mlp", "batchnorm-aggregate", "batchnorm-reestimate", "step-time"):
+    for check in ("mlp", "batchnorm-aggregate", "step-time"):
         assert f"| {check} | passed |" in results
     assert "| nccl | skipped | NCCL needs two GPUs, and the workers have 0 |" in results
     for row in ("| rule | multi_krum |", "| attack | alie, own batches |", "| preact_resnet18 | bfloat16 |", "| 1 | worker | cpu |"):
@@ -100,7 +100,7 @@ def test_the_table_has_no_names_or_secrets(session, tmp_path, monkeypatch) -> No
     assert session.failures == ["mlp: cannot reach LOGIN@HOST (ADDRESS, ADDRESS) or HOST: $MINE, SETUP, https://mirror/whl; torch 2.13.0"]
 
 
-@pytest.mark.docs
+@pytest.mark.cluster
 @pytest.mark.skipif(torch.cuda.is_available(), reason="needs a host without a GPU")
 def test_a_worker_that_falls_back_to_the_cpu_fails_the_first_check(session, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("sys.executable", str(fork_server.python()))

@@ -33,6 +33,7 @@ def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Pa
 def test_the_gpu_checks_take_the_hosts_of_a_spec(lab, tmp_path: Path, monkeypatch) -> None:  # noqa: F811
     monkeypatch.setattr("evals.gpu.hosts.DATA", str(tmp_path / "data"))
     path, out = spec(few(lab, 2), tmp_path, "remote", JOB), tmp_path / "results.md"
-    skipped = [f"--skip={part}" for part in run.OPTIONAL if part != "pretrained"]
+    checks = "mlp", "batchnorm-reestimate", "pretrained"
+    skipped = [f"--skip={part}" for part in run.OPTIONAL if part not in checks]
     assert run.main([str(path), "--device=cpu", "--small", f"--out={out}", *skipped]) == 0, out.read_text()
-    assert "| mlp | passed |" in out.read_text() and "| pretrained | passed |" in out.read_text()
+    assert all(f"| {check} | passed |" in out.read_text() for check in checks)
