@@ -83,10 +83,7 @@ nav:
       - data.md
       - tables.md
       - files.md
-  - Migrating:
-      - migrating.md
-      - kuiper-files.md
-      - garfield.md
+  - migrating.md
   - Reference:
       - spec.md
       - Choices: choices.md

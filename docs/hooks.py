@@ -1,7 +1,8 @@
 """MkDocs hooks that let the same Markdown work both in the repository and as a site.
 
 Pages link to each other by their repository paths. The site also includes some pages from outside docs/, so those
-links need new targets. API directives are written as comments, which plain Markdown viewers hide.
+links need new targets. API directives are written as comments, which plain Markdown viewers hide. The address of a
+page that was merged into another redirects to it.
 """
 
 from __future__ import annotations
@@ -10,20 +11,39 @@ import importlib
 import os
 import re
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.structure.files import File, Files
-from mkdocs.structure.pages import Page
+if TYPE_CHECKING:  # The tests import this module without MkDocs.
+    from mkdocs.config.defaults import MkDocsConfig
+    from mkdocs.structure.files import Files
+    from mkdocs.structure.pages import Page
 
 DOCS = Path(__file__).resolve().parent
 ROOT = DOCS.parent
 OUTSIDE_DOCS = ("CHANGELOG.md", "CONTRIBUTING.md", "evals/**/*.md", "evals/**/*.png")
 LINK = re.compile(r"\[(?P<text>[^\[\]]*)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?\)")
 API_DIRECTIVE = re.compile(r"<!-- ::: (.*?) -->", re.DOTALL)
+MOVED = {
+    "kuiper-files.md": "migrating.md#oort-kuiper-and-fedscale",
+    "garfield.md": "migrating.md#garfield",
+}
+"""Former pages, and the sections that replace them."""
+REDIRECT = """<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<title>This page has moved</title>
+<link rel="canonical" href="{page}">
+<script>location.replace(location.hash ? "{page}" + location.hash : "{section}")</script>
+<noscript><meta http-equiv="refresh" content="0; url={section}"></noscript>
+<p>This page has <a href="{section}">moved</a>.</p>
+</html>
+"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the pages and images from outside docs/."""
+    from mkdocs.structure.files import File
+
     for pattern in OUTSIDE_DOCS:
         for path in sorted(ROOT.glob(pattern)):
             files.append(File(str(path.relative_to(ROOT)), str(ROOT), config.site_dir, config.use_directory_urls))
@@ -44,6 +64,14 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
         return f"[{link['text']}]({os.path.relpath(uri, Path(page.file.src_uri).parent)}{link['anchor'] or ''})"
 
     return API_DIRECTIVE.sub(_expand, LINK.sub(retarget, markdown))
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Write a redirect for each former page. An address with an anchor keeps that anchor."""
+    for former, target in MOVED.items():
+        section = target.replace(".md", ".html")
+        text = REDIRECT.format(page=section.partition("#")[0], section=section)
+        Path(config.site_dir, former).with_suffix(".html").write_text(text)
 
 
 def _expand(directive: re.Match[str]) -> str:

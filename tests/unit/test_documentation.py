@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import shlex
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 
-from docs import generate
+from docs import generate, hooks
 from kuiper import registry
 from kuiper.cli.app import command
 from kuiper.config.load import load
@@ -43,6 +44,23 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
+federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
+platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
+ssh studies tables trackers training-step tutorial""".split()
+
+
+def test_every_former_page_exists_or_redirects_to_a_heading(tmp_path: Path) -> None:
+    hooks.on_post_build(SimpleNamespace(site_dir=str(tmp_path)))
+    current = {page.stem for page in ROOT.glob("docs/*.md")}
+    redirects = {page.stem: page.read_text() for page in tmp_path.iterdir()}
+    assert set(FORMER_PAGES) <= current | redirects.keys() and not current & redirects.keys()
+    for name, text in redirects.items():
+        [(page, anchor)] = re.findall(r'http-equiv="refresh" content="0; url=([\w-]+)\.html#?([\w-]*)"', text)
+        assert page in current and (not anchor or anchor in anchors(ROOT / "docs" / f"{page}.md")), name
+        assert f'"{page}.html" + location.hash' in text
+
+
 def test_every_command_of_the_pages_has_a_verb_and_options_that_exist() -> None:
     commands = command().commands
     for page in PAGES:
@@ -65,7 +83,8 @@ def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
 
 
 def test_the_settings_of_the_migration_tables_are_valid() -> None:
-    rows = [line for line in (ROOT / "docs" / "migrating.md").read_text().splitlines() if line.startswith("| ")]
+    tables = re.findall(r"^\|[^|]*\| In kuiper \|.*\n((?:\|.*\n)+)", (ROOT / "docs" / "migrating.md").read_text(), re.MULTILINE)
+    rows = "".join(tables).splitlines()
     settings = [found for row in rows for found in re.findall(r"`(\w+): ([^`]+)`", row.split("|")[2])]
     assert settings
     for key, text in settings:

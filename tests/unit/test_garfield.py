@@ -1,4 +1,4 @@
-"""Garfield's flags and names: docs/garfield.md answers all of them with what is there, and so do errors."""
+"""Garfield's flags and names: docs/migrating.md#garfield answers all of them with what is there, and so do errors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kuiper.config.load import load
 from kuiper.spec.schema import GROUPS, SPEC, VALUES, InvalidSpec
 from tests.support.datasets import touch_datasets
 
-PAGE = (Path(__file__).parents[2] / "docs" / "garfield.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "migrating.md").read_text()
 FLAGS = {
     "--master", "--rank", "--dataset", "--batch", "--num_workers", "--num_ps", "--fw", "--fps", "--model", "--loss",
     "--optimizer", "--opt_args", "--num_iter", "--gar", "--acc_freq", "--bench", "--log", "--num_nodes", "--f", "--non_iid",
@@ -27,7 +27,7 @@ FLAGS = {
 
 def rows(heading: str) -> list[list[str]]:
     """The cells of the table below a heading."""
-    section = PAGE.partition(f"## {heading}\n")[2].partition("\n## ")[0]
+    section = PAGE.partition(f"### {heading}\n")[2].partition("\n#")[0]
     return [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")][1:]
 
 
