@@ -81,7 +81,6 @@ nav:
       - models.md
       - pretrained.md
       - data.md
-      - tables.md
       - files.md
   - migrating.md
   - Reference:

@@ -26,6 +26,7 @@ API_DIRECTIVE = re.compile(r"<!-- ::: (.*?) -->", re.DOTALL)
 MOVED = {
     "kuiper-files.md": "migrating.md#oort-kuiper-and-fedscale",
     "garfield.md": "migrating.md#garfield",
+    "tables.md": "data.md#tables",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
