@@ -88,7 +88,6 @@ nav:
       - Choices: choices.md
       - Commands: commands.md
       - record.md
-      - api.md
       - speed.md
       - limits.md
   - Project:

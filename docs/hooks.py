@@ -27,6 +27,7 @@ MOVED = {
     "kuiper-files.md": "migrating.md#oort-kuiper-and-fedscale",
     "garfield.md": "migrating.md#garfield",
     "tables.md": "data.md#tables",
+    "api.md": "python.md#api-reference",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
