@@ -59,7 +59,6 @@ nav:
       - reliability.md
   - Results:
       - studies.md
-      - hydra.md
       - results.md
       - trackers.md
       - python.md

@@ -28,6 +28,7 @@ MOVED = {
     "garfield.md": "migrating.md#garfield",
     "tables.md": "data.md#tables",
     "api.md": "python.md#api-reference",
+    "hydra.md": "studies.md#hydra",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
