@@ -60,7 +60,6 @@ nav:
   - Results:
       - studies.md
       - results.md
-      - trackers.md
       - python.md
   - Methods:
       - families.md

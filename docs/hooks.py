@@ -29,6 +29,7 @@ MOVED = {
     "tables.md": "data.md#tables",
     "api.md": "python.md#api-reference",
     "hydra.md": "studies.md#hydra",
+    "trackers.md": "results.md#experiment-trackers",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
