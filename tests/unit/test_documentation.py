@@ -83,7 +83,7 @@ def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
 
 
 def test_the_settings_of_the_migration_tables_are_valid() -> None:
-    tables = re.findall(r"^\|[^|]*\| In kuiper \|.*\n((?:\|.*\n)+)", (ROOT / "docs" / "migrating.md").read_text(), re.MULTILINE)
+    tables = re.findall(r"^\|[^|]*\| (?:In kuiper|kuiper's key) \|.*\n((?:\|.*\n)+)", (ROOT / "docs" / "migrating.md").read_text(), re.MULTILINE)
     rows = "".join(tables).splitlines()
     settings = [found for row in rows for found in re.findall(r"`(\w+): ([^`]+)`", row.split("|")[2])]
     assert settings
