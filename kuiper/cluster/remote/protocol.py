@@ -33,7 +33,8 @@ COMMANDS = {
     "warm": "warm:warm_command",
     "builder": "builds:builder_command",
     "sweep": "stop:sweep_command",
-    "batch": "batch:main",
+    "batch": "slurm:main",
+    "slurm-task": "slurm:task_command",
     "task": "task:main",
 }
 """The function of each command, as module:name. Its docstring gives the words that it takes.
@@ -49,7 +50,6 @@ ATTEMPT = "KUIPER_ATTEMPT"  # how often it has been restarted
 LISTENER = "KUIPER_LISTENER"  # the file descriptor of its listening socket
 QUEUED = "KUIPER_QUEUED"  # set if its run was queued behind others
 RANK = "KUIPER_RANK"  # set by the script of a batch scheduler
-FIRST_RANK = "KUIPER_FIRST_RANK"  # the rank of the first task of a Slurm step
 ENDPOINT = "KUIPER_ENDPOINT"  # under a batch scheduler: `host` and `start` for its endpoint.json
 PROCESS_TABLE = "KUIPER_PROCESS_TABLE"  # on macOS: the path of the module that replaces /proc
 

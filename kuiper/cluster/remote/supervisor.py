@@ -84,7 +84,7 @@ class Supervisor:
 
     Attributes:
         pid: the pid of the current attempt; None if that could not be started.
-        interrupted: why the agent ends the process: "stopped", "duration", or "again" to continue in another Slurm job.
+        interrupted: why the agent ends the process: "stopped", "duration", or "again" to continue in a requeued job.
     """
 
     def __init__(self, folder: str, order: Order, resources: Handover) -> None:
