@@ -67,7 +67,6 @@ nav:
       - federated.md
       - gossip.md
       - diloco.md
-      - backdoors.md
       - personalization.md
       - privacy.md
       - communication.md

@@ -1,6 +1,6 @@
 # Get the data first: python manager.py download mnist
 # A backdoor in federated averaging. From round 11 on, 2 of the 10 clients of each round paint a white square on
-# half of their images and label them 2. See docs/backdoors.md.
+# half of their images and label them 2. See docs/robustness.md#backdoors.
 job_name: mnist-backdoor
 ps_ip: localhost
 worker_ips: [localhost:2]

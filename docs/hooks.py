@@ -30,6 +30,7 @@ MOVED = {
     "api.md": "python.md#api-reference",
     "hydra.md": "studies.md#hydra",
     "trackers.md": "results.md#experiment-trackers",
+    "backdoors.md": "robustness.md#backdoors",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
