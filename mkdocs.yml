@@ -67,7 +67,6 @@ nav:
       - federated.md
       - gossip.md
       - diloco.md
-      - personalization.md
       - privacy.md
       - communication.md
   - Models and data:

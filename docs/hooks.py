@@ -31,6 +31,7 @@ MOVED = {
     "hydra.md": "studies.md#hydra",
     "trackers.md": "results.md#experiment-trackers",
     "backdoors.md": "robustness.md#backdoors",
+    "personalization.md": "federated.md#personalised-models",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
