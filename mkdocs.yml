@@ -66,7 +66,6 @@ nav:
       - robustness.md
       - federated.md
       - gossip.md
-      - diloco.md
       - privacy.md
       - communication.md
   - Models and data:

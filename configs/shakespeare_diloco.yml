@@ -1,6 +1,6 @@
 # Get the data first: python manager.py download shakespeare
 # Streaming DiLoCo: 8 workers train a small transformer, and synchronize a quarter of it every 5 steps.
-# With --simulate, time is that of a 100 Mbit/s link. See docs/diloco.md.
+# With --simulate, time is that of a 100 Mbit/s link. See docs/families.md#diloco.
 job_name: shakespeare-diloco
 ps_ip: localhost
 worker_ips: [localhost:2]

@@ -32,6 +32,7 @@ MOVED = {
     "trackers.md": "results.md#experiment-trackers",
     "backdoors.md": "robustness.md#backdoors",
     "personalization.md": "federated.md#personalised-models",
+    "diloco.md": "families.md#diloco",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
