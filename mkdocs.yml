@@ -72,7 +72,6 @@ nav:
       - extending.md
       - pytorch.md
       - training-step.md
-      - metrics.md
       - models.md
       - pretrained.md
       - data.md

@@ -33,6 +33,7 @@ MOVED = {
     "backdoors.md": "robustness.md#backdoors",
     "personalization.md": "federated.md#personalised-models",
     "diloco.md": "families.md#diloco",
+    "metrics.md": "training-step.md#your-own-metrics",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>
