@@ -70,7 +70,6 @@ nav:
       - communication.md
   - Models and data:
       - extending.md
-      - pytorch.md
       - training-step.md
       - models.md
       - pretrained.md

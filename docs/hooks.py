@@ -34,6 +34,7 @@ MOVED = {
     "personalization.md": "federated.md#personalised-models",
     "diloco.md": "families.md#diloco",
     "metrics.md": "training-step.md#your-own-metrics",
+    "pytorch.md": "extending.md#name-objects-in-the-spec",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>

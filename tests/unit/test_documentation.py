@@ -102,6 +102,6 @@ def test_the_pages_that_the_source_names_exist() -> None:
             assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
 
 
-def test_the_transport_of_the_architecture_page_is_the_tested_one() -> None:
+def test_the_transport_of_the_manual_is_the_tested_one() -> None:
     tested = (ROOT / "tests/integration/toy_transport.py").read_text()
-    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/architecture.md").read_text()
+    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/extending.md").read_text()
