@@ -47,14 +47,14 @@ def anchors(page: Path) -> set[str]:
 FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
 federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
 platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
-ssh studies tables trackers training-step tutorial""".split()
+ssh studies tables trackers training-step tutorial"""
 
 
 def test_every_former_page_exists_or_redirects_to_a_heading(tmp_path: Path) -> None:
     hooks.on_post_build(SimpleNamespace(site_dir=str(tmp_path)))
     current = {page.stem for page in ROOT.glob("docs/*.md")}
     redirects = {page.stem: page.read_text() for page in tmp_path.iterdir()}
-    assert set(FORMER_PAGES) <= current | redirects.keys() and not current & redirects.keys()
+    assert set(FORMER_PAGES.split()) <= current | redirects.keys() and not current & redirects.keys()
     for name, text in redirects.items():
         [(page, anchor)] = re.findall(r'http-equiv="refresh" content="0; url=([\w-]+)\.html#?([\w-]*)"', text)
         assert page in current and (not anchor or anchor in anchors(ROOT / "docs" / f"{page}.md")), name
