@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from kuiper.cluster.commands.earlier_run import code_folders, read_orders, record_of
 from kuiper.cluster.files import names_locked
@@ -24,13 +23,13 @@ from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import File, process_files, run_files, write_files
 from kuiper.cluster.progress import silent
+from kuiper.cluster.remote.protocol import Order, SeriesPlace, Withdrawn
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
 from kuiper.cluster.runs.start import START_TIMEOUT, start_agents
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import HostError, KuiperError
 
-Order = dict[str, Any]
 """Contents of agent.json."""
 OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
 """Environment variables that depend on the host."""
@@ -181,9 +180,12 @@ def move(jobs: Sequence[Job], load: Load) -> bool:
                 number = len(moved) % len(slots)
                 own = HostRun(there.address, there.run_dir(job.run_dir))
                 series = series or f"{own.run_dir}/series.json"
-                turn = {"file": series, "position": len(runs)}
+                turn: SeriesPlace = {"file": series, "position": len(runs)}
                 config = {**configs[job.run_id], "processes": placed[number]}
-                renewed = {**_at(order, slot_orders[number], job.host_runs[0].run_dir, own.run_dir), "series": turn}
+                renewed: Order = {
+                    **_at(order, slot_orders[number], job.host_runs[0].run_dir, own.run_dir),
+                    "series": turn,
+                }
                 new = replace(job, processes=slots[number].processes, host_runs=[own], at_once=load.at_once)
                 files += run_files(new, {}, config, record_of(job), {there.address.host: there})
                 files += process_files(new, config, {new.processes[0].name: renewed}, _secrets(job, order))
@@ -218,7 +220,8 @@ def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
         done = host.run([host.python, "-I", host.agent, "withdraw", *some], START_TIMEOUT)
         if done.code:
             raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
-        taken |= set(done.json()["withdrawn"])
+        answer: Withdrawn = done.json()
+        taken.update(answer["withdrawn"])
     return [(job, order) for job, order in jobs if folders[job.run_id] in taken]
 
 

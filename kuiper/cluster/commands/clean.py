@@ -6,10 +6,9 @@ import json
 import secrets
 import shutil
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
-from typing import Any
 
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
@@ -17,6 +16,7 @@ from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import code_folder, log_path_of
 from kuiper.cluster.prepare.code import is_leased, live_leases
 from kuiper.cluster.remote.look import size
+from kuiper.cluster.remote.protocol import Inventory
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, is_alive
 from kuiper.cluster.runs.states import JobStatus
@@ -151,7 +151,7 @@ def _local_address(log_path: Path) -> Address:
     return Address(LOCAL, base=str(log_path))
 
 
-def _inventory(address: Address) -> dict[str, Any]:
+def _inventory(address: Address) -> Inventory:
     """List the code, run directories and marked processes that kuiper has on a host."""
     base = PurePosixPath(address.base or NOWHERE)
     folders = (code_folder(Path(base)), base) if address.host == LOCAL else (base / "code", base / "runs")
@@ -159,7 +159,7 @@ def _inventory(address: Address) -> dict[str, Any]:
     done = host.run([host.python, "-I", host.agent, "inventory", *map(str, folders)], TIMEOUT)
     if done.code:
         raise HostError(f"{address.host}: kuiper's folders there cannot be listed: {done.err.strip()[-200:]}")
-    report: dict[str, Any] = json.loads(done.out)
+    report: Inventory = json.loads(done.out)
     return report
 
 
@@ -249,7 +249,7 @@ def _remove_code(address: Address, code: Sequence[UnusedCode]) -> None:
             _run(address, "sh", "-c", BACK, "sh", folder, moved, connect(address).python)
 
 
-def _is_free(folder: str, report: Mapping[str, Any]) -> bool:
+def _is_free(folder: str, report: Inventory) -> bool:
     return folder not in report["used"] and not is_leased(folder, live_leases(report["code"]))
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import Any, cast
 
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
@@ -19,6 +19,7 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
+from kuiper.cluster.remote.protocol import Order
 from kuiper.cluster.remote.survey import PREFIX, RECIPE
 from kuiper.cluster.runs.ledger import Job
 from kuiper.compat import formats, tokenizers_shim
@@ -29,7 +30,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
 from kuiper.spec.weights import FOLDER as WEIGHTS
 
-Orders = Mapping[str, Mapping[str, Any]]
+Orders = Mapping[str, Order]
 REMEDY = "submit the job again: that uses the current code"
 RESUME = "resume"
 """The last word of the data plane's command (see kuiper.run)."""
@@ -51,12 +52,12 @@ class EarlierRun:
     """
 
     config: dict[str, Any]
-    orders: dict[str, dict[str, Any]]
+    orders: dict[str, Order]
     record: Mapping[str, Any]
     hosts: dict[str, PreparedHost]
     restaged: bool = False
 
-    def overrides(self, process: str) -> dict[str, Any]:
+    def overrides(self, process: str) -> Order:
         """Return entries of agent.json that turn off what 0.1.0 lacks: warm starts, reporting a failure, and IPv6."""
         if ONLY_IN_0_1 not in self.record.get("files", ()):
             return {}
@@ -64,7 +65,7 @@ class EarlierRun:
         return {"warm": None, "server": None, "listen": listen and listen | {"address": listen["address"] or "0.0.0.0"}}
 
 
-def read_orders(job: Job) -> dict[str, dict[str, Any]]:
+def read_orders(job: Job) -> dict[str, Order]:
     """Read agent.json of every process, by the name of the process.
 
     Raises:
@@ -72,7 +73,7 @@ def read_orders(job: Job) -> dict[str, dict[str, Any]]:
         SpecError: the file cannot be read.
     """
 
-    def read(process: PlacedProcess) -> dict[str, Any]:
+    def read(process: PlacedProcess) -> Order:
         try:
             order: dict[str, Any] = json.loads(job.host(process).get(job.at(process).agent))
         except Unreachable:
@@ -80,13 +81,13 @@ def read_orders(job: Job) -> dict[str, dict[str, Any]]:
         except (HostError, ValueError) as error:
             said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
             raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
-        return formats.unstamped(job.at(process).agent, order)
+        return cast(Order, formats.unstamped(job.at(process).agent, order))
 
     return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
 
 
 def prepare_again(
-    job: Job, config: dict[str, Any], orders: dict[str, dict[str, Any]], lease: Lease, progress: Progress
+    job: Job, config: dict[str, Any], orders: dict[str, Order], lease: Lease, progress: Progress
 ) -> EarlierRun:
     """Make sure that every host has the code for a run, and lease it. The run directory is not changed.
 
@@ -124,9 +125,7 @@ def _snapshot_in_place(job: Job, config: Mapping[str, Any], checkout: Path, prog
     return today
 
 
-def _restaged(
-    job: Job, config: dict[str, Any], orders: Mapping[str, Mapping[str, Any]], snapshot: Snapshot, lease: Lease
-) -> EarlierRun:
+def _restaged(job: Job, config: dict[str, Any], orders: Orders, snapshot: Snapshot, lease: Lease) -> EarlierRun:
     """Install a snapshot on all hosts of a run, and point its processes at it."""
     log_path = str(job.paths.log_path)
     hosts = {run.address.host: PreparedHost.at(run.address, snapshot.digest, log_path) for run in job.host_runs}
@@ -141,7 +140,8 @@ def _restaged(
     in_parallel(install, hosts.values())
     moved = {}
     for process in job.processes:
-        order = {key: value for key, value in orders[process.name].items() if key != "after"}
+        order = orders[process.name].copy()
+        order.pop("after", None)
         code = str(hosts[process.host].code)
         moved[process.name] = order | {"cwd": code, "env": order["env"] | {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"}}
     config = config if ONLY_IN_0_1 in snapshot.contents else upgraded_config(config)

@@ -6,7 +6,6 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from kuiper.cluster.commands.earlier_run import RESUME, EarlierRun, prepare_again, read_orders, report_changes
 from kuiper.cluster.credentials import secret_values
@@ -15,6 +14,7 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
 from kuiper.cluster.prepare.run_files import process_files, queue_files, run_files, turn, write_files
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.remote.protocol import Order
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
 
@@ -86,9 +86,9 @@ def _new_run(
     )
 
 
-def _renamed_orders(job: Job, again: Job, run: EarlierRun) -> dict[str, dict[str, Any]]:
+def _renamed_orders(job: Job, again: Job, run: EarlierRun) -> dict[str, Order]:
     """Return agent.json of each process for the new run: its run id and run directories, without "resume"."""
-    renamed = {}
+    renamed: dict[str, Order] = {}
     for process in job.processes:
         order = run.orders[process.name]
         old, folder = job.host_run(process).run_dir, again.host_run(process).run_dir

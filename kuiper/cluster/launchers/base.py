@@ -3,12 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 
 from kuiper.cluster.hosts.host import Host, Result
+from kuiper.cluster.remote.protocol import ProcessFacts
 from kuiper.errors import HostError
 
+if TYPE_CHECKING:
+    from typing_extensions import ReadOnly
+
 START_TIMEOUT = 30.0
+
+
+class Observed(TypedDict):
+    """The agent's `Report`, in which a launcher may replace the facts of a folder by an error text."""
+
+    boot_id: str
+    time: float
+    folders: ReadOnly[Mapping[str, ProcessFacts | str]]
 
 
 class Check(NamedTuple):
@@ -77,8 +89,8 @@ class Launcher(Protocol):
             SubmitLimit: the scheduler has accepted only the first runs, or none.
         """
 
-    def look(self, host: Host, folders: Sequence[str]) -> dict[str, Any] | str:
-        """Return the report of remote/look.py on these folders. An error text may replace it, or one folder's part."""
+    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
+        """Return the state of the processes in these folders, or an error text."""
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
         """Stop processes, given as {folder: run id}, with `grace` seconds between TERM and KILL.

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request, SubmitLimit
-from kuiper.cluster.launchers.direct import Direct
-from kuiper.cluster.remote.protocol import STATE_FILES
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Observed, Request, SubmitLimit
+from kuiper.cluster.launchers.direct import Direct, agent_report
+from kuiper.cluster.remote.protocol import STATE_FILES, Exit, Identity, ProcessFacts
 from kuiper.cluster.remote.supervisor import HEARTBEAT
 from kuiper.errors import HostError
 
@@ -36,7 +36,7 @@ ENDING = 15.0
 """Seconds for which `resume` waits for a job whose processes have ended."""
 POLL, MAX_POLL = 0.2, 4.0
 """Seconds between two listings while a job ends. The pause doubles, to spare the scheduler."""
-CANCELLED = {"code": None, "signal": None, "reason": "stopped", "first_error": None, "started": None}
+CANCELLED = Exit(code=None, signal=None, reason="stopped", first_error=None, started=None, ended=0.0)
 """The end of a process whose job was cancelled before it could write it down."""
 
 
@@ -186,8 +186,8 @@ class Batch(Direct):
                 found |= {name: said[name] for name in missing if name in said}
         return found
 
-    def look(self, host: Host, folders: Sequence[str]) -> dict[str, Any] | str:
-        report = super().look(host, folders)
+    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
+        report = agent_report(host, folders)
         if isinstance(report, str):
             return report
         runs = {
@@ -197,11 +197,11 @@ class Batch(Direct):
         try:
             found = self._recent(host, set(runs.values()))
             over = [folder for folder, run_id in runs.items() if run_id not in found or not found[run_id].is_active]
-            again = super().look(host, over) if over else report  # they may have ended between the two questions
+            again = agent_report(host, over) if over else report  # they may have ended between the two questions
             if isinstance(again, str):
                 return again
         except HostError as error:
-            return {**report, "folders": report["folders"] | dict.fromkeys(runs, error.message)}
+            return {**report, "folders": {**report["folders"], **dict.fromkeys(runs, error.message)}}
         each = (report["folders"] | again["folders"]).items()
         now = report["time"]
         return {**report, "folders": {at: self.facts(one, found.get(runs.get(at, "")), now) for at, one in each}}
@@ -218,20 +218,20 @@ class Batch(Direct):
         """Return what users are shown of the jobs of runs, which may take more questions than `entries`."""
         return self.entries(host, run_ids)
 
-    def facts(self, facts: Mapping[str, Any], entry: Entry | None, now: float) -> dict[str, Any]:
+    def facts(self, facts: ProcessFacts, entry: Entry | None, now: float) -> ProcessFacts:
         """Return the facts about a process on another machine: of its files, and of its job.
 
         Args:
             facts: of remote/look.py, which looks for pids on its own machine.
             now: unix seconds on that machine's clock.
         """
-        agent = facts["agent"] or {}
-        here = {"alive": False, "agent_alive": False, "elsewhere": None, "after": None, "node": agent.get("node")}
-        known = {**facts, **here}
+        agent = facts["agent"]
+        known = facts | {"alive": False, "agent_alive": False, "elsewhere": None, "after": None}
+        known["node"] = agent.get("node") if agent else None
         if facts["exit.json"]:
             return known
         if entry is None:  # it is being submitted, or has been forgotten
-            return known | ({"lost": f"{self.name} does not know its job any more"} if agent else {})
+            return known | {"lost": f"{self.name} does not know its job any more"} if agent else known
         if entry.waits:
             place = f"number {entry.place} " if entry.place else ""
             why = entry.reason or (entry.state.lower() if agent else "submitted")
@@ -278,7 +278,7 @@ class Batch(Direct):
         """Stop processes that have a heartbeat and no job: a scheduler that has crashed may forget what it started."""
         deadline = time.monotonic() + grace + GONE
         while folders:
-            report = super().look(host, folders)
+            report = agent_report(host, folders)
             if isinstance(report, str):
                 raise HostError(report)
             each, since = report["folders"], report["time"] - 2 * HEARTBEAT
@@ -303,7 +303,7 @@ class Batch(Direct):
         Args:
             stopped: jobs as they were before, by run id. What ran on a node that was lost by then stays LOST.
         """
-        report = super().look(host, list(folders))
+        report = agent_report(host, list(folders))
         if isinstance(report, str):
             raise HostError(report)
         own = {
@@ -340,11 +340,11 @@ class Batch(Direct):
         return [Check("launcher", "ok", f"{self.name} answers")]
 
 
-def _ran_in(job: Entry | None, agent: Mapping[str, Any]) -> bool:
+def _ran_in(job: Entry | None, agent: Identity | None) -> bool:
     """Return whether a process was there until its job was stopped; `agent` is what its agent wrote of itself."""
     return job is not None and not job.has_lost(_node_of(agent))
 
 
-def _node_of(agent: Mapping[str, Any]) -> str:
+def _node_of(agent: Identity | None) -> str:
     """Return the node where a process began, as schedulers name it; "" if it did not."""
-    return str(agent.get("node", "")).partition(".")[0]
+    return agent.get("node", "").partition(".")[0] if agent else ""

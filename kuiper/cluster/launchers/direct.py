@@ -1,4 +1,4 @@
-"""Processes that run on the host that has their folders, each below an agent of ours (see cluster/remote)."""
+"""The launcher without a scheduler: it sends the commands of remote/protocol.py to the agent on each host."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import Any
 
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check
+from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Observed
 from kuiper.cluster.remote import look
+from kuiper.cluster.remote.protocol import Identity, ProcessFacts, Report, Survivors
 from kuiper.errors import HostError
 from kuiper.spec.hostnames import LOCAL
 
@@ -18,8 +19,31 @@ STOP_MARGIN = 30.0
 """Seconds that a host may take on top of `grace`, for the connection and the search for processes."""
 
 
+def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
+    """Return the agent's report on these folders, or an error text."""
+    if host.name == LOCAL:  # starting the agent would take longer than its work
+        try:
+            return look.report(folders)
+        except (OSError, KeyError, TypeError, ValueError) as error:  # a damaged file of one job
+            return f"{host.name}: the agent cannot look: {error!r}"
+    facts: dict[str, ProcessFacts] = {}
+    for some in in_batches(folders) if folders else ([],):
+        try:
+            result = host.run([host.python, "-I", host.agent, "look", *some], LOOK_TIMEOUT)
+        except HostError as error:
+            return error.message
+        if result.code:
+            return f"{host.name}: the agent cannot look: {result.err.strip()}"
+        try:
+            report: Report = result.json()
+        except ValueError:
+            return f"{host.name}: the agent's answer cannot be read: {result.out.strip()[-200:]!r}"
+        facts |= report["folders"]
+    return {**report, "folders": facts}
+
+
 class Direct:
-    """Has agents started by a command on the host, here or over ssh; see `Launcher`."""
+    """Runs processes on the host that has their folders; see `Launcher`."""
 
     whole = False
 
@@ -40,38 +64,21 @@ class Direct:
                 break
         return done
 
-    def look(self, host: Host, folders: Sequence[str]) -> dict[str, Any] | str:
-        if host.name == LOCAL:  # starting the agent would take longer than its work
-            try:
-                return look.report(list(folders))
-            except (OSError, KeyError, TypeError, ValueError) as error:  # a damaged file of one job
-                return f"{host.name}: the agent cannot look: {error!r}"
-        whole: dict[str, Any] = {"folders": {}}
-        for some in in_batches(folders) if folders else ([],):
-            try:
-                result = host.run([host.python, "-I", host.agent, "look", *some], LOOK_TIMEOUT)
-            except HostError as error:
-                return error.message
-            if result.code:
-                return f"{host.name}: the agent cannot look: {result.err.strip()}"
-            try:
-                report: dict[str, Any] = result.json()
-            except ValueError:
-                return f"{host.name}: the agent's answer cannot be read: {result.out.strip()[-200:]!r}"
-            whole = {**report, "folders": whole["folders"] | report["folders"]}
-        return whole
+    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
+        return agent_report(host, folders)
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
-        left: list[Mapping[str, Any]] = []
+        left: list[Identity] = []
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
             words = [host.python, "-I", host.agent, "stop", run_ids, f"{grace:g}", *some]
             result = host.run(words, grace + STOP_MARGIN)
             if result.code:
                 try:
-                    left += result.json()["left"]
+                    survivors: Survivors = result.json()
                 except ValueError:
                     raise HostError(f"{host.name}: {result.err.strip()}") from None
+                left += survivors["left"]
         if others := {who["node"] for who in left if "node" in who}:
             raise HostError(f"{host.name}: it was started on {', '.join(sorted(others))} and has not stopped there yet")
         if left:

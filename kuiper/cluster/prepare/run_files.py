@@ -21,6 +21,7 @@ from kuiper.cluster.prepare.code import SPEC, Snapshot
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.survey import guarded
 from kuiper.cluster.progress import Progress
+from kuiper.cluster.remote.protocol import Listen, Order
 from kuiper.cluster.runs.ledger import Job
 from kuiper.compat import formats
 from kuiper.errors import FINAL
@@ -137,7 +138,7 @@ def run_files(
 
 
 def process_files(
-    job: Job, config: Mapping[str, Any], orders: Mapping[str, Mapping[str, Any]], secrets: Mapping[str, str]
+    job: Job, config: Mapping[str, Any], orders: Mapping[str, Order], secrets: Mapping[str, str]
 ) -> list[File]:
     """List the files of a job's processes: certificates, secrets and agent.json.
 
@@ -198,7 +199,7 @@ def _certificates(
 
 def agent_order(
     spec: Spec, job: Job, config: Mapping[str, Any], process: PlacedProcess, prepared: PreparedHost
-) -> dict[str, Any]:
+) -> Order:
     """Return the contents of agent.json."""
     duration = spec.limits.duration
     if duration is not None and process.rank:  # it may start long before the server does
@@ -249,7 +250,7 @@ def series_path(job: Job, prepared: PreparedHost) -> str:
     return f"{prepared.run_dir(Path(job.first))}/series.json"
 
 
-def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> dict[str, Any]:
+def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> Order:
     """Return what agent.json says of the other jobs of a submit: when it is this one's turn, and what they share.
 
     Args:
@@ -261,7 +262,7 @@ def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> dict[str, 
     return {"series": {"file": series_path(job, prepared), "position": job.position}, "warm": warm}
 
 
-def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess) -> dict[str, Any] | None:
+def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess) -> Listen | None:
     """Return the address at which a process listens: a server, or each peer of an algorithm without one."""
     if len(job.processes) == 1 or (process.role == WORKER and registry.has_server(config["conf"]["algorithm"])):
         return None

@@ -8,7 +8,19 @@ from __future__ import annotations
 
 import json
 import os
-from typing import Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from typing import TypedDict
+
+    _StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
+else:  # the real TypedDict compiles every annotation, which would add a tenth to the start-up time of each command
+
+    class TypedDict(dict):
+        def __init_subclass__(cls, total=True):
+            pass
+
+    _StatusFiles = dict
 
 COMMANDS = {
     "start": "start:start_command",
@@ -101,6 +113,7 @@ class Order(TypedDict, total=False):
     listen: Listen | None
     server: str | None  # the path of endpoint.json of a server on another host
     join_timeout: float  # seconds that a task of a batch scheduler waits for the server's agent
+    after: Any  # written only by 0.1.0
 
 
 class _Identity(TypedDict):
@@ -143,16 +156,13 @@ class Heartbeat(TypedDict, total=False):
     suspended: bool
 
 
-_StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
-
-
 class _FromScheduler(TypedDict, total=False):
     node: str | None
     queue: str  # why its job waits
     lost: str  # why it will never write exit.json
 
 
-class ProcessFacts(_StatusFiles, _FromScheduler):
+class ProcessFacts(_FromScheduler, _StatusFiles):
     """The state of one process. A key that is named after a file holds its content, or None."""
 
     staged: bool  # agent.json exists
@@ -177,7 +187,7 @@ class Report(TypedDict):
 
     boot_id: str
     time: float
-    folders: dict[str, ProcessFacts | str]  # a launcher may replace the facts by the reason why they are unknown
+    folders: dict[str, ProcessFacts]
 
 
 class Survivors(TypedDict):

@@ -155,6 +155,7 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
             for job in own:
                 server, paths = job.processes[0], job.at(job.processes[0])
                 facts = report["folders"][str(paths.folder)]
+                assert not isinstance(facts, str)  # only a batch scheduler hides single folders
                 seen = process_status(server.name, server.host, facts, report["boot_id"], report["time"])
                 if len(jobs) == 1 or not facts["endpoint"]:  # one of many that fails holds up none of the others
                     _check_none_ended(job, [seen])

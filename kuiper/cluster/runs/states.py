@@ -9,6 +9,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import Any
 
+from kuiper.cluster.remote.protocol import Exit, Heartbeat, ProcessFacts
 from kuiper.files.degraded import Absence, merged
 from kuiper.files.phases import StepTime, step_time
 from kuiper.files.starting import WAITING
@@ -154,7 +155,7 @@ class JobStatus:
         return all(process.reached for process in self.processes)
 
 
-def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str, now: float) -> ProcessStatus:
+def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now: float) -> ProcessStatus:
     """Derive the state of one process from its files.
 
     Args:
@@ -189,7 +190,7 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
         device_warning=(facts.get("device") or {}).get("warning", ""),
         **_progress(events),
     )
-    if state is not State.RUNNING:
+    if state is not State.RUNNING or proc is None:
         return status
     if (starting := facts.get("starting")) and starting["time"] >= proc.get("started", 0.0) - AT_ONCE:
         doing = f"{starting['doing']} ({max(0.0, now - starting['time']):.0f} s so far)"
@@ -200,7 +201,7 @@ def process_status(name: str, host: str, facts: Mapping[str, Any], boot_id: str,
     return replace(status, stalled=stalled, rate=None, step_time=None) if stalled else status
 
 
-def _hung(heartbeat: Mapping[str, Any], now: float) -> str:
+def _hung(heartbeat: Heartbeat, now: float) -> str:
     """Describe the sign of a hang in the last heartbeat of a process; '' without one."""
     age = now - heartbeat.get("time", now)
     if age > STALL_SECONDS:
@@ -215,7 +216,7 @@ def _stalled(events: Sequence[Mapping[str, Any]], started: float, now: float) ->
     return now - times[-1] if times and now - times[-1] > max(STALL_SECONDS, STALL_STEPS * longest) else None
 
 
-def _state(facts: Mapping[str, Any], alive: bool, boot_id: str) -> tuple[State, str]:
+def _state(facts: ProcessFacts, alive: bool, boot_id: str) -> tuple[State, str]:
     proc, ended, agent = facts["proc.json"], facts["exit.json"], facts["agent"]
     if ended:
         return _ended(ended)
@@ -232,10 +233,10 @@ def _state(facts: Mapping[str, Any], alive: bool, boot_id: str) -> tuple[State, 
             return State.STARTING, ""
         again = _restarts(proc.get("attempt"))
         return State.RUNNING, again if facts["agent_alive"] else "its agent died: nothing supervises it"
-    if proc or agent:
-        if (proc or agent)["boot_id"] != boot_id:
+    if who := proc or agent:
+        if who["boot_id"] != boot_id:
             return State.LOST, "the host was rebooted"
-        if proc is None and agent.get("queued"):
+        if proc is None and who.get("queued"):
             return State.LOST, "the queue in which it waited was killed"
         return State.LOST, "it died without writing exit.json"
     return (State.STAGED if facts["staged"] else State.PLANNED), ""
@@ -245,7 +246,7 @@ def _restarts(attempts: int | None) -> str:
     return f"started {attempts} times" if attempts and attempts > 1 else ""
 
 
-def _ended(ended: Mapping[str, Any]) -> tuple[State, str]:
+def _ended(ended: Exit) -> tuple[State, str]:
     if ended["reason"] == "stopped":
         return State.STOPPED, ended.get("cause", "")
     if ended["code"] == 0:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any
 
 from kuiper.cluster.files import records_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.launchers.base import Observed
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, save
 from kuiper.cluster.runs.states import (
@@ -49,7 +49,7 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     return observe(seen, detailed) if moved else statuses
 
 
-def look(address: Address, folders: Sequence[str]) -> dict[str, Any] | str:
+def look(address: Address, folders: Sequence[str]) -> Observed | str:
     """Return a host's report on process folders, or a string that says why there is none."""
     try:
         return launcher_of(address).look(connect(address), folders)
@@ -57,16 +57,17 @@ def look(address: Address, folders: Sequence[str]) -> dict[str, Any] | str:
         return error.message
 
 
-def _reconcile(job: Job, reports: dict[Address, dict[str, Any] | str] | None) -> JobStatus:
+def _reconcile(job: Job, reports: dict[Address, Observed | str] | None) -> JobStatus:
     """Derive a job's status from the reports of its hosts, and store the observed states in the job."""
     processes = []
     for process in job.processes if reports is not None else ():
         report = (reports or {})[job.host_run(process).address]
         facts = report if isinstance(report, str) else report["folders"][str(job.at(process).folder)]
-        if isinstance(report, str) or isinstance(facts, str):
+        if isinstance(facts, str):
             last = State(job.seen.get(process.name, State.PLANNED))
             processes.append(ProcessStatus(process.name, process.host, last, facts, reached=False))
             continue
+        assert not isinstance(report, str)
         processes.append(process_status(process.name, process.host, facts, report["boot_id"], report["time"]))
     processes = stopped_together(processes)
     seen = {process.name: process.state.value for process in processes}
