@@ -303,7 +303,7 @@ def build(work: str, order: BuildOrder, report: Callable[[str], None]) -> BuildR
 def builder_command(words: list[str]) -> int:
     """Run `builder WORK`: build the environment of WORK/order.json, and write the result to WORK/state.json."""
     work = words[0]
-    order: BuildOrder = read(work, ORDER) or {}
+    order: BuildOrder = read(work, ORDER) or BuildOrder()
 
     def report(step: str) -> None:
         _write_state(work, {"step": step})
@@ -350,7 +350,7 @@ def _is_running(work: str) -> bool:
 
 
 def _read_state(work: str) -> BuildState:
-    return read(work, STATE) or {}
+    return read(work, STATE) or BuildState()
 
 
 def builds_command(words: list[str]) -> int:

@@ -42,8 +42,9 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         ended = read(folder, "exit.json")
     if agent_alive and agent.get("queued"):
         place = (read(folder, "agent.json") or {}).get("series")
-        first = first_alive(place["file"]) if place else None
-        after = first[1] if first and first[0] < place["position"] else None
+        if place:
+            first = first_alive(place["file"])
+            after = first[1] if first and first[0] < place["position"] else None
     return {
         "proc.json": proc,
         "exit.json": ended,
@@ -117,7 +118,7 @@ def _users(runs: str) -> dict[str, set[str]]:
     """Return the run directories that use each snapshot and each virtual environment."""
     found: dict[str, set[str]] = {}
     for path in _in_runs(runs, "*", "agent.json"):
-        order: Order = read(path) or {}
+        order: Order = read(path) or Order()
         if "cwd" in order:
             for folder in (order["cwd"], *(word.rpartition("/bin/")[0] for word in order.get("argv", [])[:1])):
                 found.setdefault(folder, set()).add(os.path.dirname(os.path.dirname(path)))
