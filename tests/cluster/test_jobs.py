@@ -9,12 +9,12 @@ import pty
 import re
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+import yaml
 
 from kuiper.analysis.saved_model import load
 from kuiper.cluster.remote import marker, processes
@@ -161,15 +161,19 @@ def test_seeds_take_turns_on_every_host(lab: Lab, tmp_path: Path) -> None:
 
 def test_a_worker_whose_turn_comes_early_waits_for_its_server(lab: Lab, tmp_path: Path) -> None:
     """On one host the first seed has failed, and is tolerated: there the second begins before elsewhere."""
-    wait = 20
-    conf = {**LONG, "seed": [1, 2], "num_workers": 4, "join_timeout": wait}
+    conf = {**LONG, "seed": [1, 2], "num_workers": 4}
     server, early = lab.hosts[:2]
     first, second = submit(spec(few(lab), tmp_path, "early", conf))
     wait_for(lambda: step(server, first) > 5)
+    config = there(early, second, "config.yaml")  # only this worker gets a short timeout: the others have to start in time
+    impatient = yaml.safe_load(config.read_text())
+    impatient["conf"]["join_timeout"] = 0.5
+    config.write_text(yaml.safe_dump(impatient))
     folder = there(early, first, "worker_1")
     processes.send(json.loads((folder / "proc.json").read_text()), signal.SIGKILL)
-    wait_for(lambda: status("early/seed=2")["processes"][1]["state"] == "RUNNING")
-    time.sleep(wait + 5)  # longer than it would wait for a server that has had its turn
+    doing = there(early, second, "worker_1") / "starting.json"
+    wait_for(lambda: doing.exists() and "up to 0.5 s" in doing.read_text())
+    trains(server, first, 30)  # of 0.1 s or more each: longer than it would wait for a server that has had its turn
     seen = status("early/seed=2")
     assert seen["state"] == "QUEUED" and status("early/seed=1")["state"] == "RUNNING"
     assert [one["state"] for one in seen["processes"]] == ["QUEUED", "RUNNING", "QUEUED"]

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_up_to_f_are_survived_and_more_is_a_failure(tmp_path: Path) -> None:
-    job = start(write_spec(tmp_path, "faults", LONG, 4))
+    job = start(write_spec(tmp_path, "faults", LONG | {"join_timeout": 3600}, 4))
     kill(job, "worker_2")
     wait_for(lambda: events(job["run_dir"], "gone"))
     assert events(job["run_dir"], "gone")[0]["nodes"] == [1]
@@ -30,9 +30,7 @@ def test_up_to_f_are_survived_and_more_is_a_failure(tmp_path: Path) -> None:
     assert {p["name"]: p["state"] for p in seen["processes"]}["worker_2"] == "FAILED"
 
     kill(job, "worker_4")
-    began = time.monotonic()
-    await_failure(job)
-    assert time.monotonic() - began < 45, "less than join_timeout"
+    await_failure(job)  # times out long before join_timeout
     seen = status(job)
     assert "2 of 4 senders are alive, 3 are needed" in seen["reason"] and seen["exit_code"] == 100
     wait_for(lambda: not marker.marked(KUIPER_RUN=job["run_id"]))

@@ -5,13 +5,12 @@ from __future__ import annotations
 import itertools
 import json
 import signal
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.faults import at_step, await_failure, kill, start, status, wait_for
+from tests.support.faults import at_step, await_failure, kill, pid_of, start, status, wait_for
 from tests.support.jobs import events, manager, wait_over, write_spec
 
 pytestmark = pytest.mark.cluster
@@ -52,17 +51,16 @@ def test_a_restarted_worker_joins_again_at_the_next_step(tmp_path: Path) -> None
 
 
 def test_a_worker_that_every_step_needs_is_waited_for(tmp_path: Path) -> None:
-    conf = {key: value for key, value in LONG.items() if key != "f"}
+    conf = {key: value for key, value in LONG.items() if key != "f"} | {"join_timeout": 3600}  # longer than the test may take
     job = start(write_spec(tmp_path, "all", conf, 3, on_failure={"retry": 1}))
     run_dir = job["run_dir"]
     kill(job, "worker_2")
     wait_for(lambda: events(run_dir, "joined"))
     goes_on(job)
     assert {event["rows"] for event in events(run_dir, "step")} == {3}
-    began = time.monotonic()
     kill(job, "worker_2")  # once more than it is started again: there is nothing to wait for
     await_failure(job)
-    assert time.monotonic() - began < 45 and "2 of 3 senders are alive" in status(job)["reason"]
+    assert "2 of 3 senders are alive" in status(job)["reason"]
 
 
 def test_a_killed_peer_joins_again_at_a_checkpoint(tmp_path: Path) -> None:
@@ -116,7 +114,9 @@ def test_a_worker_that_is_stopped_for_a_while(rule: dict[str, Any], tmp_path: Pa
     job = start(write_spec(tmp_path, "slow", {**LONG, "aggregator": "average", **rule}, 3))
     run_dir = job["run_dir"]
     kill(job, "worker_3", signal.SIGSTOP)
-    time.sleep(1.0)
+    wait_for(lambda: "(stopped)" in Path(f"/proc/{pid_of(job, 'worker_3')}/status").read_text())
+    goes_on(job, 2)  # past the last row that it has sent
+    wait_for(lambda: events(run_dir, "step")[-1]["rows"] == 2)
     stopped, left = at_step(job), len(events(run_dir, "step", "worker_3"))
     goes_on(job, 3 if "deadline" in rule else 300)
     away = events(run_dir, "step")[stopped + 1 :]

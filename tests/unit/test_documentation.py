@@ -12,8 +12,10 @@ import yaml
 from docs import generate
 from kuiper import registry
 from kuiper.cli.app import command
+from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec import schema
+from kuiper.spec.schema import InvalidSpec
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("evals/**/*.md")]
@@ -54,14 +56,32 @@ def test_every_command_of_the_pages_has_a_verb_and_options_that_exist() -> None:
                     assert {word for word in words[3:] if word.startswith("-")} <= known, f"{page.name}: {line}"
 
 
+def validate(text: str, folder: Path) -> None:
+    """Raise InvalidSpec unless a spec is valid, the job_conf of each of its jobs included."""
+    (folder / "conf.yml").write_text(text)
+    for job in load(folder / "conf.yml").each():
+        compose(job)
+
+
+def test_a_spec_with_a_wrong_job_conf_is_not_one(tmp_path: Path) -> None:
+    text = (ROOT / "configs" / "quickstart.yml").read_text()
+    validate(text, tmp_path)
+    with pytest.raises(InvalidSpec, match="no_such"):
+        validate(re.sub(r"aggregator: .*", "aggregator: no_such", text), tmp_path)
+
+
 def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
     """One that allows modules is checked and run with the files beside it, in tests/integration/test_readme.py."""
+    wrong = []
     for page in PAGES:
         for language, text in BLOCK.findall(page.read_text()):
             spec = yaml.safe_load(text) if language == "yaml" else None
             if spec and "job_name" in spec and "allow" not in spec:
-                (tmp_path / "conf.yml").write_text(text)
-                load(tmp_path / "conf.yml")
+                try:
+                    validate(text, tmp_path)
+                except InvalidSpec as error:
+                    wrong.append(f"{page.relative_to(ROOT)}: {error}")
+    assert not wrong, "\n".join(wrong)
 
 
 def test_the_settings_of_the_migration_tables_are_valid() -> None:

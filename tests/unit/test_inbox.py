@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -19,6 +19,7 @@ from kuiper.link import EDGE, SHARED, STEP, SUM, Channel, Gathered
 from kuiper.link.build import network_link
 from kuiper.link.clock import WallClock
 from kuiper.link.placement import Placement
+from kuiper.link.schedule import waiting
 from kuiper.link.schedule.waiting import Quorum, first_to_arrive
 from kuiper.link.transport.attendance import Attendance
 from kuiper.link.transport.inbox import Inbox
@@ -28,10 +29,27 @@ from kuiper.link.transport.newest import NewestMailbox
 from kuiper.link.transport.wire import Header
 from kuiper.roles import SERVER, WORKER
 from kuiper.topology import Exchange
+from tests.support.agents import until
 
 WIDTH = 64
 CHANNEL = Channel("gradient", 2, width=WIDTH, columns=("loss",))
 NODES = np.arange(6)
+
+
+class Parking(threading.Condition):
+    """A condition that knows which threads wait on it and have not been notified."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.parked: set[int] = set()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        self.parked.add(threading.get_ident())
+        return super().wait(timeout)
+
+    def notify_all(self) -> None:
+        self.parked.clear()
+        super().notify_all()
 
 
 class Mesh:
@@ -40,6 +58,8 @@ class Mesh:
     def __init__(self, channel: Channel = CHANNEL, kind: type[Mailbox] = StepMailbox) -> None:
         self.alive = np.ones(len(NODES), bool)
         self.mailbox = kind(channel)
+        self.mailbox._changed = self.parking = Parking()
+        self.thread_of: dict[Future[bool], list[int]] = {}
         self.live = lambda asked: self.alive[asked]
         self.ties = lambda nodes, step: nodes
         self.threads = ThreadPoolExecutor(12)
@@ -54,7 +74,10 @@ class Mesh:
     def send(self, step: int, *nodes: int, before: Callable[[], object] | None = None) -> Future[bool]:
         """True once the frame has landed, False when it was not wanted; `before` runs while it arrives."""
 
+        thread: list[int] = []
+
         def deliver() -> bool:
+            thread.append(threading.get_ident())
             ids, channel = np.array(nodes), self.mailbox.channel
             header = Header(channel.number, 1, step, len(ids), 0, len(ids) * channel.row_bytes)
             views = self.mailbox.buffers(header, ids)
@@ -71,7 +94,24 @@ class Mesh:
             self.mailbox.arrived(header, ids, ids[:, None] / 10)
             return True
 
-        return self.threads.submit(deliver)
+        future = self.threads.submit(deliver)
+        self.thread_of[future] = thread
+        return future
+
+    def waits(self, future: Future[bool]) -> bool:
+        """True once the mailbox blocks the thread of a frame, False once the frame is done."""
+        until(lambda: future.done() or self.parking.parked.issuperset(self.thread_of[future] or [0]))
+        return not future.done()
+
+    def on_wait(self, action: Callable[[float], object]) -> None:
+        """Call `action(end of the wait)` in another thread whenever a gather has gone to sleep."""
+        wait = self.mailbox.signal.wait
+
+        async def observed(end: float) -> None:
+            asyncio.get_running_loop().call_soon(self.threads.submit, action, end)
+            await wait(end)
+
+        self.mailbox.signal.wait = observed
 
     def gather(self, step: int, quorum: int | None = None, deadline: float | None = None,
                minimum: int = 1) -> tuple[Gathered, np.ndarray]:
@@ -87,11 +127,6 @@ def check(gathered: Gathered, step: int, nodes: list[int]) -> None:
     expected = torch.tensor([1000.0 * step + node for node in nodes])[:, None].expand(-1, WIDTH)
     assert torch.equal(gathered.rows, expected)
     np.testing.assert_array_equal(gathered.columns["loss"], np.array(nodes) / 10)
-
-
-def waits(future: Future[bool]) -> bool:
-    time.sleep(0.05)
-    return not future.done()
 
 
 @pytest.fixture
@@ -115,12 +150,11 @@ def test_rows_come_in_node_order(mesh: Mesh) -> None:
 
 def test_a_gather_wakes_when_the_last_row_lands(mesh: Mesh) -> None:
     hold = threading.Event()
-    mesh.send(1, 0, 1, 2, 3, 4)
-    last = mesh.send(1, 5, before=lambda: hold.wait(5))
-    began = time.monotonic()
-    threading.Timer(0.1, hold.set).start()
+    mesh.send(1, 0, 1, 2, 3, 4).result(5)
+    last = mesh.send(1, 5, before=lambda: hold.wait(60))
+    mesh.on_wait(lambda end: hold.set())
     gathered, _ = mesh.gather(1)
-    assert time.monotonic() - began >= 0.09 and last.result(5)
+    assert hold.is_set() and last.result(5)
     check(gathered, 1, NODES.tolist())
 
 
@@ -235,13 +269,13 @@ def test_sums_are_added_and_keep_the_columns_of_each_sender() -> None:
 
 
 def test_the_dead_are_not_waited_for(mesh: Mesh) -> None:
-    mesh.send(1, 0, 1, 2, 3)
+    mesh.send(1, 0, 1, 2, 3).result(5)
 
     def die() -> None:
         mesh.alive[4:] = False
         mesh.mailbox.signal.set()
 
-    threading.Timer(0.1, die).start()
+    mesh.on_wait(lambda end: die())
     check(mesh.gather(1, minimum=4)[0], 1, [0, 1, 2, 3])
     mesh.send(2, 0, 1).result(5)  # what a node sent before it died counts
     mesh.send(2, 2, 3).result(5)
@@ -267,7 +301,7 @@ def test_too_few_alive_lose_the_quorum_at_once(mesh: Mesh, quorum: int | None) -
         mesh.alive[4:] = False
         mesh.mailbox.signal.set()
 
-    threading.Timer(0.1, die).start()
+    mesh.on_wait(lambda end: die())
     with pytest.raises(QuorumLost, match="gradient, step 1: 4 of 6 senders are alive, 5 are needed"):
         mesh.gather(1, quorum, minimum=5)
 
@@ -279,11 +313,19 @@ def test_fewer_senders_than_the_minimum_lose_the_quorum(mesh: Mesh) -> None:
         mesh.gather(1, minimum=4)
 
 
-def test_a_deadline_makes_do_with_what_came(mesh: Mesh) -> None:
+def test_a_deadline_makes_do_with_what_came(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     mesh.send(1, 1, 3).result(5)
-    began = time.monotonic()
-    gathered, missing = mesh.gather(1, deadline=0.1, minimum=2)
-    assert 0.09 <= time.monotonic() - began < 3
+    now = 100.0
+
+    async def sleep(end: float) -> None:
+        nonlocal now
+        now = end
+
+    with monkeypatch.context() as patch:
+        patch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: now))
+        patch.setattr(mesh.mailbox.signal, "wait", sleep)
+        gathered, missing = mesh.gather(1, deadline=7, minimum=2)
+    assert now == 107
     check(gathered, 1, [1, 3])
     assert missing.tolist() == [0, 2, 4, 5] and gathered.late == 4
     mesh.send(2, 1, 3).result(5)
@@ -297,21 +339,21 @@ def test_a_deadline_makes_do_with_what_came(mesh: Mesh) -> None:
 def test_a_peer_that_is_ahead_is_held_back(mesh: Mesh) -> None:
     assert mesh.send(2, *NODES).result(5)  # one step ahead is taken
     far_ahead = mesh.send(3, *NODES)
-    assert waits(far_ahead)
+    assert mesh.waits(far_ahead)
     mesh.send(1, *NODES)
     check(mesh.gather(1)[0], 1, NODES.tolist())
     assert far_ahead.result(5)
     check(mesh.gather(2)[0], 2, NODES.tolist())
     check(mesh.gather(3)[0], 3, NODES.tolist())
     skipping = mesh.send(20, *NODES)  # a channel that is gathered now and then
-    assert waits(skipping)
+    assert mesh.waits(skipping)
     check(mesh.gather(20)[0], 20, NODES.tolist())
 
 
 def test_a_hub_takes_only_what_it_asked_for(mesh: Mesh) -> None:
     mesh.mailbox.expect(None)
     honest, liar = mesh.send(1, 0, 1), mesh.send(2, 5)
-    assert waits(honest) and waits(liar)
+    assert mesh.waits(honest) and mesh.waits(liar)
     mesh.mailbox.ask(1, NODES[:2])
     with pytest.raises(ProtocolError, match="a row for step 2, asked for step 1"):
         liar.result(5)  # it must not have made a slot for the wrong senders
@@ -353,10 +395,10 @@ def test_the_newest_row_of_a_sender_counts_for_the_steps_before() -> None:
 
 
 def test_shutting_lets_go_of_waiting_threads(mesh: Mesh) -> None:
-    waiting = mesh.send(9, 0)
-    assert waits(waiting)
+    early = mesh.send(9, 0)
+    assert mesh.waits(early)
     mesh.mailbox.shut()
-    assert not waiting.result(5)
+    assert not early.result(5)
 
 
 # -- memory --------------------------------------------------------------------------------
