@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper.compat.keys import without_own_groups
+from kuiper.compat.keys import with_defaults
 from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
@@ -53,7 +53,8 @@ def check(
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
-    from kuiper.config.sizes import warnings
+    from kuiper.config.nccl import nccl_hint
+    from kuiper.config.warnings import warnings
 
     notes: list[str] = []
     build = build or labels is not None
@@ -67,7 +68,7 @@ def check(
             notes += spec.notes
             specs = spec.each()
             configs = [config for _, config in composed(spec, simulate)]
-        notes += oversubscription(configs[0])
+        notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
@@ -124,9 +125,10 @@ def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
 
 
 def _data(conf: dict[str, Any]) -> str:
-    from kuiper.config.bounds.client_data import NO_TEST_SET, is_used
+    from kuiper.config.bounds.client_data import NO_TEST_SET
+    from kuiper.config.sizes import has_client_datasets
 
-    if not is_used(conf):
+    if not has_client_datasets(conf):
         return f"{_call(conf['dataset'])}, {_call(conf['partition'])}"
     test = "" if conf["dataset"]["_target_"] == NO_TEST_SET else f", test set of {_call(conf['dataset'])}"
     return f"{_call(conf['client_dataset'])} at each client{test}"
@@ -152,7 +154,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         f = expected(conf, f, arriving.rows)
         needs = f"needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
         rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
-    values = without_own_groups(conf)
+    values = with_defaults(conf)
     trained_by = values["local_update"] or values["train_step"] or conf["loss"]
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),

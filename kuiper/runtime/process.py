@@ -18,6 +18,7 @@ import torch
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
+from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, JobFailed, QuorumLost
@@ -25,7 +26,7 @@ from kuiper.files.starting import WAITING, announce
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.device import device_of, name_of
+from kuiper.learner.device import configure_kernels, device_of, fallback_warning, name_of
 from kuiper.learner.pool import PooledLearner
 from kuiper.learner.tensors import frozen_digest
 from kuiper.link import Link
@@ -35,10 +36,9 @@ from kuiper.link.reduction import reduce_channels
 from kuiper.link.transport.attendance import Attendance, FailurePolicy
 from kuiper.link.transport.collective import CollectiveTransport, announcements
 from kuiper.link.transport.inbox import Inbox
-from kuiper.link.transport.mesh.handshake import SIDE, SILENCE_SECONDS, Handshaker, Hello
+from kuiper.link.transport.mesh.handshake import SIDE, Handshaker, Hello
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
-from kuiper.link.transport.rendezvous import located
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import KEPT, CheckpointManager
@@ -102,7 +102,7 @@ class Process:
         queued: bool = False,
     ) -> None:
         self.config = config
-        self.conf = config["conf"]
+        self.conf = with_defaults(config["conf"])
         self.plan = config["processes"]
         self.run_dir = run_dir
         self.rank = rank
@@ -131,10 +131,14 @@ class Process:
             self.folder,
             self.plan[rank]["name"],
             self.header() if rank == 0 else None,
-            self.conf.get("on_divergence", "go_on"),
+            self.builder.values.on_divergence,
             self.unit,
             self.builder.leading,
-        )  # older runs do not have it
+        )
+        warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
+        write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
+        if warning:
+            self.recorder.log.warning("%s", warning)
         self.checkpoints = CheckpointManager(
             self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
         )
@@ -147,7 +151,7 @@ class Process:
 
     def header(self) -> dict[str, Any]:
         """Return the description of the job for training_perf."""
-        job, conf = self.config["job"], self.conf
+        job, conf = self.config["job"], self.config["conf"]
         server = conf.get("server_optimizer", {"_name_": "average"})["_name_"]
         return {
             "data_set": conf["dataset"]["_name_"],
@@ -170,6 +174,9 @@ class Process:
         conf = self.conf
         torch.set_num_threads(conf["threads"])
         torch.autograd.set_multithreading_enabled(False)  # backward() runs on one device
+        if self.device != "cpu":
+            values = self.builder.values
+            configure_kernels(values.tf32, values.cudnn_benchmark, values.deterministic)
         if self.rank == 0:
             self.recorder.track(conf["tracker"], self.config)
             for line in client_data.warnings(conf):
@@ -179,7 +186,7 @@ class Process:
             adversary = builder.adversary()
             learner = (partial(checked_learner, builder) if self._trains else builder.learner)(adversary, self.device)
             self.data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
-        if self.rank == 0 and not conf.get("client_dataset") and (counts := label_counts(learner.batches)):
+        if self.rank == 0 and not builder.values.client_dataset and (counts := label_counts(learner.batches)):
             write_json(self.folder / LABELS, counts)
         if self.pool:
             pool = self.pool
@@ -235,7 +242,9 @@ class Process:
         """True if nodes train in this process. A server may train on root data, or fine-tune before it scores."""
         if self.config["job"]["mode"] == "simulate" or self.placement.roles[self.rank] == WORKER:
             return True
-        return bool(self.conf.get("fine_tune_steps")) or "root" in self.conf.get("aggregator", {}).get("_context_", ())
+        return bool(self.builder.values.fine_tune_steps) or "root" in self.conf.get("aggregator", {}).get(
+            "_context_", ()
+        )
 
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
@@ -246,7 +255,7 @@ class Process:
 
     def warm_up(self, algorithm: Algorithm) -> None:
         """Make the first calls, which import and compile, before the job's clock starts."""
-        if len(algorithm.job.learner.batches._hosted):
+        if self._trains and len(algorithm.job.learner.batches._hosted):
             algorithm.warm_up_rows()
         if self.rank == 0:
             algorithm.warm_up()
@@ -352,15 +361,14 @@ class Process:
             attempt,
             about["retry"],
             self.data.holding,
-            int(conf.get("silence", SILENCE_SECONDS)),
-        )  # older runs do not have it
+            int(builder.values.silence),
+        )
         if self.rolls_back:
             mesh.on_end = self.rollback.ended
         if self.rank and reassigns:
             mesh.blocks[self.rank] = job.nodes.astype(np.uint32)  # it may get those of lost processes
         device, idle = job.theta.device, self.has_server and algorithm.stateful
-        hosts = located(self.config, self.run_dir)
-        transport = CollectiveTransport(mesh, device, hosts) if collective else MeshTransport(mesh, device, idle)
+        transport = CollectiveTransport(mesh, device) if collective else MeshTransport(mesh, device, idle)
         return network_link(transport, adversary, clock, algorithm.several_quorums), mesh
 
     def start(self, job: JobParts) -> None:

@@ -18,13 +18,13 @@ import yaml
 import kuiper
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.prepare import data as copying
+from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.data import Session, Source, compare, copy, sources_of
-from kuiper.cluster.prepare.hosts import snapshot_of
 from kuiper.cluster.prepare.packages import LIBRARIES, Imports, Packages, import_findings, imports_of, packages_of
 from kuiper.cluster.prepare.torch_builds import cuda_builds
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.progress import silent
-from kuiper.cluster.remote.copies import BLOCK
+from kuiper.cluster.remote.fingerprint import BLOCK
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, SpecError, Unreachable

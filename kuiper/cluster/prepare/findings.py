@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import MIN_FREE, MIN_FREE_PER_PROCESS
 from kuiper.cluster.prepare.survey import ENDING, Facts, after_setup, environment, guarded
-from kuiper.config.bounds import client_data
 from kuiper.config.public_data import download_command
+from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.identity.gpus import MASK, visible
@@ -96,12 +97,13 @@ def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[
     else:
         remedy = "activate one environment on all of them in setup_commands"
         yield Finding(name, "node versions", "warning", f"{there}; on the login node {here}", remedy)
-    if spec.slurm_gpus or spec.job_conf.get("device") == "cuda":
+    request = request_of(spec.launcher)
+    if request.gpu_per_worker or spec.job_conf.get("device") == "cuda":
         found = f"torch {node['torch']} finds {node['gpus']} in a worker's task"
         if node["gpus"]:
             yield Finding(name, "node gpus", "ok", found)
         else:
-            remedy = "install a CUDA build of torch" if spec.slurm_gpus else "write `gpus: 1` in launcher.slurm"
+            remedy = "install a CUDA build of torch" if request.gpu_per_worker else request.gpu_remedy
             yield Finding(name, "node gpus", "wrong", found, f"{remedy}, or ask for no GPUs")
 
 
@@ -206,7 +208,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, setup = config["conf"], list(spec.setup_commands)
     if config["job"]["mode"] == "simulate":
         setup = guarded(setup, ())
-    if client_data.is_used(conf):  # only the server reads `dataset`
+    if has_client_datasets(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
         order = {
@@ -227,7 +229,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
 
 
 def _ask(spec: Spec, setup: Sequence[str], order: dict[str, Any], host: tuple[str, str]) -> dict[str, Any] | str:
-    """Run remote/datasets.py on a host after the setup commands; a string says why it failed."""
+    """Run remote/inputs.py on a host after the setup commands; a string says why it failed."""
     name, python = host
     words = [python, "-I", *carried(["datasets", json.dumps(order)])]
     try:

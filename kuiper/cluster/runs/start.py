@@ -10,14 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kuiper.cluster.files import records_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
-from kuiper.cluster.remote.names import NOT_REACHED, PORTS_TAKEN
+from kuiper.cluster.remote.protocol import NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
@@ -34,7 +33,7 @@ FIRST_POLL = 0.03
 
 @contextlib.contextmanager
 def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
-    """Stop the jobs in `jobs` if the block fails; the block may add to the list."""
+    """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list."""
     try:
         yield
     except BaseException as error:
@@ -46,19 +45,16 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
             )
             _roll_back(jobs, error, progress)
         raise
-    for job in jobs:
-        job.submitter = None
-    with records_locked():
-        ledger.save(jobs)
+    ledger.update(jobs, submitter=None)
 
 
-def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], progress: Progress) -> None:
+def start_all(jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress) -> None:
     """Start the processes of jobs; returns when each of them runs or is queued.
 
-    Takes one request per host for all jobs, another for those that connect to a server, and then looks at them.
+    Rank 0 of every job starts first. The other processes start once it listens, unless the launcher starts whole runs.
 
     Args:
-        configs: their configurations by run id.
+        configs: their configurations, in the same order.
 
     Raises:
         HostError, JobFailed: a process did not start.
@@ -66,7 +62,7 @@ def start_all(jobs: Sequence[Job], configs: Mapping[str, Mapping[str, Any]], pro
     whole = launcher_of(jobs[0].host_runs[0].address).whole
     _start([(job, process) for job in jobs for process in job.processes[: None if whole else 1]], progress)
     if several := [job for job in jobs if len(job.processes) > 1 and not whole]:
-        timeout = float(configs[several[0].run_id]["conf"]["join_timeout"])
+        timeout = float(configs[jobs.index(several[0])]["conf"]["join_timeout"])
         endpoints = _await_endpoints(several, timeout)
         away = [(job, host_run) for job in several for host_run in job.host_runs]
         away = [(job, host_run) for job, host_run in away if host_run.address.host != job.processes[0].host]
@@ -181,7 +177,7 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> li
 
 
 def _silent(status: JobStatus) -> list[str]:
-    """Name the processes that neither wait nor have ended, and have no heartbeat yet."""
+    """Return the names of the processes that should have a heartbeat by now, and have none."""
     return [
         process.name for process in status.processes
         if process.heartbeat_age is None and process.state is not State.QUEUED and not process.state.final
@@ -210,9 +206,7 @@ def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) ->
             job.save()
     try:
         stop_all(jobs, grace=0.0)
-        for job in jobs:
-            job.submitter = None
-        ledger.save(jobs)
+        ledger.update(jobs, submitter=None)
         watch.observe(jobs)
     except KuiperError as left:
         progress(f"some processes could not be stopped: {left}")
