@@ -3,7 +3,8 @@
 #                   TORCH=default or TORCH=cpu overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
 # make docs         build the manual into site/; any warning is an error
-# make test         all tests but the slow ones and those below; needs only Python and make
+# make test         unit, property and integration tests, with a sample of each costly table; needs only Python and make
+# make test-slow    the rest of those tables, and the slow tests
 # make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
 # make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
 # make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, examples/, and evals/gpu in small
@@ -19,6 +20,7 @@ PIP_INSTALL := pip install -q --disable-pip-version-check
 # Tests run in so many processes at once: some wait while others compute.
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
+PARALLEL = $(BIN)/python -m pytest --dist worksteal
 
 .PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-cluster test-slurm test-pretrained clean
 
@@ -59,16 +61,19 @@ docs: .venv/docs
 	$(BIN)/python -m mkdocs build --strict
 
 # As in jobs, the allocator keeps freed tensors' memory instead of returning it to the system.
-test: export MALLOC_MMAP_THRESHOLD_ := 16777216
-test: export MALLOC_TRIM_THRESHOLD_ := 268435456
+test test-slow: export MALLOC_MMAP_THRESHOLD_ := 16777216
+test test-slow: export MALLOC_TRIM_THRESHOLD_ := 268435456
 test: install
-	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
+	$(PARALLEL) -n $(WORKERS) --sample
+
+test-slow: install
+	$(PARALLEL) -n $(WORKERS) -m '(slow or unsampled) and not slurm' -rsfE --durations=10
 
 test-docs: install
-	$(BIN)/python -m pytest -n $(WORKERS) -m docs tests/integration
+	$(PARALLEL) -n $(WORKERS) -m docs tests/integration
 
 test-browser: install
-	$(BIN)/python -m pytest -m browser tests/unit -rs
+	$(BIN)/python -m pytest -m browser $(shell grep -rl --include='*.py' mark.browser tests) -rs
 
 MINIMUM_EXTRAS := wandb,tensorboard,parquet,data,privacy
 MINIMUM_TESTS := tests/integration/test_libraries.py \
@@ -80,6 +85,8 @@ MINIMUM_TESTS := tests/integration/test_libraries.py \
 	$(@D)/bin/$(PIP_INSTALL) --no-compile -c $(@D)/constraints.txt -e '.[$(MINIMUM_EXTRAS)]' pytest pytest-timeout hypothesis
 	@touch $@
 
+# Another version of Numba would replace the kernels that .venv has compiled.
+test-minimum: export NUMBA_CACHE_DIR := $(CURDIR)/.venv-minimum/kernels
 test-minimum: .venv-minimum/installed
 	.venv-minimum/bin/python -m pytest -m 'not docs' --disable-warnings $(MINIMUM_TESTS)
 
@@ -90,14 +97,11 @@ test-minimum: .venv-minimum/installed
 test-pretrained: .venv/pretrained
 	$(BIN)/python -m pytest -m pretrained tests/pretrained -rs
 
-test-slow: install
-	$(BIN)/python -m pytest -m slow
-
 test-cluster: install
-	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m cluster tests/cluster tests/integration tests/compat -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) -m cluster tests/cluster tests/integration tests/compat -rs --durations=10
 
 test-slurm: install
-	$(BIN)/python -m pytest -n $(CLUSTER_WORKERS) --dist worksteal -m slurm tests/cluster -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) -m slurm tests/cluster -rs --durations=10
 
 clean:
 	rm -rf .venv .venv-minimum site build *.egg-info .pytest_cache .hypothesis

@@ -65,6 +65,7 @@ def hosts(tmp_path: Path, trust: Callable[[Lab], None], monkeypatch: pytest.Monk
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.long
 def test_one_submit_trains_the_users_model_on_the_users_data(
     hosts: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,6 +84,7 @@ def test_what_one_sees_over_a_link_that_is_cut(network: Lab, tmp_path: Path) -> 
     assert status("cut")["processes"][2]["state"] in ("FAILED", "STOPPED")
 
 
+@pytest.mark.long
 def test_a_link_that_is_cut_for_good(network: Lab, tmp_path: Path) -> None:
     """Who tolerates it goes on, who does not ends and says why; and nothing stays behind the cut for long."""
     server, lost, other = network.hosts[:3]

@@ -138,6 +138,7 @@ def marked(pid: int) -> bool:
         return True
 
 
+@pytest.mark.long
 def test_stop_finds_everything(network: Lab, tmp_path: Path) -> None:
     storm = Storm(few(network), tmp_path, int(SEED))
     assert manager("submit", str(storm.specs["trains"])).returncode == 0

@@ -151,6 +151,7 @@ def test_each_host_gets_our_versions_its_build_of_torch_and_the_requirements(sit
 
 
 @cluster
+@pytest.mark.long
 def test_a_host_without_internet_or_ensurepip_gets_uv_and_wheels_from_here(site: Site, tmp_path: Path) -> None:
     venv.create(tmp_path / "debian", symlinks=True)
     [packages] = tmp_path.glob("debian/lib/*/site-packages")

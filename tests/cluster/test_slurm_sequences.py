@@ -28,7 +28,7 @@ from tests.cluster.slurm_lab import SlurmLab
 from tests.support import fork_server, forked
 from tests.support.jobs import ROOT, manager, only, own_choice, trajectory, write_spec
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.slurm, pytest.mark.long]
 FIRST, LAST = map(int, os.environ.get("KUIPER_SEQUENCES", "1-8").split("-"))
 CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "iris", "num_workers": 4,
         "steps": 300, "eval_interval": 50, "batch_size": 4, "schedule": "slow", "checkpoint_interval": 3,

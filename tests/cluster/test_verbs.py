@@ -85,6 +85,7 @@ def test_retry_runs_the_same_code_and_show_compares(lab: Lab, tmp_path: Path) ->
     code.with_name("gone").rename(code)
 
 
+@pytest.mark.long
 def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> None:
     for host in lab.hosts:  # of other submitters, whose code would have to stay
         shutil.rmtree(Path(host.home, "kuiper"), ignore_errors=True)
@@ -126,6 +127,7 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
     nothing_left(alive)
 
 
+@pytest.mark.long
 def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
     """`pip install .` elsewhere, beside the packages of this interpreter; its groups and its code travel."""
     source, place = tmp_path / "source", tmp_path / "env"

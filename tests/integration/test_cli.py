@@ -48,6 +48,7 @@ def manager(*arguments: object, code: int = 0) -> subprocess.CompletedProcess[st
 @pytest.mark.parametrize("arguments", [
     ["list"], ["status", "x"], ["stop", "x"], ["logs", "x"], ["wait", "x"], ["show", "x"], ["retry", "x"],
     ["clean", "--dry-run"], ["completion", "bash"], ["init", "here.yml"], ["choices", "attack"]])
+@pytest.mark.sampled
 def test_quick_verbs_import_neither_torch_nor_hydra(arguments: list[str]) -> None:
     code = (
         "import sys; from kuiper.cli import main\n"

@@ -46,6 +46,7 @@ def test_reduced_rows_are_the_meshs_to_rounding(conf: dict[str, Any], tmp_path: 
 
 
 @pytest.mark.parametrize("algorithm", ["parameter_server", "all_reduce"])
+@pytest.mark.sampled
 def test_a_killed_worker_ends_the_job(algorithm: str, tmp_path: Path) -> None:
     conf = {**LONG, "algorithm": algorithm, "transport": "collective", "model": {"mlp": {"hidden": [4096]}}}
     if algorithm == "all_reduce":

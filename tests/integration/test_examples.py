@@ -236,6 +236,7 @@ def test_gpt_diloco(tmp_path):
     assert job.scores["perplexity"] == pytest.approx(F.cross_entropy(logits.transpose(1, 2), targets).exp().item(), rel=1e-4)
 
 
+@pytest.mark.slow
 def test_lightning_gossip(tmp_path):
     job = Job("lightning_gossip", tmp_path, ["num_workers=5", "steps=6"])
     first = initial(job.code.Classifier, **DIGITS)

@@ -40,6 +40,7 @@ HONEST, LIAR = 1, 2
 ENDS = ("broke the protocol", "was cut off inside", "closed the connection without a goodbye", "left")
 
 
+@pytest.mark.slow
 def test_mutated_streams_over_real_connections(mesh) -> None:
     server, first = start(mesh, range(1, 2))
     generator = random.Random(2)
@@ -153,12 +154,13 @@ def judge(frames: int, watch: Callable[[], None] = lambda: None) -> None:
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("frames", [30_000, pytest.param(1_000_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("frames", [10_000, pytest.param(1_000_000, marks=[pytest.mark.slow, pytest.mark.long])])
 def test_no_frame_changes_an_honest_bit(frames: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
     judge(frames)
 
 
+@pytest.mark.slow
 def test_no_frame_takes_more_memory_than_one(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
     seen = []

@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.docs
+@pytest.mark.long
 def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     words = [fork_server.python(), "-m", "evals.gpu.run", "--device", "cpu", "--small", "--out", str(tmp_path / "results.md")]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=600)

@@ -269,6 +269,7 @@ time.sleep(600)
 """
 
 
+@pytest.mark.slow
 def test_a_killed_peer_is_noticed_at_once(mesh, tls: Path) -> None:
     server = mesh(0, tls)
     host, port = listen(server)

@@ -11,7 +11,7 @@ from tests.support.jobs import ROOT, follow
 
 def study(test):
     """Takes minutes: left out of the default run."""
-    return pytest.mark.slow(pytest.mark.timeout(1200)(test))
+    return pytest.mark.slow(pytest.mark.long(pytest.mark.timeout(1200)(test)))
 
 
 @pytest.fixture

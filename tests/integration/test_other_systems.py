@@ -111,6 +111,7 @@ def test_a_mac_is_refused_as_a_remote_host(python: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.long
 def test_a_local_job_on_macos_equals_one_on_linux(python: str, tmp_path: Path) -> None:
     path = write_spec(tmp_path, "local", CONF, 1, log_path=str(tmp_path / "logs"), setup_commands=["export A=b"])
     job = only(on_mac(python, "submit", path, "--follow", "--json"))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support import forked
 from tests.support.jobs import trajectory, write_spec
 
@@ -37,6 +39,7 @@ def load():
 """
 
 
+@pytest.mark.slow
 def test_a_simulation_equals_a_pool_and_processes_with_loaders(tmp_path: Path) -> None:
     (tmp_path / "signals.py").write_text(MINE)
     conf = {

@@ -34,6 +34,7 @@ def own_import_path(monkeypatch):
 
 
 @pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.sampled
 def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
     path = spec(tmp_path, 2, **COMMON | FAMILIES[family])
     expected = trajectory(simulate(path, tmp_path / "simulated"))
@@ -48,6 +49,7 @@ def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
 
 
 @pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.sampled
 def test_on_an_emulated_gpu(family, tmp_path):
     path = spec(tmp_path, **COMMON | FAMILIES[family] | {"attack": "none"})
     expected = events(simulate(path, tmp_path / "cpu"), "evaluation")[-1]["loss"]

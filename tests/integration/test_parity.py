@@ -20,6 +20,7 @@ def test_every_yaml_is_in_the_table() -> None:
     assert set(registry.table("algorithm")) <= {registry.split(conf["algorithm"])[0] for conf in FAMILIES.values()}
 
 
+@pytest.mark.sampled("parameter_server", "all_reduce", "diloco", "d_psgd", "ad_psgd", "fedavg", "fedper", "byzsgd")
 @pytest.mark.parametrize("family", FAMILIES)
 def test_placement_changes_no_bit(family: str, tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES[family]}
@@ -37,6 +38,7 @@ LARGE = {"dataset": {"synthetic": {"features": 1001, "test_samples": 20}}, "mode
 
 
 @pytest.mark.parametrize(("algorithm", "workers"), [("all_reduce", 3), ("all_reduce", 5), ("parameter_server", 3), ("elastic_gossip", 3)])
+@pytest.mark.sampled
 def test_nor_with_a_large_model(algorithm: str, workers: int, tmp_path: Path) -> None:
     conf = {**COMMON, **LARGE, "algorithm": algorithm, "num_workers": workers}
     expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
@@ -45,6 +47,7 @@ def test_nor_with_a_large_model(algorithm: str, workers: int, tmp_path: Path) ->
 
 
 @pytest.mark.usefixtures("cold")
+@pytest.mark.slow
 def test_nor_does_a_submit(tmp_path: Path) -> None:
     """With agents, and processes that import everything themselves."""
     conf = {**COMMON, **FAMILIES["parameter_server"]}

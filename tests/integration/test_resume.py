@@ -40,6 +40,7 @@ QUORUM = {**FAMILIES["parameter_server"], "algorithm": "parameter_server", "aggr
 
 
 @pytest.mark.parametrize("family", [*FAMILIES, "quorum"])
+@pytest.mark.sampled
 def test_a_simulation_goes_on_with_the_same_bits(
     family: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -88,6 +88,7 @@ def spec_of(folder: Path, name: str, conf: dict[str, Any], **keys: Any) -> Path:
     ({"algorithm": "all_reduce"}, {"test": 1}, "the test set is"),
     (COLLECTIVE, {"train": 1, "test": 1}, "the test set is"),
 ], ids=["peers", "collective"])
+@pytest.mark.sampled
 def test_other_data_at_one_process_fails_the_job(
     conf: dict[str, Any], change: dict[str, float], says: str, tmp_path: Path
 ) -> None:
@@ -115,6 +116,7 @@ def test_data_that_may_differ(tmp_path: Path) -> None:
     assert held["ps"] == held["worker_1"] == began["data"] != held["worker_2"]
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_started_again_over_other_data_is_not_let_in(tmp_path: Path) -> None:
     """Not even where processes may differ: each keeps the data that it began with."""
     for folder in ("one", "other"):

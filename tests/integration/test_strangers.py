@@ -180,6 +180,7 @@ def test_clean_wants_a_unit(called: Any, time: str) -> None:
     assert code == 2 and ("d" in err.split("->")[1])
 
 
+@pytest.mark.slow
 def test_clean_keeps_to_its_log_path(tmp_path: Path, called: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "other").mkdir()
     mine, other = ended(tmp_path, "true", 1)[0], ended(tmp_path / "other", "true", 1)[0]
@@ -240,6 +241,7 @@ def test_every_verb_has_help_and_there_is_a_version(called: Any) -> None:
 
 
 @pytest.mark.parametrize("words", [["manager.py"], ["-m", "kuiper.cli"]])
+@pytest.mark.sampled
 def test_commands_are_named_as_the_user_called_them(tmp_path: Path, words: list[str]) -> None:
     env = {**os.environ, "PYTHONPATH": str(ROOT)}
     (tmp_path / "manager.py").symlink_to(ROOT / "manager.py")

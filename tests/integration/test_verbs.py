@@ -73,6 +73,7 @@ def test_smoke_needed_retry_and_show(tmp_path: Path) -> None:
     assert says("show", first["run_id"], again["run_id"])["differences"]["code"]["files"] == {"kuiper/run.py": "changed"}
 
 
+@pytest.mark.slow
 def test_a_retried_seed_takes_its_place(tmp_path: Path) -> None:
     follow_all = ["submit", str(write_spec(tmp_path, "job", CONF, 0)), "--simulate", "-f", "-o", "seed=[1,2]"]
     first, second = says(*follow_all)
@@ -116,6 +117,7 @@ def test_clean_removes_what_is_old(tmp_path: Path) -> None:
     assert manager("clean", "--older-than", "a while").returncode == 2
 
 
+@pytest.mark.slow
 def test_job_names_complete(tmp_path: Path) -> None:
     follow(write_spec(tmp_path, "long-name", CONF, 0), "--simulate")
     program = tmp_path / "kuiper"

@@ -18,6 +18,7 @@ from tests.support.virtual import QUORUMS, SLOW, STARS, course
 
 
 @pytest.mark.parametrize("star", STARS)
+@pytest.mark.sampled
 def test_spread_over_processes_a_simulation_is_the_same(star: str, tmp_path: Path) -> None:
     conf = {**COMMON, **STARS[star]}
     simulated = forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True)
@@ -30,6 +31,7 @@ def test_spread_over_processes_a_simulation_is_the_same(star: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("name", QUORUMS)
+@pytest.mark.sampled
 def test_each_server_and_peer_has_the_quorums_of_a_simulation(name: str, tmp_path: Path) -> None:
     """Also after a resume, with what their rules keep."""
     conf = {**COMMON, **QUORUMS[name]}

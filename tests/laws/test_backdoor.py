@@ -108,6 +108,7 @@ EVERYTHING = {"distributed": True, "start": 2, "end": 4, "every": 2, "boost": 3.
     *((family, parameters) for family in FAMILIES for parameters in ({}, EVERYTHING)),
     ("fedavg", EVERYTHING | {"local_steps": 3, "lr_scale": 0.5}),
 ])
+@pytest.mark.sampled
 def test_a_job_follows_a_plain_loop(tmp_path, family, parameters, engine):
     conf = FAMILIES[family] | {"attack": attack(**parameters), "engine": engine}
     plain, run = Plain(learner_of(tmp_path, **conf), **parameters), jobs.simulate(tmp_path, **conf)

@@ -167,6 +167,7 @@ BIASED = ("relay_sgd",)
 
 
 @pytest.mark.parametrize(("name", "on"), [(name, on) for name, (_, graphs) in AGREE.items() for on in graphs])
+@pytest.mark.sampled
 def test_nodes_that_only_exchange_agree_on_their_mean(stage: Staged, name: str, on: str) -> None:
     steps = 120
     topology = graph(on, 8, "uniform" if "exponential" in on else "metropolis")
@@ -199,6 +200,7 @@ def test_the_exponential_graph_of_one_peer_is_exact_after_log_n(stage: Staged) -
     (gossip.D2, "ring", "lazy"), (gossip.ExactDiffusion, "ring", "metropolis"),
     (gossip.GradientTracking, "ring", "metropolis"), (gossip.GradientTracking, "matchings", "metropolis"),
 ], ids=lambda each: getattr(each, "__name__", each))  # fmt: skip
+@pytest.mark.sampled
 def test_some_reach_the_optimum_of_nodes_that_differ_and_d_psgd_does_not(
     stage: Staged, method: type, on: str, weights: str
 ) -> None:
@@ -291,6 +293,7 @@ def watched(method: type, states: list[dict[str, Tensor]]) -> type:
 
 
 @pytest.mark.parametrize("on", registry.table("topology"))
+@pytest.mark.sampled
 def test_every_method_brings_nodes_together_on_a_graph_or_is_refused_by_name(stage: Staged, on: str, tmp_path: Path) -> None:
     topology = graph(spec_of(on, tmp_path), SIZES.get(on, 6))
 

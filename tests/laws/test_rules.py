@@ -27,6 +27,7 @@ sizes = st.tuples(st.integers(0, 10**6), st.integers(5, 12), st.integers(1, 40))
 @each()
 @quick
 @given(size=sizes, data=st.data())
+@pytest.mark.sampled
 def test_equivariance(row: Row, size: tuple[int, int, int], data: st.DataObject) -> None:
     seed, n, d = size
     n = max(n, row.least(0))

@@ -11,8 +11,11 @@ import pkgutil
 import tempfile
 from unittest import mock
 
+import networkx  # noqa: F401 - each process of a gossip job would import it, and these parts of SciPy
 import numpy as np
 import rich.table
+import scipy.sparse.csgraph
+import scipy.sparse.linalg  # noqa: F401
 import torch
 import torch._dynamo  # every torch optimizer imports it
 

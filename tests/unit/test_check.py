@@ -167,6 +167,7 @@ MODULES: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("module", MODULES)
+@pytest.mark.sampled
 def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str) -> None:
     says, remedy = MODULES[module]
     files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n"}
@@ -249,6 +250,7 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
 
 
 @pytest.mark.parametrize("what", BUILT)
+@pytest.mark.sampled
 def test_building_once_shows(what: str, write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     conf, metadata, module, key, says = BUILT[what]
     rng = np.random.default_rng(0)

@@ -75,6 +75,7 @@ def mirror(url: str, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.mark.parametrize("config", sorted(ROOT.glob("configs/*.yml")), ids=lambda path: path.name)
+@pytest.mark.sampled
 def test_a_shipped_config_needs_no_data_or_names_the_command_that_gets_it(
     config: Path, mirror: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -117,6 +118,7 @@ def publish_wheel(index: str, name: str, version: str) -> None:
     (True, "cpu", ["torch-{torch}"]),
     (False, "missing", ["torch-{torch}"]),
 ])
+@pytest.mark.sampled
 def test_the_cpu_build_is_chosen_without_a_gpu_if_it_is_reachable(
     url: str, tmp_path: Path, gpu: bool, cpu_index: str, expected: list[str]
 ) -> None:

@@ -5,6 +5,10 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
+from tests.support.scheduling import long_first, sample
+
 TESTS = Path(__file__).parents[1]
 IMPORT = re.compile(r"^ *(?:import [\w., ]+|from [\w.]+ import (?:\([^)]*\)|[\w, ]+))", re.M)
 
@@ -19,3 +23,14 @@ def test_no_file_imports_a_test_file() -> None:
         if test_files.intersection(re.findall(r"\w+", statement))
     ]
     assert not wrong
+
+
+def test_a_sample_is_a_fifth_whatever_the_order_of_the_cases() -> None:
+    cases = [f"case{number}" for number in range(11)]
+    assert len(sample(cases)) == 3 and sample(cases) == sample(cases[::-1]) < set(cases)
+    assert sample(["only"]) == {"only"} and sample(cases, ["case7"]) == {"case7"}
+
+
+@pytest.mark.parametrize(("tests", "expected"), [("abcdeXYZ", "XaYbcZde"), ("aWXYZ", "WXYZa"), ("Xa", "Xa"), ("abc", "abc"), ("", "")])
+def test_each_of_three_workers_starts_with_a_long_test(tests: str, expected: str) -> None:
+    assert "".join(long_first(tests, str.isupper, 3)) == expected

@@ -18,6 +18,7 @@ from tests.support.trackers import CONFIG, event_files, losses, record, records
 from tests.wandb_server import WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
 
+@pytest.mark.slow
 def test_wandb_offline_is_read_back_and_resumes_under_its_id(
         tmp_path: Path, server: WandbServer) -> None:
     log_in(server)  # which alone uploads nothing
