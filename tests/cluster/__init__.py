@@ -16,7 +16,7 @@ What has to be proved, and the tests that do it:
 | a disk full or read-only, on a worker's and on the server's host | test_hosts_fail: disks |
 | a grandchild in a session of its own | test_jobs: left_behind |
 | whatever happens, `stop` finds all | test_sequences |
-| a pid used again, another boot's | integration/test_agent: reused_pid |
+| a pid used again, another boot's | integration/test_agent_stop: reused_pid |
 | hostile names, paths, overrides, environment, setup commands | test_strings; test_hosts: arguments |
 | a training_perf, or a host, that lies | test_strings |
 | an unknown and a changed host key | test_hosts: host_key |
@@ -27,5 +27,5 @@ What has to be proved, and the tests that do it:
 | the same bits as a simulation | test_jobs: no_bit; test_links: a_day |
 | on Slurm: the queue, the time limit, `scancel`, orphans under both ways to track processes, `clean` on nodes | test_slurm |
 | on Slurm: faults that come together or at a bad moment; random sequences of them (slow) | test_slurm_faults; test_slurm_sequences |
-| the agent by itself: rotation, duration, retry, first error, Python 3.8 | integration/test_agent |
+| the agent by itself: rotation, duration, retry, first error, Python 3.8 | integration/test_supervisor, test_old_python |
 """

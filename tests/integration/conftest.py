@@ -15,6 +15,7 @@ from kuiper.cluster.remote import processes
 from kuiper.link.transport.mesh.peers import Mesh
 from tests.integration.meshes import CHANNELS, NAMES, PLACEMENT, RUN, Recorder, write
 from tests.support import fork_server, jobs
+from tests.support.agents import Case
 from tests.support.disks import disk  # noqa: F401 - a fixture
 
 ENDING = 30.0
@@ -47,6 +48,12 @@ def forked_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 def cold(forked_jobs: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Have these processes import everything themselves, from the code that their run keeps."""
     monkeypatch.delenv(jobs.PYTHON)
+
+
+@pytest.fixture
+def case(tmp_path: Path) -> Case:
+    """The folder of one process for the agent, under a hostile name."""
+    return Case(tmp_path / "run $(touch hacked); 'a b'" / "ps")
 
 
 @pytest.fixture(scope="module")

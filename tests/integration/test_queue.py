@@ -6,8 +6,10 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +17,7 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.hosts.agent import FOLDER
-from kuiper.cluster.remote import processes, queue_client
+from kuiper.cluster.remote import processes, protocol, queue_client
 from kuiper.cluster.runs.states import State, process_status
 from tests.support.agents import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
 from tests.support.disks import Disk
@@ -219,3 +221,95 @@ def test_nothing_is_told_to_a_queue_of_another_user(first: Case) -> None:
         refused = case.agent("start", str(case.folder))
         assert refused.returncode == 1 and "in use by user 65534" in refused.stderr
         assert other.stdout.readline() == "0\n"
+
+
+def behind(case: Case, name: str, *before: Case, **plan: Any) -> Case:
+    """A process that leaves a file `ran` and sleeps, started behind other runs."""
+    folder = case.folder.parent.parent / f"{name} [1]" / "ps"
+    queued = Case(folder, f"{RUN_ID}-{name}")
+    series = series_of(queued, *before)
+    assert queued.start(["sh", "-c", 'touch "$0/ran"; sleep 600', str(folder)], series=series, **plan) == "ready"
+    return queued
+
+
+def ran(case: Case) -> bool:
+    return (case.folder / "ran").exists()
+
+
+def test_a_queue_keeps_its_order_however_each_of_it_ends(case: Case) -> None:
+    case.start(SLEEP)
+    second = behind(case, "second", case)
+    third = behind(case, "third", case, second, duration=1)
+    fourth = behind(case, "fourth", case, second, third)
+    assert second.look()["after"] == third.look()["after"] == str(case.folder.parent)
+    assert second.stop().returncode == 0
+    assert second.json("exit.json")["reason"] == "stopped"
+    os.kill(case.json("agent.lock")["pid"], signal.SIGKILL)  # its process goes on, so those behind it do not
+    time.sleep(1.5)  # more than third may take: its wait is not counted
+    assert third.look()["after"] == str(case.folder.parent) and not (third.folder / "exit.json").exists()
+    os.kill(case.json("proc.json")["pid"], signal.SIGKILL)
+    ended = third.ended()
+    assert ended["reason"] == "duration" and ended["ended"] - ended["started"] >= 1
+    until(lambda: (fourth.folder / "proc.json").exists())
+    assert fourth.json("proc.json")["started"] >= ended["ended"] and ran(third) and not ran(second)
+    assert fourth.stop(grace=1).returncode == 0
+
+
+def test_nothing_in_a_queue_waits_for_what_is_gone(case: Case) -> None:
+    """A killed agent's lock, another boot's, a pid that is somebody else's now, no folder at all."""
+    mine = processes.identity(os.getpid())
+    assert mine is not None
+    before = []
+    for index, who in enumerate([{**mine, "boot_id": "another boot"}, {**mine, "start_time": 1}]):
+        before.append(Case(case.folder.parent.parent / f"gone {index}" / "ps"))
+        for name in ("agent.lock", "proc.json"):
+            (before[-1].folder / name).write_text(json.dumps(who))
+    queued = behind(case, "queued", *before)
+    until(lambda: ran(queued))
+    killed = behind(case, "killed", queued)
+    os.kill(killed.json("agent.lock")["pid"], signal.SIGKILL)
+    until(lambda: not processes.alive(killed.json("agent.lock")))
+    last = behind(case, "last", queued, killed)
+    assert last.look()["after"] == str(queued.folder.parent) and killed.look()["agent_alive"] is False
+    assert queued.stop(grace=1).returncode == 0
+    until(lambda: ran(last))
+    assert last.stop(grace=1).returncode == 0 and not ran(killed)
+
+
+def test_a_port_is_kept_from_the_queue_to_the_process(case: Case) -> None:
+    """Who connects while its process waits is answered when its turn has come; the port is nobody else's."""
+    answer = ("import os, socket; listener = socket.socket(fileno=int(os.environ['KUIPER_LISTENER']))\n"
+              "for _ in range(2): listener.accept()[0].sendall(os.environ['KUIPER_QUEUED'].encode())")
+    case.start(SLEEP)
+    queued = Case(case.folder.parent.parent / "queued" / "ps", f"{RUN_ID}-queued")
+    listen = {"address": "127.0.0.1", "host": "10.0.0.1", "ports": None}
+    queued.start([sys.executable, "-c", answer], series=series_of(queued, case), listen=listen)
+    endpoint = queued.json("endpoint.json")
+    assert endpoint["host"] == "10.0.0.1"
+    with socket.create_connection(("127.0.0.1", endpoint["port"]), 150) as early:
+        taken = Case(case.folder.parent.parent / "taken" / "ps", f"{RUN_ID}-taken")
+        ports = f"{endpoint['port']}-{endpoint['port']}"
+        (taken.folder / "agent.json").write_text(json.dumps(
+            {"run_id": taken.run_id, "process": "ps", "argv": SLEEP, "listen": {**listen, "ports": ports}}))
+        refused = taken.agent("start", str(taken.folder))
+        assert refused.returncode == protocol.PORTS_TAKEN
+        assert f"ports {ports}: Address already in use" in refused.stderr
+        assert not (queued.folder / "proc.json").exists()
+        assert case.stop(grace=1).returncode == 0
+        assert early.recv(1) == b"1"
+    with socket.create_connection(("127.0.0.1", endpoint["port"]), 150) as late:
+        assert late.recv(1) == b"1"
+    assert queued.ended()["code"] == 0
+
+
+def test_a_refusal_by_the_queue_has_its_exit_code(first: Case) -> None:
+    """The queue cannot bind the port of one process, and cannot write in the folder of another."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        listen = {"address": "127.0.0.1", "host": "127.0.0.1", "ports": str(taken.getsockname()[1])}
+        no_port, no_log = staged(first, 1, SLEEP, listen=listen), staged(first, 2, SLEEP)
+        done = no_port.agent("start", str(no_port.folder))
+    assert done.returncode == protocol.PORTS_TAKEN
+    assert done.stderr == f"ps: the agent ended at once: cannot listen: ports {listen['ports']}: Address already in use\n"
+    (no_log.folder / "agent.lock").mkdir()
+    done = no_log.agent("start", str(no_log.folder))
+    assert done.returncode == protocol.FAILED and f"cannot write in {no_log.folder}: Is a directory" in done.stderr
