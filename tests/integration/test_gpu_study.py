@@ -22,6 +22,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.docs
+@pytest.mark.long
 def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     words = [fork_server.python(), "-m", "evals.gpu.run", "--device", "cpu", "--small", "--out", str(tmp_path / "results.md"),
              "--skip=pretrained", "--skip=batchnorm-reestimate"]  # tests/pretrained/test_ssh.py runs these two

@@ -5,15 +5,18 @@ from __future__ import annotations
 import re
 import shlex
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
 
-from docs import generate
+from docs import generate, hooks
 from kuiper import registry
 from kuiper.cli.app import command
+from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec import schema
+from kuiper.spec.schema import InvalidSpec
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("evals/**/*.md")]
@@ -43,6 +46,23 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
+federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
+platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
+ssh studies tables trackers training-step tutorial"""
+
+
+def test_every_former_page_exists_or_redirects_to_a_heading(tmp_path: Path) -> None:
+    hooks.on_post_build(SimpleNamespace(site_dir=str(tmp_path)))
+    current = {page.stem for page in ROOT.glob("docs/*.md")}
+    redirects = {page.stem: page.read_text() for page in tmp_path.iterdir()}
+    assert set(FORMER_PAGES.split()) <= current | redirects.keys() and not current & redirects.keys()
+    for name, text in redirects.items():
+        [(page, anchor)] = re.findall(r'http-equiv="refresh" content="0; url=([\w-]+)\.html#?([\w-]*)"', text)
+        assert page in current and (not anchor or anchor in anchors(ROOT / "docs" / f"{page}.md")), name
+        assert f'"{page}.html" + location.hash' in text
+
+
 def test_every_command_of_the_pages_has_a_verb_and_options_that_exist() -> None:
     commands = command().commands
     for page in PAGES:
@@ -54,18 +74,37 @@ def test_every_command_of_the_pages_has_a_verb_and_options_that_exist() -> None:
                     assert {word for word in words[3:] if word.startswith("-")} <= known, f"{page.name}: {line}"
 
 
+def validate(text: str, folder: Path) -> None:
+    """Raise InvalidSpec unless a spec is valid, the job_conf of each of its jobs included."""
+    (folder / "conf.yml").write_text(text)
+    for job in load(folder / "conf.yml").each():
+        compose(job)
+
+
+def test_a_spec_with_a_wrong_job_conf_is_not_one(tmp_path: Path) -> None:
+    text = (ROOT / "configs" / "quickstart.yml").read_text()
+    validate(text, tmp_path)
+    with pytest.raises(InvalidSpec, match="no_such"):
+        validate(re.sub(r"aggregator: .*", "aggregator: no_such", text), tmp_path)
+
+
 def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
     """One that allows modules is checked and run with the files beside it, in tests/integration/test_readme.py."""
+    wrong = []
     for page in PAGES:
         for language, text in BLOCK.findall(page.read_text()):
             spec = yaml.safe_load(text) if language == "yaml" else None
             if spec and "job_name" in spec and "allow" not in spec:
-                (tmp_path / "conf.yml").write_text(text)
-                load(tmp_path / "conf.yml")
+                try:
+                    validate(text, tmp_path)
+                except InvalidSpec as error:
+                    wrong.append(f"{page.relative_to(ROOT)}: {error}")
+    assert not wrong, "\n".join(wrong)
 
 
 def test_the_settings_of_the_migration_tables_are_valid() -> None:
-    rows = [line for line in (ROOT / "docs" / "migrating.md").read_text().splitlines() if line.startswith("| ")]
+    tables = re.findall(r"^\|[^|]*\| (?:In kuiper|kuiper's key) \|.*\n((?:\|.*\n)+)", (ROOT / "docs" / "migrating.md").read_text(), re.MULTILINE)
+    rows = "".join(tables).splitlines()
     settings = [found for row in rows for found in re.findall(r"`(\w+): ([^`]+)`", row.split("|")[2])]
     assert settings
     for key, text in settings:
@@ -83,6 +122,6 @@ def test_the_pages_that_the_source_names_exist() -> None:
             assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
 
 
-def test_the_transport_of_the_architecture_page_is_the_tested_one() -> None:
+def test_the_transport_of_the_manual_is_the_tested_one() -> None:
     tested = (ROOT / "tests/integration/toy_transport.py").read_text()
-    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/architecture.md").read_text()
+    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/extending.md").read_text()
