@@ -23,6 +23,9 @@ def memory_lines(memory: Mapping[str, Any]) -> Iterator[str]:
             yield f"  in total   {gigabytes(host['bytes'])} of {gigabytes(host['available'])} on {host['host']}"
         elif len(memory["processes"]) > 1:
             yield f"  in total   {gigabytes(host['bytes'])} on {host['host']}"
+    for gpu in (each for each in memory["gpus"] if len(each["processes"]) > 1):
+        available = f" of {gigabytes(gpu['available'])}" if gpu["available"] else ""
+        yield f"  in total   {gigabytes(gpu['bytes'])}{available} on the GPU of {', '.join(gpu['processes'])}"
     if memory["unknown"] == ["dataset"]:
         yield "  left out   the dataset: only loading it tells its size; --measure does that"
     for what in memory["assumed"]:

@@ -59,10 +59,9 @@ def submit(
     check_ports(configs[0], len(configs))
 
     with Lease() as lease:
-        # 3. Prepare the hosts: survey them, build environments, and copy the data and the code.
+        # 3. Prepare the hosts: survey them, check the network, build environments, and copy the data and the code.
         snapshot = snapshot_of(spec)
-        names = [process["host"] for config in configs for process in config["processes"]]
-        hosts = prepare(spec, names, configs[0], snapshot, progress, lease, configs[1:])
+        hosts = prepare(spec, configs, snapshot, progress, lease)
         surveyed = {
             name: Capacity.of(spec, host.address, host.facts) for name, host in hosts.items() if name not in known
         }

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import takewhile
+from typing import Any
 
 MASK = "CUDA_VISIBLE_DEVICES"
 _ENTRY = re.compile(r"[0-9]+|(GPU|MIG)-\S+")
@@ -17,6 +18,18 @@ _held: list[socket.socket] = []
 def visible(mask: str) -> list[str]:
     """Return the indices or UUIDs in a mask. As for CUDA, it ends before the first invalid entry, such as -1."""
     return list(takewhile(_ENTRY.fullmatch, (entry.strip() for entry in mask.split(","))))
+
+
+def competitors(processes: Sequence[Mapping[str, Any]], rank: int) -> list[int]:
+    """Return the ranks of a job that have the same `host` and `device` as one rank, including that one."""
+    own = processes[rank]
+    return [i for i, other in enumerate(processes) if (other["host"], other["device"]) == (own["host"], own["device"])]
+
+
+def preferred_gpu(processes: Sequence[Mapping[str, Any]], rank: int, count: int) -> int:
+    """Return which of `count` idle GPUs a process takes. A job's processes take them in turn, the server last."""
+    ranks = competitors(processes, rank)
+    return (ranks.index(rank) - (ranks[0] == 0)) % len(ranks) % count
 
 
 def claim_least_used(gpus: Sequence[str], preferred: int) -> int:

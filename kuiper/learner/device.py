@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from kuiper.errors import SpecError
-from kuiper.identity.gpus import MASK, claim_least_used, visible
+from kuiper.identity.gpus import MASK, claim_least_used, competitors, preferred_gpu, visible
 
 VARIABLES = ("CUDA_DEVICE_ORDER", "NVIDIA_TF32_OVERRIDE", "CUBLAS_WORKSPACE_CONFIG")
 
@@ -56,11 +56,10 @@ def _named_gpu(index: int, host: str) -> str:
 
 
 def _free_gpu(processes: Sequence[Mapping[str, Any]], rank: int) -> int:
-    """Return the index of the least used GPU. On an idle host, a job's processes take them in turn, the server last."""
-    count, own = torch.cuda.device_count(), processes[rank]
-    alike = [i for i, other in enumerate(processes) if (other["host"], other["device"]) == (own["host"], own["device"])]
-    turn = (alike.index(rank) - (alike[0] == 0)) % len(alike) % count
-    if count == 1 or (rank == 0 and len(alike) > count):  # the server must not take a GPU away from a worker
+    """Return the index of the least used GPU."""
+    count = torch.cuda.device_count()
+    turn = preferred_gpu(processes, rank, count)
+    if count == 1 or (rank == 0 and len(competitors(processes, rank)) > count):  # it must not displace a worker
         return turn
     gpus = visible(os.environ.get(MASK, ""))[:count]
     return claim_least_used(gpus if len(gpus) == count else [str(index) for index in range(count)], turn)

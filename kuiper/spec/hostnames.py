@@ -27,10 +27,7 @@ class BadHost(ValueError):
 def not_reached(server: str, said: str) -> str:
     """Return the remedy where a worker's host cannot connect to the server's: `said` is its OSError."""
     if "[Errno -" in said:  # of getaddrinfo
-        return (
-            f"write in ps_ip a name or an address that the workers know: {server} may be "
-            "in this machine's ssh config only"
-        )
+        return f"give the workers an address of {server} that they know: in ps_ip, or as its HostName in ~/.ssh/config"
     return "open it in the firewalls between, or give a range that is open: job_conf.ports"
 
 
@@ -86,6 +83,14 @@ def canonical(host: str) -> str:
     except UnicodeError:
         raise BadHost("which is no host name", "write it as its address book does: xn--...") from None
     return LOCAL if host.lower().rstrip(".") in LOCAL_NAMES else host.removesuffix(".")
+
+
+def is_loopback(host: str) -> bool:
+    """Return True for a name or address that means the machine on which it is used."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() in LOCAL_NAMES
 
 
 def is_ipv6(text: str) -> bool:

@@ -172,16 +172,23 @@ def test_a_refused_login(lab: Lab, tmp_path: Path, own_home: Path) -> None:
     nothing_left(lab, tmp_path)
 
 
-def test_ports_that_are_blocked(lab: Lab, tmp_path: Path, own_home: Path) -> None:
-    """Only the submitter knows the server's address."""
-    server, worker = lab.hosts[:2]
-    (own_home / "config").write_text(f"Host server.invalid\n  HostName {server.address}\n")
-    path = write(few(lab, 2), tmp_path, ps_ip={"host": "server.invalid", "port": server.port},
-                 setup_commands=[idle(tmp_path)])
-    blocked = {worker.address: "reach .*server.invalid .*port"}
-    doctor_says(path, blocked)
-    submit_says(path, blocked)
-    nothing_left(lab, tmp_path)
+def test_ports_that_are_blocked(lab: Lab, tmp_path: Path) -> None:
+    """Connections of one host time out, as behind a firewall. No environment, data or code is installed anywhere."""
+    lab = few(lab, 3)
+    server, _, blocked = lab.hosts
+    for host in lab.hosts:
+        shutil.rmtree(Path(host.home, "kuiper"), ignore_errors=True)
+    firewall = "import socket; socket.create_connection = lambda *_: exec('raise TimeoutError(\"timed out\")')"
+    try:
+        path = write(lab, tmp_path, worker_ips=entries(lab, blocked, python=interpreter(blocked, firewall)),
+                     environment="auto")
+        wrong = {blocked.address: rf"does not reach {server.address} at port \d+: timed out"}
+        doctor_says(path, wrong)
+        submit_says(path, wrong)
+    finally:
+        shutil.rmtree(Path(blocked.home, "venv"))
+    assert not [path for host in lab.hosts for path in Path(host.home, "kuiper").rglob("*") if path.is_file()]
+    assert not (tmp_path / "logs").exists()
 
 
 def test_a_disk_that_fills_up_while_files_are_sent(lab: Lab, tmp_path: Path) -> None:

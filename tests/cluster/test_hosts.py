@@ -22,7 +22,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.login import SESSIONS
 from kuiper.cluster.hosts.ssh import SshHost
 from kuiper.cluster.paths import known_hosts
-from kuiper.cluster.prepare.findings import dataset_findings
+from kuiper.cluster.prepare.data import dataset_findings
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import HostError, Unreachable

@@ -12,8 +12,7 @@ import pytest
 import yaml
 
 from kuiper.cluster.hosts.connect import LocalHost
-from kuiper.cluster.prepare.findings import common_findings, host_findings
-from kuiper.cluster.prepare.hosts import refuse_wrong
+from kuiper.cluster.prepare.findings import common_findings, host_findings, refuse_wrong
 from kuiper.cluster.prepare.survey import survey
 from kuiper.config.load import load
 from kuiper.errors import HostError

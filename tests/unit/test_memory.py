@@ -121,11 +121,64 @@ def test_slurm_is_held_to_the_requested_memory_and_not_to_the_login_node(spec_of
         assert checked(spec, capacities) == []
 
 
-def test_a_process_on_a_gpu_is_held_to_the_gpu(spec_of, tmp_path, monkeypatch):
-    smi = tmp_path / "nvidia-smi"
-    smi.write_text("#!/bin/sh\necho 4096\necho 8192\n")
-    smi.chmod(0o755)
+@pytest.fixture
+def cards(tmp_path, monkeypatch):
+    """Put an nvidia-smi on PATH that reports cards of so many MiB."""
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
+
+    def install(*mebibytes):
+        (tmp_path / "nvidia-smi").write_text("#!/bin/sh\n" + "".join(f"echo {size}\n" for size in mebibytes))
+        (tmp_path / "nvidia-smi").chmod(0o755)
+
+    return install
+
+
+def gpu_report(spec, **facts):
+    [(one, config)] = composed(spec, spec.mode == "simulate")
+    capacities = {"localhost": Capacity.of(spec, spec.here, {"ram": 1000 * GB, "gpus": None, "torch": "2.8.0", **facts})}
+    return memory_report(one, config, capacities, sizes_of(config["conf"]))
+
+
+@pytest.mark.parametrize(("count", "mask", "workers", "groups"), [
+    (1, None, "localhost:2", ["ps worker_1 worker_2"]),
+    (2, None, "localhost:2", ["ps worker_1", "worker_2"]),
+    (3, None, "localhost:2", ["ps", "worker_1", "worker_2"]),
+    (2, None, "localhost:3", ["ps worker_2", "worker_1 worker_3"]),
+    (8, "4,5", "localhost:4", ["ps worker_1 worker_3", "worker_2 worker_4"]),
+    (2, None, "localhost:[1,1]", ["ps worker_1", "worker_2"]),
+])
+def test_processes_that_share_a_card_add_up(spec_of, cards, count, mask, workers, groups):
+    cards(*[40960] * count)
+    report = gpu_report(spec_of({"device": "auto", **MOMENTUM}, ps_ip="localhost", worker_ips=[workers]), gpu_mask=mask)
+    alone = {process["name"]: process["gpu_bytes"] for process in report["processes"]}
+    assert [(gpu["processes"], gpu["bytes"]) for gpu in report["gpus"]] == [
+        (group.split(), sum(alone[name] for name in group.split())) for group in groups]
+
+
+def test_processes_that_fit_a_card_alone_are_refused_together(spec_of, cards):
+    conf = {"device": "auto", "model": {"mlp": {"hidden": [24000, 24000]}}, "algorithm": "all_reduce", **MOMENTUM}
+    spec = spec_of(conf, ps_ip="localhost", worker_ips=["localhost:4"])
+    cards(*[40960] * 5)
+    assert gpu_report(spec)["problem"] is None
+    cards(40960)
+    report = gpu_report(spec)
+    assert report["refused"] and "5 processes need" in report["problem"]
+    assert "on the GPU of ps, worker_1, 3 more on localhost, which has 42.9 GB" in report["problem"]
+    assert "of 42.9 GB on the GPU of ps, worker_1" in "\n".join(memory_lines(report))
+
+
+@pytest.mark.parametrize("storage", ["memory", "mmap"])
+def test_a_data_set_counts_on_the_gpu_if_it_moves_there(spec_of, cards, storage):
+    cards(40960)
+    conf = {"device": "auto", "model": "cnn", "dataset": {"cifar10": {"storage": storage, "download": True}}}
+    [process] = gpu_report(spec_of(conf))["processes"]
+    as_float32 = 60_000 * 3 * 32 * 32 * 4 if storage == "memory" else 0
+    assert process["parts"].get("the dataset on the GPU", 0) == pytest.approx(as_float32, rel=0.05)
+    assert process["gpu_bytes"] > as_float32 and process["bytes"] > as_float32
+
+
+def test_a_process_on_a_gpu_is_held_to_the_gpu(spec_of, cards):
+    cards(4096, 8192)
     small, large = (RING | {"device": "auto", "num_workers": nodes} for nodes in (16, 64))
     spec = spec_of(small)
     capacities = {"localhost": Capacity.of(spec, spec.here, {"ram": GB, "gpus": 2, "torch": "2.8.0"})}

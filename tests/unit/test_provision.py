@@ -17,9 +17,10 @@ import yaml
 
 import kuiper
 from kuiper.cluster.hosts.connect import LocalHost
+from kuiper.cluster.hosts.parallel import Session
 from kuiper.cluster.prepare import data as copying
 from kuiper.cluster.prepare.code import snapshot_of
-from kuiper.cluster.prepare.data import Session, Source, compare, copy, sources_of
+from kuiper.cluster.prepare.data import Source, compare, copy, sources_of
 from kuiper.cluster.prepare.packages import LIBRARIES, Imports, Packages, import_findings, imports_of, packages_of
 from kuiper.cluster.prepare.torch_builds import cuda_builds
 from kuiper.cluster.prepare.wheels import Wheels

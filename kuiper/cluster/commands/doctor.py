@@ -2,73 +2,31 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 import tempfile
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
 from kuiper.cluster.launchers.choice import launcher_of, use
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.code import Snapshot, snapshot_of
 from kuiper.cluster.prepare.data import follow_copies
-from kuiper.cluster.prepare.findings import Finding, common_findings, dataset_findings, node_findings
-from kuiper.cluster.prepare.hosts import Provisioner
+from kuiper.cluster.prepare.findings import Finding, network_findings, node_findings
+from kuiper.cluster.prepare.hosts import Provisioner, compare_hosts
 from kuiper.cluster.prepare.preflight import REMEDY, folder_problem
 from kuiper.cluster.prepare.run_dirs import REMOVE
 from kuiper.cluster.prepare.survey import TIMEOUT, Facts, survey
 from kuiper.errors import HostError, SpecError
-from kuiper.spec.hostnames import LOCAL, not_reached
+from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 HERE = "this machine"
-LISTEN_SECONDS = 60.0
-"""Maximum seconds to listen at a port for each 32 hosts; it ends when all have tried."""
-CONNECT_SECONDS = 5.0
-"""Seconds for which a host tries to connect."""
-LISTEN = """
-import os, socket, sys, time
-both = socket.has_ipv6 and hasattr(socket, "has_dualstack_ipv6") and socket.has_dualstack_ipv6()
-listener = socket.socket(socket.AF_INET6 if both else socket.AF_INET)
-listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-if both:
-    listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-listener.bind(("", int(sys.argv[1])))
-listener.listen(64)
-listener.settimeout(0.2)
-if pid := os.fork():
-    print(pid, flush=True)
-    os._exit(0)
-os.setsid()
-for number in range(3):
-    os.dup2(os.open(os.devnull, os.O_RDWR), number)
-end = time.time() + float(sys.argv[2])
-while time.time() < end:
-    try:
-        listener.accept()[0].close()
-    except OSError:
-        pass
-"""
-REACH = """
-import socket, sys, time
-end = time.time() + float(sys.argv[3])
-while True:
-    try:
-        socket.create_connection((sys.argv[1], int(sys.argv[2])), 2).close()
-        break
-    except OSError as error:
-        if time.time() > end:
-            sys.exit(str(error))
-    time.sleep(0.2)
-"""
 
 
 def examine(spec: Spec, probe: bool = False) -> list[Finding]:
@@ -89,14 +47,10 @@ def examine(spec: Spec, probe: bool = False) -> list[Finding]:
     provisioner = Provisioner(spec, configs)
     hosts = list(dict.fromkeys(entry.host for entry in (*spec.ps_ip, *spec.worker_ips)))
     snapshot = snapshot_of(spec)
-    with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-        looked = dict(zip(hosts, pool.map(lambda name: _look(spec, snapshot, name, provisioner), hosts), strict=True))
+    looked = provisioner.session.each(lambda name: _look(spec, snapshot, name, provisioner), hosts)
     facts = {name: seen for name, (seen, _) in looked.items() if seen is not None}
-    findings = [one for _, found in looked.values() for one in found]
-    findings += common_findings(facts)
-    uncopied = {one.host for one in findings if one.subject == "data" and one.verdict != "ok"}
-    findings += dataset_findings(spec, config, {name: facts[name]["path"] for name in facts if name not in uncopied})
-    findings += _paths(spec, facts)
+    findings = compare_hosts(spec, config, facts, [one for _, found in looked.values() for one in found])
+    findings += network_findings(spec, configs, facts)[1]
     findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen, probe)]
     findings += _here(spec)
     return sorted(findings, key=lambda finding: [*hosts, HERE].index(finding.host))
@@ -117,9 +71,9 @@ def _look(spec: Spec, snapshot: Snapshot, name: str, provisioner: Provisioner) -
         facts = provisioner.survey(name, thorough=True, code=str(code or ""))
         if not code:
             facts.pop("kuiper", None)
-        return facts, [*provisioner.findings(name, facts), *found, *provisioner.data(name, facts)]
+        return facts, [*provisioner.findings(name, facts), *found, *provisioner.data_findings(name, facts)]
     except HostError as error:
-        return None, [Finding(name, "login", "wrong", error.message.removeprefix(f"{name}: "), error.remedy)]
+        return None, [Finding.of(error, name, "login")]
     finally:
         if trial is not None:
             with suppress(HostError):
@@ -133,7 +87,7 @@ def _installed(
     try:
         snapshot.install(connect(spec.address(name, python=facts["path"])), trial / "code")
     except HostError as error:
-        return [Finding(name, "code", "wrong", error.message.removeprefix(f"{name}: "), error.remedy)], None
+        return [Finding.of(error, name, "code")], None
     return [], trial / "code"
 
 
@@ -144,7 +98,7 @@ def _launcher(spec: Spec, config: Mapping[str, Any], name: str, facts: Facts, pr
         launcher, host = launcher_of(address), connect(address)
         found = [Finding(name, *one) for one in launcher.check(host, config, facts["base"], probe)]
     except HostError as error:
-        return [Finding(name, "launcher", "wrong", error.message.removeprefix(f"{name}: "), error.remedy)]
+        return [Finding.of(error, name, "launcher")]
     through = launcher.probe_command(config)
     if not through or "unbuilt" in facts or not any((one.subject, one.verdict) == ("nodes", "ok") for one in found):
         return found
@@ -165,53 +119,4 @@ def _here(spec: Spec) -> Iterator[Finding]:
     try:
         secret_values(spec.secrets)
     except SpecError as error:
-        yield Finding(HERE, "secrets", "wrong", error.message, error.remedy)
-
-
-def _paths(spec: Spec, facts: dict[str, Facts]) -> Iterator[Finding]:
-    """Check that the workers' hosts reach a port of the server's host: the first of `ports`, or a random one."""
-    server, ports = spec.ps_ip[0].host, spec.job_conf.get("ports")
-    others = [name for name in facts if name != server]
-    if server not in facts or not others:
-        return
-    port = str(ports).partition("-")[0] if ports else str(secrets.choice(range(29600, 29650)))
-    seconds = LISTEN_SECONDS * math.ceil(len(others) / MAX_CONCURRENT)
-    host = connect(spec.address(server))
-
-    def reach(name: str) -> Finding:
-        words = [facts[name]["path"], "-I", "-c", REACH, server, port, str(CONNECT_SECONDS)]
-        try:
-            done = connect(spec.address(name)).run(words, CONNECT_SECONDS + TIMEOUT)
-        except HostError as error:
-            return Finding(name, "login", "wrong", error.message, error.remedy)
-        if done.code == 0:
-            return Finding(name, "server", "ok", f"reaches {server} at port {port}")
-        return Finding(
-            name,
-            "server",
-            "wrong",
-            f"does not reach {server} at port {port}: {done.err.strip()}",
-            not_reached(server, done.err),
-        )
-
-    try:
-        listening = host.run([facts[server]["path"], "-I", "-c", LISTEN, port, str(seconds)], TIMEOUT)
-    except HostError as error:
-        yield Finding(server, "login", "wrong", error.message, error.remedy)
-        return
-    if listening.code:
-        said = listening.err.strip().splitlines()[-1:]
-        yield Finding(
-            server,
-            "server",
-            "wrong",
-            f"cannot listen at port {port}: {' '.join(said)}",
-            "free it, or give another range: job_conf.ports",
-        )
-        return
-    try:
-        with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-            yield from pool.map(reach, others)
-    finally:
-        with suppress(HostError):
-            host.run(["kill", listening.out.split()[-1]], TIMEOUT)
+        yield Finding.of(error, HERE, "secrets")

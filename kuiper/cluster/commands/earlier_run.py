@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 from kuiper.cluster.files import read_json
@@ -130,15 +130,7 @@ def _restaged(
     """Install a snapshot on all hosts of a run, and point its processes at it."""
     log_path = str(job.paths.log_path)
     hosts = {run.address.host: PreparedHost.at(run.address, snapshot.digest, log_path) for run in job.host_runs}
-
-    def install(host: PreparedHost) -> None:
-        there = lease.acquire(host.address, host.code)
-        if host.address.host == LOCAL:
-            snapshot.install_here(host.code)
-        elif not there:
-            snapshot.install(connect(host.address), PurePosixPath(host.code))
-
-    in_parallel(install, hosts.values())
+    in_parallel(lambda host: host.install(snapshot, lease), hosts.values())
     moved = {}
     for process in job.processes:
         order = {key: value for key, value in orders[process.name].items() if key != "after"}

@@ -13,7 +13,7 @@ from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.prepare.hosts import PreparedHost, assumed_address, inspect_hosts
+from kuiper.cluster.prepare.hosts import PreparedHost, host_names, inspect_hosts
 from kuiper.cluster.prepare.memory import Capacity, memory_report
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.prepare.run_dirs import draft_jobs, refuse_duplicates
@@ -67,16 +67,15 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
     if ask:
         refuse_duplicates([spec.job_name])
     snapshot = snapshot_of(spec)
-    names = list(dict.fromkeys(process["host"] for process in configs[0]["processes"]))
     if ask:
-        looks = inspect_hosts(spec, names, configs[0], snapshot)
-        prepared_hosts = {name: prepared for name, (_, prepared) in looks.items()}
-        there: dict[str, bool | None] = {name: bool(facts["there"]) for name, (facts, _) in looks.items()}
+        prepared_hosts = inspect_hosts(spec, configs[:1], snapshot)
+        there: dict[str, bool | None] = {name: bool(host.facts["there"]) for name, host in prepared_hosts.items()}
     else:
         prepared_hosts = {
-            name: PreparedHost.at(assumed_address(spec, name), snapshot.digest, spec.log_path) for name in names
+            name: PreparedHost.at(_assumed_address(spec, name), snapshot.digest, spec.log_path)
+            for name in host_names(configs[:1])
         }
-        there = dict.fromkeys(names)
+        there = dict.fromkeys(prepared_hosts)
     here = {
         LOCAL: PreparedHost.at(Address(LOCAL), snapshot.digest, spec.log_path)
     }  # it has the submitter's run directory
@@ -105,6 +104,14 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
             sizes = replace(sizes, **built[key].get("sizes", {}))
         made[-1]["memory"] = memory_report(one, config, capacities, sizes)
     return made
+
+
+def _assumed_address(spec: Spec, name: str) -> Address:
+    """Return the address of a host as far as it is known without contacting it."""
+    if name == LOCAL:
+        return spec.here
+    known = spec.exp_path.startswith(("/", "~", "$HOME", "${HOME}"))
+    return spec.address(name, base=spec.exp_path if known else f"~/{spec.exp_path}")
 
 
 def _unasked(spec: Spec, job: Job) -> list[str]:

@@ -14,14 +14,13 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import read_json
-from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.prepare import data, survey
+from kuiper.cluster.prepare import data
 from kuiper.cluster.prepare.code import snapshot_of, used_by
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
-from kuiper.cluster.prepare.survey import ENDING, SETUP_TIMEOUT, after_setup, guarded
+from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
 from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
@@ -236,7 +235,7 @@ class InputFiles:
             found.update(self._outdated(address))
             recorded = self._recorded(job, process)
             for key, source in named.items():
-                now = self._now(address, source, job.mode) or {"name": key, "digest": UNKNOWN}
+                now = self._now(address, source) or {"name": key, "digest": UNKNOWN}
                 if how := UNCHECKED if recorded is None else _difference(recorded.get(key), now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 
@@ -269,24 +268,21 @@ class InputFiles:
                 return None
         return None
 
-    def _now(self, address: Address, source: Mapping[str, Any], mode: str) -> dict[str, Any] | None:
+    def _now(self, address: Address, source: Mapping[str, Any]) -> dict[str, Any] | None:
         """Return a fingerprint as a process on that host would take it; None if the host does not answer."""
         key = address.host, json.dumps(source)
         if key not in self._known and address.host not in self._failed:
             try:
-                self._known[key] = self._ask(address, source, mode)
+                self._known[key] = self._ask(address, source)
             except (HostError, ValueError):
                 self._failed.add(address.host)
         return self._known.get(key)
 
-    def _ask(self, address: Address, source: Mapping[str, Any], mode: str) -> dict[str, Any]:
-        setup = list(self._spec.setup_commands)  # they may set $KUIPER_DATA or $HOME
-        if address.host == LOCAL and not setup:
+    def _ask(self, address: Address, source: Mapping[str, Any]) -> dict[str, Any]:
+        if address.host == LOCAL and not self._spec.setup_commands:
             return fingerprint(source, DEFAULT_ROOT)
-        host = connect(address)
-        words = [host.python, "-I", *carried(["inputs", json.dumps(source), DEFAULT_ROOT])]
-        words = after_setup(host.python, guarded(setup, ()) if mode == "simulate" else setup, words, False, TIMEOUT)
-        answer: dict[str, Any] = host.run(words, TIMEOUT + ENDING, survey.environment(self._spec)).json()
+        words = ["inputs", json.dumps(source), DEFAULT_ROOT]
+        answer: dict[str, Any] = ask_after_setup(self._spec, connect(address), words, TIMEOUT).json()
         return answer
 
 

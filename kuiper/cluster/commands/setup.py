@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.prepare.hosts import Provisioner, refuse_wrong
+from kuiper.cluster.prepare.findings import refuse_wrong
+from kuiper.cluster.prepare.hosts import Provisioner, host_names
 from kuiper.cluster.progress import Progress, silent
 
 if TYPE_CHECKING:
@@ -33,10 +34,10 @@ def setup(spec: Spec, progress: Progress = silent) -> list[dict[str, Any]]:
         def set_up(name: str) -> dict[str, Any]:
             connect(spec.address(name)).reach()
             facts = provisioner.survey(name)
+            refuse_wrong(provisioner.findings(name, facts))
+            facts = provisioner.provision(name, facts)
             if spec.environment.requirements and "environment" not in facts:
                 progress(f"note: {name} uses {facts['executable']}, in which kuiper does not install `requirements`")
-            refuse_wrong(provisioner.findings(name, facts))
-            provisioner.data(name, facts)
             return {"host": name, **{key: facts.get(key) for key in ("environment", "executable", "python", "torch")}}
 
-        return provisioner.session.each(set_up, (process["host"] for one in configs for process in one["processes"]))
+        return list(provisioner.session.each(set_up, host_names(configs)).values())

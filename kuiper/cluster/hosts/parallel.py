@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import resource
+import secrets
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import PurePosixPath
 from typing import Any, Protocol, TypeVar
 
-from kuiper.errors import KuiperError
+from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.progress import Progress
+from kuiper.errors import HostError, KuiperError
 
 MAX_CONCURRENT = 32
 """Maximum number of hosts worked on at once."""
@@ -17,6 +21,10 @@ FILES = 5
 """Open files of this process for each connection."""
 MAX_OPEN = max(MAX_CONCURRENT, min(512, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FILES))
 """Maximum number of open connections. One that is opened again costs more than all that a submit does with it."""
+
+CLAIM_TIMEOUT, POLL = 60.0, 0.2
+CLAIM = 'mkdir -p -- "${1%/*}" && { (set -C; echo "$2" > "$1") 2> /dev/null || cat -- "$1"; }'
+"""Creates a file with a host's name, or prints the name of the host that was first."""
 
 COMMAND_BYTES = 100_000
 """Maximum length of the folders in a command: Linux has 128 KiB for a word, and over ssh a command is one."""
@@ -105,3 +113,67 @@ def combined(errors: Sequence[KuiperError]) -> KuiperError:
     *others, last = errors
     said = [each.message if each.remedy == last.remedy else str(each) for each in others]
     return type(errors[0])("\n".join(dict.fromkeys([*said, last.message])), last.remedy)
+
+
+class Cancelled(Exception):
+    """The user has interrupted the command."""
+
+
+class Session:
+    """State that the threads of one command share: progress, cancellation, and turns in shared folders."""
+
+    def __init__(self, progress: Progress) -> None:
+        self._progress = progress
+        self._cancelled = threading.Event()
+        self._token = secrets.token_hex(8)
+        self._turns: dict[tuple[str, PurePosixPath], threading.Lock] = {}
+
+    def each(self, work: Callable[[str], Value], names: Iterable[str]) -> dict[str, Value]:
+        """Work on hosts in parallel, and return the results by name. After Ctrl-C, wait until each has cleaned up."""
+        busy = {name: threading.Lock() for name in names}
+
+        def attend(name: str) -> Value:
+            with busy[name]:
+                self.check()
+                return work(name)
+
+        try:
+            return dict(zip(busy, in_parallel(attend, busy), strict=True))
+        except KeyboardInterrupt:
+            self._cancelled.set()
+            for lock in busy.values():
+                with lock:
+                    pass
+            raise
+
+    def check(self) -> None:
+        """Raise Cancelled after Ctrl-C."""
+        if self._cancelled.is_set():
+            raise Cancelled
+
+    def report(self, line: str, host: str = "") -> None:
+        """Show a line of progress, or raise Cancelled."""
+        self.check()
+        self._progress(line, host)
+
+    @contextlib.contextmanager
+    def turn(self, host: Host, folder: PurePosixPath) -> Iterator[None]:
+        """Let one of the hosts that share a folder work in it at a time; the others then find the work done.
+
+        This only saves work: builds and copies are also safe when they run at once.
+        """
+        claim = str(folder / f".kuiper-claim-{self._token}")  # copies skip names with this prefix
+        try:
+            first = host.run(["sh", "-c", CLAIM, "sh", claim, host.name], CLAIM_TIMEOUT).out.strip() or host.name
+            lock = self._turns.setdefault((first, folder), threading.Lock())
+            if first != host.name:
+                self.report(f"shares {folder} with {first}", host.name)
+            while not lock.acquire(timeout=POLL):
+                self.check()
+            try:
+                yield
+            finally:
+                lock.release()
+        finally:
+            with contextlib.suppress(HostError):
+                host.run(["rm", "-f", "--", claim], CLAIM_TIMEOUT)

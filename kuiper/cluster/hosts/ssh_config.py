@@ -17,6 +17,7 @@ import paramiko
 
 from kuiper.errors import Unreachable
 from kuiper.files.user_paths import user_name
+from kuiper.spec.address import Address
 
 ASKING = 15.0
 """Timeout of `ssh -G` in seconds: a `Match exec` runs commands."""
@@ -150,6 +151,12 @@ def route(name: str, user: str | None = None, port: int | None = None, through: 
         checks_host_key=_one(said, "stricthostkeychecking") not in ("false", "no", "off"),
         passes_descriptor=bool(command) and _one(said, "proxyusefdpass") == "yes",
     )  # fmt: skip
+
+
+def addresses_of(address: Address) -> list[str]:
+    """Return where other hosts may find a host: at the HostName of an alias, and then under its name in the spec."""
+    host = route(address.host, address.user, address.port).host
+    return [address.host] if host.lower() == address.host.lower() else [host, address.host]
 
 
 def entries(host: str, port: int) -> tuple[str, ...]:

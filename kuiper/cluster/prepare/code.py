@@ -1,4 +1,8 @@
-"""Snapshots of code: content-addressed copies that processes run, on this machine and on every host."""
+"""Pack and install snapshots: read-only, content-addressed copies of the code that a job's processes run.
+
+Edits after a submit therefore change no running job. A lease keeps `clean` from removing a snapshot that a command is
+about to use.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ FILE_TIME = 0
 NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
 """Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
-"""Seconds after which an edit gives a file another time, by which Python sees that its compiled file is old."""
+"""A compiled file is trusted only if it is this many seconds newer than its source, because file times are coarse."""
 
 
 @dataclass(frozen=True)
@@ -338,7 +342,7 @@ def live_leases(paths: Mapping[str, Any]) -> list[str]:
 
 
 def is_leased(path: str, leases: Iterable[str]) -> bool:
-    """Tell if one of these leases covers a path beside it, or what was there.
+    """Return True if one of the leases protects a path in its folder.
 
     Every lease covers all hidden paths: leases, and archives that are being sent or unpacked.
     """

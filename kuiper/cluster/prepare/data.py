@@ -1,28 +1,32 @@
-"""State that the threads of one command share while they provision their hosts."""
+"""A job's data on its hosts: copy the paths of the spec's `data`, and check that all hosts have the same data set.
+
+A copy sends only the blocks that differ, and continues after an interruption. remote/copies.py is the host's side.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 import secrets
-import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, suppress
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
-from kuiper.cluster.hosts.agent import carried
+from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.hosts.parallel import in_batches, in_parallel
+from kuiper.cluster.hosts.parallel import Session, in_batches, in_parallel
 from kuiper.cluster.prepare.findings import Finding
 from kuiper.cluster.prepare.preflight import missing_data
-from kuiper.cluster.progress import Progress
+from kuiper.cluster.prepare.survey import ask, ask_after_setup
 from kuiper.cluster.remote.copies import PARTIAL, partial_name
-from kuiper.cluster.remote.fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versions_digest
+from kuiper.cluster.remote.fingerprint import BLOCK, block_hashes, version_of, versions, versions_digest
+from kuiper.config.public_data import download_command
+from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError, SpecError, Unreachable
-from kuiper.files.user_paths import expanded
+from kuiper.files.user_paths import DEFAULT_ROOT, expanded
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.provision import portable
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -30,99 +34,12 @@ from kuiper.spec.schema import InvalidSpec, Problem
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-TIMEOUT, POLL = 60.0, 0.2
-CLAIM = 'mkdir -p -- "${1%/*}" && { (set -C; echo "$2" > "$1") 2> /dev/null || cat -- "$1"; }'
-"""Creates a file with a host's name, or prints the name of the host that was first."""
-T = TypeVar("T")
-
-
-class Cancelled(Exception):
-    """The user has interrupted the command."""
-
-
-class Session:
-    """Progress, cancellation, and turns on folders that hosts share."""
-
-    def __init__(self, progress: Progress) -> None:
-        self._progress = progress
-        self._cancelled = threading.Event()
-        self._token = secrets.token_hex(8)
-        self._turns: dict[tuple[str, PurePosixPath], threading.Lock] = {}
-
-    def each(self, work: Callable[[str], T], names: Iterable[str]) -> list[T]:
-        """Work on hosts in parallel. After Ctrl-C, wait until each has stopped what it started."""
-        busy = {name: threading.Lock() for name in names}
-
-        def attend(name: str) -> T:
-            with busy[name]:
-                self.check()
-                return work(name)
-
-        try:
-            return in_parallel(attend, busy)
-        except KeyboardInterrupt:
-            self._cancelled.set()
-            for lock in busy.values():
-                with lock:
-                    pass
-            raise
-
-    def check(self) -> None:
-        """Raise Cancelled after Ctrl-C."""
-        if self._cancelled.is_set():
-            raise Cancelled
-
-    def report(self, line: str, host: str = "") -> None:
-        """Show a line of progress, or raise Cancelled."""
-        self.check()
-        self._progress(line, host)
-
-    @contextmanager
-    def turn(self, host: Host, folder: PurePosixPath) -> Iterator[None]:
-        """Let one of the hosts that share a folder work in it at a time; the others then find the work done.
-
-        This only saves work: builds and copies are also safe when they run at once.
-        """
-        claim = str(folder / f"{OURS}claim-{self._token}")
-        try:
-            first = host.run(["sh", "-c", CLAIM, "sh", claim, host.name], TIMEOUT).out.strip() or host.name
-            lock = self._turns.setdefault((first, folder), threading.Lock())
-            if first != host.name:
-                self.report(f"shares {folder} with {first}", host.name)
-            while not lock.acquire(timeout=POLL):
-                self.check()
-            try:
-                yield
-            finally:
-                lock.release()
-        finally:
-            with suppress(HostError):
-                host.run(["rm", "-f", "--", claim], TIMEOUT)
-
-
-def ask(host: Host, words: Sequence[str], doing: str, timeout: float = TIMEOUT, **more: Any) -> dict[str, Any]:
-    """Run a command of remote/ on a host, and return its answer.
-
-    Args:
-        doing: for the message, such as "copy ~/data".
-        more: for `Host.run`.
-
-    Raises:
-        HostError: it failed.
-    """
-    done = host.run([host.python, "-I", *carried(words)], timeout, **more)
-    with suppress(ValueError):
-        if not done.code:
-            answer: dict[str, Any] = done.json()
-            return answer
-    said = (done.err or done.out).strip()[-300:]
-    raise HostError(f"{host.name}: cannot {doing}: {said}", "check that path, its permissions and its free space there")
-
-
 PACK_BYTES, PACK_FILES = 16 << 20, 5000
-"""Most that one request carries."""
+"""Limits of one request."""
 COPY_TIMEOUT = 3600.0
 """Seconds for a host to list or hash its files."""
+SECONDS, COMPARING = 120.0, 60.0
+"""Seconds for a host's answer about the data set, setup commands included, and for reading its files."""
 ATTEMPTS = 3
 """A copy is repeated if the host's files still differ, as they may while another command copies them."""
 
@@ -198,6 +115,16 @@ class Difference:
         """Number of files whose content differs."""
         return len(self.changed) + len(self.removed) + len(self.foreign)
 
+    def refuse_foreign(self, host: str) -> None:
+        """Raise HostError if the copy would overwrite the host's own files."""
+        if self.foreign:
+            more = f" and {len(self.foreign) - 1} more files differ" if self.foreign[1:] else " differs"
+            raise HostError(
+                f"{host}: {self.root}/{self.foreign[0]}{more} from this machine's, "
+                "and kuiper replaces only its own copies",
+                "remove or rename what differs there, or take that path out of `data`",
+            )
+
 
 def compare(host: Host, source: Source) -> Difference:
     """Compare a source with its copy; changes nothing. Only files of another size or time are read.
@@ -205,7 +132,28 @@ def compare(host: Host, source: Source) -> Difference:
     Raises:
         HostError: the copy cannot be read.
     """
-    return _difference(host, source, _listing(host, source))
+    listing = _listing(host, source)
+    found = Difference(listing["root"])
+    if listing["same"]:
+        return found
+    other, found.removed = _candidates(source, listing)
+    ours, begun = set(listing["ours"]), {f"{PARTIAL}/{name}" for name in listing["partial"]}
+    partials = {name: f"{PARTIAL}/{partial_name(name, source.versions[name])}" for name in other}
+    there: dict[str, list[str]] = {}
+    for some in in_batches([*filter(listing["files"].__contains__, other), *begun.intersection(partials.values())]):
+        there |= ask(host, ["copies", "hash", found.root, *some], f"read {source.label}", COPY_TIMEOUT)
+    for name in other:
+        blocks = range(-(-source.versions[name][0] // BLOCK))
+        if name in there and there[name] == source.hashes(name):
+            found.equal.append(name)
+        elif name in there and name not in ours:
+            found.foreign.append(name)
+        else:
+            earlier, sent = (dict(enumerate(there.get(key, ()))) for key in (name, partials[name]))
+            lacking = [index for index in blocks if index not in sent or sent[index] != source.hashes(name)[index]]
+            kept = [index for index in lacking if index in earlier and earlier[index] == source.hashes(name)[index]]
+            found.changed[name] = sorted({*lacking} - {*kept}), kept
+    return found
 
 
 def copy(host: Host, source: Source, session: Session) -> str:
@@ -221,8 +169,7 @@ def copy(host: Host, source: Source, session: Session) -> str:
     with session.turn(host, PurePosixPath(listing["root"])):
         for left in range(ATTEMPTS, -1, -1):
             found = compare(host, source)
-            if found.foreign:
-                raise conflict(host.name, found)
+            found.refuse_foreign(host.name)
             if not found.files and not found.equal:
                 break
             if not left:
@@ -240,15 +187,6 @@ def copy(host: Host, source: Source, session: Session) -> str:
     return f"{files} {'file' if files == 1 else 'files'} updated, {size / 1e6:.1f} MB sent" if files else "up to date"
 
 
-def conflict(name: str, found: Difference) -> HostError:
-    """Return the error for files on a host that would be overwritten."""
-    more = f" and {len(found.foreign) - 1} more files differ" if found.foreign[1:] else " differs"
-    return HostError(
-        f"{name}: {found.root}/{found.foreign[0]}{more} from this machine's, and kuiper replaces only its own copies",
-        "remove or rename what differs there, or take that path out of `data`",
-    )
-
-
 def _listing(host: Host, source: Source) -> dict[str, Any]:
     return ask(host, ["copies", "list", source.root, source.only, source.digest], f"list {source.label}", COPY_TIMEOUT)
 
@@ -257,32 +195,6 @@ def _candidates(source: Source, listing: Mapping[str, Any]) -> tuple[list[str], 
     """Return the files of which the host has no or another version, and those that it should remove."""
     other = [name for name, version in source.versions.items() if listing["files"].get(name) != version]
     return other, [name for name in listing["ours"] if name not in source.versions]
-
-
-def _difference(host: Host, source: Source, listing: Mapping[str, Any]) -> Difference:
-    found = Difference(listing["root"])
-    if listing["same"]:
-        return found
-    other, found.removed = _candidates(source, listing)
-    ours, begun = set(listing["ours"]), {f"{PARTIAL}/{name}" for name in listing["partial"]}
-    partials = {name: f"{PARTIAL}/{partial_name(name, source.versions[name])}" for name in other}
-    there: dict[str, list[str]] = {}
-    for some in in_batches([*filter(listing["files"].__contains__, other), *begun.intersection(partials.values())]):
-        there |= ask(host, ["copies", "hash", found.root, *some], f"read {source.label}", COPY_TIMEOUT)
-    for name in other:
-        blocks = range(-(-source.versions[name][0] // BLOCK))
-        if name in there and there[name] == source.hashes(name):
-            found.equal.append(name)
-        elif name in there and name not in ours:
-            found.foreign.append(name)
-        else:
-            earlier, partial = (dict(enumerate(there.get(key, ()))) for key in (name, partials[name]))
-            lacking = [
-                index for index in blocks if index not in partial or partial[index] != source.hashes(name)[index]
-            ]
-            kept = [index for index in lacking if index in earlier and earlier[index] == source.hashes(name)[index]]
-            found.changed[name] = sorted({*lacking} - {*kept}), kept
-    return found
 
 
 def _changes(source: Source, found: Difference) -> Iterator[tuple[dict[str, Any], bytes]]:
@@ -366,13 +278,95 @@ def data_findings(host: Host, sources: Sequence[Source]) -> Iterator[Finding]:
     for source in sources:
         try:
             found = compare(host, source)
-            if found.foreign:
-                raise conflict(host.name, found)
+            found.refuse_foreign(host.name)
         except HostError as error:
-            yield Finding(host.name, "data", "wrong", error.message.removeprefix(f"{host.name}: "), error.remedy)
+            yield Finding.of(error, host.name, "data")
             continue
         if found.files:
             detail = f"{found.root}: {found.files} of {len(source.versions)} files to update"
             yield Finding(host.name, "data", "warning", detail, "`submit` and `setup` copy them")
         else:
             yield Finding(host.name, "data", "ok", f"{found.root} is up to date")
+
+
+def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str, str]) -> Iterator[Finding]:
+    """Check the data set: its path on each host, and hosts whose files differ from those of most hosts.
+
+    A data set without `_files_` in its yaml is not checked: it is made from the seed, comes with a package, or is the
+    user's own function. Processes always compare their samples when they join.
+
+    Args:
+        config: the resolved configuration.
+        pythons: the interpreter of each host that answered.
+    """
+    conf = config["conf"]
+    if has_client_datasets(conf):  # only the server reads `dataset`
+        pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
+    for parameter, files in conf["dataset"].get("_files_", {}).items():
+        order = {
+            "given": conf["dataset"][parameter],
+            "default": DEFAULT_ROOT,
+            "files": files,
+            "suffixes": conf["dataset"].get("_suffixes_", []),
+            "compare": len(pythons) > 1,
+            "seconds": COMPARING,
+        }
+        answers = in_parallel(partial(_ask_dataset, spec, order), pythons.items())
+        found = dict(zip(pythons, answers, strict=True))
+        held = Counter(one["digest"] for one in found.values() if isinstance(one, dict) and one["digest"])
+        usual = held.most_common(1)[0][0] if held else ""
+        for name, one in found.items():
+            yield _dataset_finding(name, conf, parameter, one, usual)
+
+
+def _ask_dataset(spec: Spec, order: dict[str, Any], host: tuple[str, str]) -> dict[str, Any] | str:
+    """Return the answer of a host, given with its interpreter, about the data set; or why there is none."""
+    name, python = host
+    try:
+        done = ask_after_setup(
+            spec, connect(spec.address(name, python=python)), ["datasets", json.dumps(order)], SECONDS
+        )
+        said: dict[str, Any] = done.json()
+    except HostError as error:
+        return error.message.removeprefix(f"{name}: ")
+    except ValueError:
+        return f"the search for it failed: {(done.err or done.out).strip()[-300:]}"
+    return said
+
+
+def _dataset_finding(
+    name: str, conf: Mapping[str, Any], parameter: str, found: dict[str, Any] | str, usual: str
+) -> Finding:
+    dataset, finding = conf["dataset"], partial(Finding, name, "dataset")
+    if isinstance(found, str):
+        return finding("wrong", found, "log in by hand and try it")
+    if found["relative"]:
+        return finding("wrong", f"{parameter} is relative: {found['looked'][0]}", "write it in full")
+    if not found["place"]:
+        missing = f"there is no {' or '.join(found['looked'])}"
+        if dataset.get("download"):
+            return finding("warning", f"{missing}: it will be downloaded")
+        remedy = f"copy it there, or give `dataset: {{{dataset['_name_']}: {{{parameter}: ...}}}}`"
+        if dataset[parameter] is None:
+            remedy += ", or `export KUIPER_DATA=...` in setup_commands"
+        if command := download_command(dataset):
+            remedy = f"run {command} on that host, or {remedy}"
+        return finding("wrong", missing, remedy)
+    if found["unreadable"]:
+        unreadable = f"{found['unreadable']} in {found['place']}"
+        return finding("wrong", unreadable, "correct that: this user must be able to read all of it")
+    what = found["place"] + (f", {found['bytes'] / 1e6:.1f} MB" if found["bytes"] else "")
+    if not found["digest"]:
+        if not usual:
+            return finding("ok", what)
+        late = f"{what}: too large to be compared within {COMPARING:g} s"
+        return finding("warning", late, "processes compare their samples when they start")
+    what += f", {found['digest']}"
+    if found["digest"] == usual or conf["allow_different_data"]:
+        return finding("ok", what)
+    other = f"{what}: not the same files as on other hosts ({usual}); a job with different samples fails at its start"
+    remedy = "copy them from one host to all"
+    if dataset.get("download"):  # files that are still missing may be the only difference
+        return finding("warning", other, remedy)
+    own = "use `client_dataset` in job_conf if each host has its own data on purpose"
+    return finding("wrong", other, f"{remedy}, or {own}")

@@ -17,10 +17,19 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.parallel import Session
 from kuiper.cluster.launchers.choice import launcher_of, request_of
-from kuiper.cluster.prepare.data import Session, Source, ask, copy
+from kuiper.cluster.prepare.data import Source, copy
 from kuiper.cluster.prepare.packages import Packages
-from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, environment, survey
+from kuiper.cluster.prepare.survey import (
+    Facts,
+    NoInterpreter,
+    ask,
+    chooses_python,
+    code_folder_name,
+    environment,
+    survey,
+)
 from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.remote.builds import ORDER, Failed
@@ -71,8 +80,22 @@ class HostEnvironment:
         self.is_built = bool(fitting)
         self.folder = own if own in fitting or not fitting else fitting[0]
 
+    def survey(self, **options: Any) -> Facts:
+        """Survey the host with the interpreter of the built environment."""
+        python = str(self.folder / "bin" / "python")
+        try:
+            facts = survey(
+                self._spec, self._host, self._facts["base"], agent=self._facts["path"], python=python, **options
+            )
+        except NoInterpreter as error:
+            remedy = (
+                f"remove {self.folder} there; if hosts with different Pythons share it, give them one with `python:`"
+            )
+            raise HostError(error.message, remedy) from error
+        return {**facts, "environment": str(self.folder)}
+
     def _suits(self, recipe: Mapping[str, Any]) -> bool:
-        """Tell if an environment of another recipe will do: it differs only by additional libraries."""
+        """Return True if a recipe differs from ours only by additional libraries."""
         ours = self._recipe
         return (
             all(recipe.get(key) == ours[key] for key in ours.keys() - {"libraries", "pins"})

@@ -1,26 +1,34 @@
-"""Findings about hosts that would stop a job: `doctor` shows them, and `submit` refuses the wrong ones."""
+"""Check surveyed hosts against the spec and against each other.
+
+Each check yields findings. `doctor` prints all of them, and `submit` refuses the wrong ones.
+"""
 
 from __future__ import annotations
 
-import json
+import math
+import secrets
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kuiper.cluster.hosts.agent import carried
-from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import MAX_CONCURRENT
+from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.parallel import MAX_CONCURRENT, combined, in_parallel
 from kuiper.cluster.launchers.choice import request_of
-from kuiper.cluster.prepare.preflight import MIN_FREE, MIN_FREE_PER_PROCESS
-from kuiper.cluster.prepare.survey import ENDING, Facts, after_setup, environment, guarded
-from kuiper.config.public_data import download_command
-from kuiper.config.sizes import has_client_datasets
-from kuiper.errors import HostError
-from kuiper.files.user_paths import DEFAULT_ROOT
+from kuiper.cluster.prepare.preflight import space_problem
+from kuiper.cluster.prepare.survey import (
+    TIMEOUT,
+    Facts,
+    ask,
+    code_folder_name,
+    surveyed_host,
+)
+from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds
+from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK, visible
+from kuiper.spec.hostnames import is_loopback, not_reached
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -29,6 +37,12 @@ MIN_PYTHON = (3, 11)
 AMPLE_SPACE = 1 << 30
 SKEW, MAX_SKEW = 2.0, 86400.0
 """Clock differences in seconds: one to warn about, and one that invalidates a run's certificates."""
+MUST_AGREE = {
+    "torch": ("wrong", "install the same torch everywhere"),
+    "capability": ("warning", "results may differ in the last bits: export ATEN_CPU_CAPABILITY=default"),
+}
+LISTEN_SECONDS = 60.0
+"""Maximum time that the network check listens, per MAX_CONCURRENT hosts."""
 
 
 @dataclass(frozen=True)
@@ -45,45 +59,83 @@ class Finding:
     detail: str
     remedy: str = ""
 
+    @classmethod
+    def of(cls, error: KuiperError, host: str, subject: str) -> Finding:
+        """Return an error as a wrong finding."""
+        return cls(host, subject, "wrong", error.message.removeprefix(f"{host}: "), error.remedy)
+
+    @property
+    def warning(self) -> str:
+        """The finding as a line of progress."""
+        return f"warning: {self.host}: {self.detail}; {self.remedy}"
+
+
+def refuse_wrong(findings: Iterable[Finding]) -> None:
+    """Raise HostError with all wrong findings, or ConflictError if the server has no free port."""
+    if wrong := [each for each in findings if each.verdict == "wrong"]:
+        kind = ConflictError if wrong[0].subject == "ports" else HostError
+        raise combined([kind(f"{each.host}: {each.detail}", each.remedy) for each in wrong])
+
 
 def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Check one host against the spec."""
-    yield Finding(name, "login", "ok", f"{facts['user']}, {facts['cores']} cores, {facts['machine']}")
-    fit = tuple(int(part) for part in facts["python"].split(".")[:2]) >= MIN_PYTHON
-    yield Finding(
-        name,
-        "python",
-        "ok" if fit else "wrong",
-        f"{facts['executable']} is {facts['python']}",
-        "" if fit else f"kuiper needs {'.'.join(map(str, MIN_PYTHON))}: give another `python`",
-    )
+    finding, python = partial(Finding, name), facts["executable"]
+    yield finding("login", "ok", f"{facts['user']}, {facts['cores']} cores, {facts['machine']}")
+    if tuple(int(part) for part in facts["python"].split(".")[:2]) >= MIN_PYTHON:
+        yield finding("python", "ok", f"{python} is {facts['python']}")
+    else:
+        remedy = f"kuiper needs {'.'.join(map(str, MIN_PYTHON))}: give another `python`"
+        yield finding("python", "wrong", f"{python} is {facts['python']}", remedy)
     yield _torch(name, facts)
     if facts.get("kuiper"):
-        yield Finding(
-            name,
-            "packages",
-            "wrong",
-            f"{facts['executable']} cannot import kuiper: {facts['kuiper']}",
-            "install kuiper's requirements there",
-        )
+        remedy = "install kuiper's requirements there"
+        yield finding("packages", "wrong", f"{python} cannot import kuiper: {facts['kuiper']}", remedy)
     yield from _gpus(spec, name, facts)
     yield _disk(spec, name, facts)
     if facts["runs"]:
-        yield Finding(
-            name,
-            "runs",
-            "warning",
-            f"processes of {', '.join(facts['runs'])} are alive",
-            "stop them if they are no longer needed",
-        )
+        remedy = "stop them if they are no longer needed"
+        yield finding("runs", "warning", f"processes of {', '.join(facts['runs'])} are alive", remedy)
     if abs(facts["skew"]) > SKEW + facts["asked"]:
-        yield Finding(
-            name,
-            "clock",
-            "wrong" if abs(facts["skew"]) > MAX_SKEW else "warning",
-            f"is {facts['skew']:+.1f} s from this machine's",
-            "logs of several hosts are merged by time: set the clocks with NTP",
-        )
+        verdict = "wrong" if abs(facts["skew"]) > MAX_SKEW else "warning"
+        remedy = "logs of several hosts are merged by time: set the clocks with NTP"
+        yield finding("clock", verdict, f"is {facts['skew']:+.1f} s from this machine's", remedy)
+
+
+def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
+    """Warn if `device: auto` would use the CPU although the host has an NVIDIA driver, or the job requests GPUs."""
+    has_gpus = request_of(spec.launcher).may_have_gpus if spec.launcher else facts.get("nvidia")
+    if not has_gpus or not facts["torch"] or facts.get("memory"):  # only a torch that finds GPUs reports their memory
+        return
+    torch, cuda, mask = f"torch {facts['torch']}", facts.get("cuda"), facts.get("gpu_mask")
+    nvidia = None if spec.launcher else facts["nvidia"]  # a login node says nothing about the compute nodes
+    builds = cuda_builds(nvidia["driver"], nvidia["capabilities"]) if nvidia else ["cu126"]
+    install = "update the driver"
+    if builds and facts.get("environment"):
+        install = f"write `environment: {{torch: {builds[0]}}}`"
+    elif builds:
+        install = f"run `make install TORCH={builds[0]}` there"
+        install += ", or write `environment: auto`" if code_folder_name(spec, name) else ""
+    if cuda == "":
+        cause, remedy = f"{torch} is built without CUDA", install
+    elif not nvidia:
+        return
+    elif mask is not None and not visible(mask):
+        cause, remedy = f"{MASK}={mask} hides all GPUs", "unset or correct that variable"
+    elif cuda and int(nvidia["driver"].partition(".")[0]) < (oldest := _oldest_driver(cuda)):
+        cause = f"{torch} for CUDA {cuda} needs NVIDIA driver {oldest} or newer, and the host has {nvidia['driver']}"
+        remedy = install
+    elif facts.get("gpus") == 0 and ("memory" in facts or not nvidia["capabilities"]):
+        cause, remedy = f"{torch} finds no GPU with NVIDIA driver {nvidia['driver']}", "check `nvidia-smi` there"
+    else:
+        return
+    remedy += "; `device: cpu` turns this warning off"
+    yield Finding(name, "device", "warning", f"`device: auto` will use the CPU, because {cause}", remedy)
+
+
+def _oldest_driver(cuda: str) -> int:
+    """Return the oldest driver that runs a version of CUDA; 0 if it is not known."""
+    prefix = f"cu{cuda.partition('.')[0]}"
+    return min((driver for build, (driver, *_) in CUDA_BUILDS.items() if build.startswith(prefix)), default=0)
 
 
 def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
@@ -150,130 +202,84 @@ def _wanted(spec: Spec, name: str) -> list[int]:
 
 def _disk(spec: Spec, name: str, facts: Facts) -> Finding:
     entries = [entry for entry in (*spec.ps_ip, *spec.worker_ips) if entry.host == name]
-    min_bytes = MIN_FREE + sum(entry.processes for entry in entries) * MIN_FREE_PER_PROCESS
-    wrong = facts["place"]
-    if not wrong and facts["free"] < min_bytes:
-        wrong = f"{facts['base']} has {facts['free'] >> 10} kB free, less than {min_bytes >> 10}"
+    wrong = facts["place"] or space_problem(facts["base"], facts["free"], sum(entry.processes for entry in entries))
     if wrong:
-        return Finding(
-            name,
-            "disk",
-            "wrong",
-            wrong,
-            "free space, or choose an exp_path (on localhost, a log_path) that this user may write to",
-        )
-    return Finding(
-        name,
-        "disk",
-        "ok" if facts["free"] >= AMPLE_SPACE else "warning",
-        f"{facts['free'] / 1e9:.1f} GB free in {facts['base']}",
-    )
+        remedy = "free space, or choose an exp_path (on localhost, a log_path) that this user may write to"
+        return Finding(name, "disk", "wrong", wrong, remedy)
+    verdict = "ok" if facts["free"] >= AMPLE_SPACE else "warning"
+    return Finding(name, "disk", verdict, f"{facts['free'] / 1e9:.1f} GB free in {facts['base']}")
 
 
-def common_findings(facts: Mapping[str, Facts]) -> Iterator[Finding]:
-    """Compare the properties that must be equal on all hosts for identical results."""
-    for subject in ("torch", "capability"):
-        values = Counter(found[subject] for found in facts.values() if found.get(subject))
-        usual = values.most_common(1)[0][0] if values else None
-        for name, found in facts.items():
-            if found.get(subject) and found[subject] != usual:
-                if subject == "torch" and found[subject].partition("+")[0] == str(usual).partition("+")[0]:
-                    continue  # one release in the builds that suit each host, such as +cpu and +cu126
-                verdict = "wrong" if subject == "torch" else "warning"
-                yield Finding(
-                    name,
-                    subject,
-                    verdict,
-                    f"is {found[subject]}, on other hosts {usual}",
-                    "install the same torch everywhere"
-                    if subject == "torch"
-                    else "results may differ in the last bits: export ATEN_CPU_CAPABILITY=default",
-                )
+def common_findings(surveys: Mapping[str, Facts]) -> Iterator[Finding]:
+    """Find hosts whose release of torch or CPU capability differs from that of most hosts."""
+    for subject, (verdict, remedy) in MUST_AGREE.items():
+        values = {name: facts[subject] for name, facts in surveys.items() if facts.get(subject)}
+        for name, value in values.items():
+            usual = Counter(values.values()).most_common(1)[0][0]
+            if value.partition("+")[0] != usual.partition("+")[0]:  # builds such as +cpu and +cu126 may be mixed
+                yield Finding(name, subject, verdict, f"is {value}, on other hosts {usual}", remedy)
 
 
-SECONDS, COMPARING = 120.0, 60.0
-"""Timeouts in seconds: of the answer, setup commands included, and of comparing files."""
+def network_findings(
+    spec: Spec, configs: Sequence[Mapping[str, Any]], surveys: Mapping[str, Facts]
+) -> tuple[dict[str, str], list[Finding]]:
+    """Check that the surveyed hosts of each job can connect to its server. Jobs on one host contact nothing.
 
-
-def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str, str]) -> Iterator[Finding]:
-    """Check the data set: its path on each host, and hosts whose files differ from those of most hosts.
-
-    A data set without `_files_` in its yaml is not checked: it is made from the seed, comes with a package, or is the
-    user's own function. Processes always compare their samples when they join.
-
-    Args:
-        config: the resolved configuration.
-        pythons: the interpreter of each host that answered.
+    Returns:
+        By the name of a server's host, the address at which all its clients have reached it; and the findings.
     """
-    conf, setup = config["conf"], list(spec.setup_commands)
-    if config["job"]["mode"] == "simulate":
-        setup = guarded(setup, ())
-    if has_client_datasets(conf):  # only the server reads `dataset`
-        pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
-    for parameter, files in conf["dataset"].get("_files_", {}).items():
-        order = {
-            "given": conf["dataset"][parameter],
-            "default": DEFAULT_ROOT,
-            "files": files,
-            "suffixes": conf["dataset"].get("_suffixes_", []),
-            "compare": len(pythons) > 1,
-            "seconds": COMPARING,
-        }
-        with ThreadPoolExecutor(MAX_CONCURRENT) as pool:
-            answers = pool.map(partial(_ask, spec, setup, order), pythons.items())
-            found = dict(zip(pythons, answers, strict=True))
-        held = Counter(one["digest"] for one in found.values() if isinstance(one, dict) and one["digest"])
-        usual = held.most_common(1)[0][0] if held else ""
-        for name, one in found.items():
-            yield _finding(name, conf, parameter, one, usual)
+    clients: dict[tuple[str, str | None], dict[str, Host]] = {}
+    for config in configs:
+        server, *others = (process["host"] for process in config["processes"])
+        hosts = {name: surveyed_host(spec, name, surveys[name]) for name in dict.fromkeys(others) if name in surveys}
+        if server in surveys and hosts.keys() - {server}:
+            clients.setdefault((server, config["conf"]["ports"]), {}).update(hosts)
+    addresses, findings = {}, []
+    for (server, ports), hosts in clients.items():
+        from kuiper.cluster.hosts.ssh_config import addresses_of  # imports Paramiko, which local jobs do without
+
+        first: list[Finding] = []
+        for address in addresses_of(spec.address(server)):
+            found = _connect_all(surveyed_host(spec, server, surveys[server]), address, ports, list(hosts.values()))
+            if all(each.verdict == "ok" for each in found):
+                addresses[server], first = address, found
+                break
+            first = first or found
+        findings += first
+    return addresses, findings
 
 
-def _ask(spec: Spec, setup: Sequence[str], order: dict[str, Any], host: tuple[str, str]) -> dict[str, Any] | str:
-    """Run remote/inputs.py on a host after the setup commands; a string says why it failed."""
-    name, python = host
-    words = [python, "-I", *carried(["datasets", json.dumps(order)])]
+def _connect_all(server: Host, address: str, ports: str | None, clients: Sequence[Host]) -> list[Finding]:
+    """Listen on the server's host as a job would, and let every client connect to it at an address."""
+    token, seconds = secrets.token_hex(8), LISTEN_SECONDS * math.ceil(len(clients) / MAX_CONCURRENT)
     try:
-        words = after_setup(python, setup, words, not spec.python_of(name), SECONDS)
-        done = connect(spec.address(name)).run(words, SECONDS + ENDING, environment(spec))
-        said: dict[str, Any] = done.json()
+        listener = ask(server, ["listen", ports or "", token, str(len(clients)), f"{seconds:g}"], "listen")
     except HostError as error:
-        return error.message.removeprefix(f"{name}: ")
-    except ValueError:
-        return f"the search for it failed: {(done.err or done.out).strip()[-300:]}"
-    return said
+        return [Finding.of(error, server.name, "login")]
+    if "error" in listener:
+        remedy = "free one, or give another range: job_conf.ports"
+        return [Finding(server.name, "ports", "wrong", f"cannot listen at {listener['error']}", remedy)]
+    target = f"{server.name}{'' if address == server.name else f' ({address})'} at port {listener['port']}"
 
+    def connect_from(client: Host) -> Finding:
+        try:
+            error = ask(client, ["connect", address, str(listener["port"]), f"{token} {client.name}"], "connect")[
+                "error"
+            ]
+        except HostError as failure:
+            return Finding.of(failure, client.name, "login")
+        if not error:
+            return Finding(client.name, "server", "ok", f"reaches {target}")
+        remedy = not_reached(server.name, error)
+        if is_loopback(address) and not is_loopback(client.name):
+            remedy = f"{address} is a loopback address: write in ps_ip a name or an address that the workers know"
+        return Finding(client.name, "server", "wrong", f"does not reach {target}: {error}", remedy)
 
-def _finding(name: str, conf: Mapping[str, Any], parameter: str, found: dict[str, Any] | str, usual: str) -> Finding:
-    dataset, finding = conf["dataset"], partial(Finding, name, "dataset")
-    if isinstance(found, str):
-        return finding("wrong", found, "log in by hand and try it")
-    if found["relative"]:
-        return finding("wrong", f"{parameter} is relative: {found['looked'][0]}", "write it in full")
-    if not found["place"]:
-        missing = f"there is no {' or '.join(found['looked'])}"
-        if dataset.get("download"):
-            return finding("warning", f"{missing}: it will be downloaded")
-        remedy = f"copy it there, or give `dataset: {{{dataset['_name_']}: {{{parameter}: ...}}}}`"
-        if dataset[parameter] is None:
-            remedy += ", or `export KUIPER_DATA=...` in setup_commands"
-        if command := download_command(dataset):
-            remedy = f"run {command} on that host, or {remedy}"
-        return finding("wrong", missing, remedy)
-    if found["unreadable"]:
-        unreadable = f"{found['unreadable']} in {found['place']}"
-        return finding("wrong", unreadable, "correct that: this user must be able to read all of it")
-    what = found["place"] + (f", {found['bytes'] / 1e6:.1f} MB" if found["bytes"] else "")
-    if not found["digest"]:
-        if not usual:
-            return finding("ok", what)
-        late = f"{what}: too large to be compared within {COMPARING:g} s"
-        return finding("warning", late, "processes compare their samples when they start")
-    what += f", {found['digest']}"
-    if found["digest"] == usual or conf["allow_different_data"]:
-        return finding("ok", what)
-    other = f"{what}: not the same files as on other hosts ({usual}); a job with different samples fails at its start"
-    remedy = "copy them from one host to all"
-    if dataset.get("download"):  # files that are still missing may be the only difference
-        return finding("warning", other, remedy)
-    own = "use `client_dataset` in job_conf if each host has its own data on purpose"
-    return finding("wrong", other, f"{remedy}, or {own}")
+    found: list[Finding] = []
+    try:
+        found = in_parallel(connect_from, clients)
+    finally:
+        if sum(each.verdict == "ok" for each in found) < len(clients):  # otherwise the listener has ended
+            with suppress(HostError):
+                server.run(["kill", str(listener["pid"])], TIMEOUT)
+    return found

@@ -1,34 +1,54 @@
-"""Hosts that are ready for jobs: reachable, suitable for the spec, and with the code."""
+"""Prepare the hosts of a submit, in this order:
+
+1. Survey each host and check it against the spec. Nothing is installed yet.
+2. Check that the other hosts reach the server.
+3. Build the virtual environment and copy the data.
+4. Compare torch and the data set between hosts.
+5. Install the code.
+"""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.hosts.parallel import combined, in_parallel
-from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.hosts.parallel import Session, in_parallel
+from kuiper.cluster.launchers.choice import launcher_of, request_of
 from kuiper.cluster.paths import absolute, code_folder, log_path_of
 from kuiper.cluster.prepare.code import Lease, Snapshot
-from kuiper.cluster.prepare.data import Session, copy, data_findings, sources_of
-from kuiper.cluster.prepare.findings import Finding, common_findings, dataset_findings, host_findings
-from kuiper.cluster.prepare.packages import import_findings, imports_of
-from kuiper.cluster.prepare.survey import Facts, NoInterpreter, chooses_python, code_folder_name, survey
+from kuiper.cluster.prepare.data import copy, data_findings, dataset_findings, sources_of
+from kuiper.cluster.prepare.findings import (
+    Finding,
+    common_findings,
+    device_findings,
+    host_findings,
+    network_findings,
+    refuse_wrong,
+)
+from kuiper.cluster.prepare.packages import Packages, import_findings, imports_of, packages_of
+from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, first_survey, surveyed_host
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.remote.survey import PREFIX, RECIPE
+from kuiper.cluster.remote.survey import PREFIX, RECIPE, has_driver, smi
 from kuiper.cluster.runs.ledger import HostRun
 from kuiper.errors import HostError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
-    from kuiper.cluster.prepare.packages import Packages
+    from kuiper.cluster.prepare.environment import HostEnvironment
     from kuiper.spec.job import Spec
+
+Configs = Sequence[Mapping[str, Any]]
+OF_ENVIRONMENT = ("python", "torch", "packages", "imports")
+"""Subjects of the findings that building the environment will change."""
+SHOWN = ("imports", "device")
+"""Subjects of the warnings that `submit` prints. `doctor` prints all of them."""
 
 
 @dataclass(frozen=True)
@@ -38,19 +58,19 @@ class PreparedHost:
     Attributes:
         code: the folder of the snapshot, which is also the working directory of processes.
         runs: the folder of run directories; None on the submitter's machine, which uses log_path.
-        environment: the folder of the virtual environment of its processes; "" if kuiper has built none.
         facts: its survey; empty if there was none.
+        server_address: the name or address at which other hosts have reached it; "" if none had to.
     """
 
     address: Address
     code: Path
     runs: PurePosixPath | None = None
-    environment: str = ""
     facts: Facts = field(default_factory=dict, compare=False, repr=False)
+    server_address: str = ""
 
     @classmethod
     def at(cls, address: Address, digest: str, log_path: str) -> PreparedHost:
-        """Describe a host at an address, with a snapshot of that digest."""
+        """Describe a host with the snapshot of that digest."""
         if address.host == LOCAL:
             return cls(Address(LOCAL, launcher=address.launcher), code_folder(absolute(log_path)) / digest)
         base = PurePosixPath(address.base)
@@ -62,234 +82,163 @@ class PreparedHost:
         here = host_run.address.host == LOCAL
         return cls(host_run.address, code, None if here else log_path_of(PurePosixPath(host_run.run_dir)))
 
+    @property
+    def environment(self) -> str:
+        """The folder of the virtual environment of its processes; "" if they use none of kuiper's."""
+        return str(self.facts.get("environment") or self.facts.get("unbuilt", ""))
+
     def run_dir(self, run_dir: Path) -> str:
-        """Return the run directory on this host of the job whose run directory on the submitter is `run_dir`."""
+        """Translate a run directory on the submitter to that of the same job on this host."""
         return str(self.runs / run_dir.relative_to(log_path_of(run_dir)) if self.runs else run_dir)
+
+    def install(self, snapshot: Snapshot, lease: Lease, progress: Progress = silent) -> None:
+        """Lease the code on this host, and send it if it is missing."""
+        there = lease.acquire(self.address, self.code)
+        if self.address.host == LOCAL:
+            snapshot.install_here(self.code)
+            return
+        if not there:
+            snapshot.install(connect(self.address), PurePosixPath(self.code))
+        progress("code is there" if there else f"code sent, {len(snapshot.archive) >> 10} kB", self.address.host)
+
+
+def host_names(configs: Configs, device: str = "") -> list[str]:
+    """List the hosts of some jobs; with `device`, those that have a process on it."""
+    processes = (process for config in configs for process in config["processes"])
+    return list(dict.fromkeys(each["host"] for each in processes if not device or each["device"] == device))
 
 
 def prepare(
-    spec: Spec,
-    hosts: Iterable[str],
-    config: Mapping[str, Any],
-    snapshot: Snapshot,
-    progress: Progress,
-    lease: Lease,
-    others: Sequence[Mapping[str, Any]] = (),
+    spec: Spec, configs: Configs, snapshot: Snapshot, progress: Progress, lease: Lease
 ) -> dict[str, PreparedHost]:
-    """Connect to every host, at most 32 in parallel, provision and check it, and send the code if it is not there.
+    """Make all hosts ready for the jobs of a spec, and return them by name.
 
     Args:
-        config: the resolved configuration.
-        lease: the leases of this command; they keep `clean` from removing the code.
-        others: the configurations of a study's other jobs.
+        configs: the resolved configurations of the jobs.
+        lease: keeps `clean` from removing the code and the environments meanwhile.
 
     Raises:
-        HostError: hosts cannot be reached, do not suit the spec, or lack its data; names each of them.
+        HostError: hosts cannot be reached, do not suit the spec, or lack its data. It names each of them.
         KuiperError: there is no space for the code here.
     """
-    names = list(dict.fromkeys(hosts))
-    on_gpus = spec.mode == "cluster" and any(entry.gpus for entry in spec.worker_ips)
-    if names == [LOCAL] and not on_gpus and not _may_use_environment_here(spec):  # this interpreter will run the job
-        if spec.setup_commands:  # else the preflight has checked the data set
-            refuse_wrong(dataset_findings(spec, config, {LOCAL: sys.executable}))
-        prepared_hosts = {LOCAL: PreparedHost.at(spec.here, snapshot.digest, spec.log_path)}
-        launcher_of(spec.here).reach(connect(spec.here))
+    names_gpus = spec.mode == "cluster" and any(entry.gpus for entry in spec.worker_ips)
+    if host_names(configs) == [LOCAL] and not names_gpus and not _may_use_environment_here(spec):
+        _inspect_here(spec, configs, progress)
+        hosts = {LOCAL: PreparedHost.at(spec.here, snapshot.digest, spec.log_path)}
     else:
-        found = inspect_hosts(spec, names, config, snapshot, progress, lease, others)
-        prepared_hosts = {name: prepared for name, (_, prepared) in found.items()}
-
-    def send(name: str) -> None:
-        prepared = prepared_hosts[name]
-        there = lease.acquire(prepared.address, prepared.code)
-        if name == LOCAL:
-            snapshot.install_here(prepared.code)
-            return
-        if not there:
-            snapshot.install(connect(prepared.address), PurePosixPath(prepared.code))
-        progress("code is there" if there else f"code sent, {len(snapshot.archive) >> 10} kB", name)
-
-    in_parallel(send, names)
-    return prepared_hosts
+        hosts = inspect_hosts(spec, configs, snapshot, progress, lease)
+    in_parallel(lambda host: host.install(snapshot, lease, progress), hosts.values())
+    return hosts
 
 
 def _may_use_environment_here(spec: Spec) -> bool:
-    """Tell if jobs that a batch scheduler starts from this machine may run in an environment of kuiper's."""
+    """Return True if jobs that a scheduler starts from this machine may run in one of kuiper's environments."""
     if not code_folder_name(spec, LOCAL):
         return False
     return spec.environment.mode == "auto" or any(code_folder(absolute(spec.log_path)).glob(f"{PREFIX}*"))
 
 
+def _inspect_here(spec: Spec, configs: Configs, progress: Progress) -> None:
+    """Check what the preflight has left open for jobs on this machine alone. Most of them need no survey."""
+    if spec.setup_commands:  # they may move the data set
+        refuse_wrong(dataset_findings(spec, configs[0], {LOCAL: sys.executable}))
+    launcher_of(spec.here).reach(connect(spec.here))
+    may_have_gpus = request_of(spec.launcher).may_have_gpus if spec.launcher else has_driver() or smi()
+    if may_have_gpus and host_names(configs, "auto"):
+        with suppress(HostError):  # the job reports it when it starts
+            ignores_python = spec.mode == "simulate" and spec.python_of(LOCAL) and not spec.runs_on
+            facts = first_survey(spec, LOCAL, system=True, python=sys.executable if ignores_python else "")
+            for finding in device_findings(spec, LOCAL, facts):
+                progress(finding.warning)
+
+
 def inspect_hosts(
-    spec: Spec,
-    names: Sequence[str],
-    config: Mapping[str, Any],
-    snapshot: Snapshot,
-    progress: Progress = silent,
-    lease: Lease | None = None,
-    others: Sequence[Mapping[str, Any]] = (),
-) -> dict[str, tuple[Facts, PreparedHost]]:
-    """Inspect every host, and compare hosts and their data.
+    spec: Spec, configs: Configs, snapshot: Snapshot, progress: Progress = silent, lease: Lease | None = None
+) -> dict[str, PreparedHost]:
+    """Take the first four steps of `prepare`. Without a lease, the third only reports what it would change."""
+    provisioner, names = Provisioner(spec, configs, progress, lease), host_names(configs)
+    session, entry = provisioner.session, str(snapshot.entry)
 
-    Args:
-        lease: with one, environments are built and data is copied first; without, nothing is changed there.
-        others: the configurations of a study's other jobs.
+    def check(name: str) -> Facts:
+        launcher_of(spec.address(name)).reach(connect(spec.address(name)))
+        session.report("reached", name)
+        facts = provisioner.survey(name, file=entry)
+        refuse_wrong(provisioner.findings(name, facts))
+        return facts
 
-    Raises:
-        HostError: hosts cannot be reached or do not suit the spec; names each of them.
-    """
-    provisioner = Provisioner(spec, [config, *others], progress, lease)
-    looks = provisioner.session.each(lambda name: _inspect_host(spec, name, snapshot, provisioner), names)
-    found = dict(zip(names, looks, strict=True))
-    facts = {name: seen for name, (seen, _) in found.items()}
-    pythons = {name: seen["path"] for name, seen in facts.items() if not seen["uncopied"]}
-    refuse_wrong([*common_findings(facts), *dataset_findings(spec, config, pythons)])
-    return found
-
-
-def assumed_address(spec: Spec, name: str) -> Address:
-    """Return the address of a host as far as it is known without contacting it."""
-    if name == LOCAL:
-        return spec.here
-    known = spec.exp_path.startswith(("/", "~", "$HOME", "${HOME}"))
-    return spec.address(name, base=spec.exp_path if known else f"~/{spec.exp_path}")
-
-
-def _inspect_host(spec: Spec, name: str, snapshot: Snapshot, provisioner: Provisioner) -> tuple[Facts, PreparedHost]:
-    """Survey a host and derive its folders.
-
-    Raises:
-        HostError: it cannot be reached or does not suit the spec.
-    """
-    progress = provisioner.session.report
-    launcher_of(spec.address(name)).reach(connect(spec.address(name)))
-    progress("reached", name)
-    facts = provisioner.survey(name, file=str(snapshot.entry))
-    progress(f"python {facts['python']}, torch {facts['torch']}", name)
-    findings = list(provisioner.findings(name, facts))
+    surveys = session.each(check, names)
+    server_addresses, findings = network_findings(spec, configs, surveys)
     refuse_wrong(findings)
-    for each in findings:
-        if each.subject == "imports":
-            progress(f"warning: {name}: {each.detail}; {each.remedy}")
-    copies = provisioner.data(name, facts)
-    refuse_wrong(copies)
-    facts["uncopied"] = any(each.verdict != "ok" for each in copies)
-    found = {"python": facts["path"], "base": facts["base"]}
-    address = spec.here if name == LOCAL else spec.address(name, **found)
-    prepared = PreparedHost.at(address, snapshot.digest, spec.log_path)
-    return facts, replace(prepared, environment=facts.get("environment") or facts.get("unbuilt", ""), facts=facts)
+    if lease:
+        surveys = session.each(lambda name: provisioner.provision(name, surveys[name]), names)
+        copies = {}
+    else:
+        copies = session.each(lambda name: provisioner.data_findings(name, surveys[name]), names)
+    refuse_wrong(compare_hosts(spec, configs[0], surveys, [each for own in copies.values() for each in own]))
+
+    hosts = {}
+    for name, facts in surveys.items():
+        address = spec.address(name, python=facts["path"], base=facts["base"])
+        host = PreparedHost.at(address, snapshot.digest, spec.log_path)
+        hosts[name] = replace(host, facts=facts, server_address=server_addresses.get(name, ""))
+    return hosts
 
 
-def refuse_wrong(findings: Iterable[Finding]) -> None:
-    """Raise HostError with the findings that would make a run fail."""
-    wrong = [each for each in findings if each.verdict == "wrong"]
-    if wrong:
-        raise combined([HostError(f"{each.host}: {each.detail}", each.remedy) for each in wrong])
-
-
-OF_ENVIRONMENT = ("python", "torch", "packages", "imports")
-"""Subjects of findings that building the environment will change."""
-FIND_SECONDS = 600.0
-FIND_PYTHON = r"""
-PATH=$PATH:$HOME/.local/bin:$HOME/.cargo/bin version=$1 install=$2; shift 2
-works() { "$1" -I -c 'import sys; assert sys.version_info >= (3, 8); print(sys.executable)' 2> /dev/null; }
-for name; do works "$name" && exit; done
-command -v uv > /dev/null && cd / || exit
-find() { works "$(uv python find --no-project "$version" 2> /dev/null)"; }
-find || { [ -n "$install" ] && uv python install "$version" >&2 && find; }
-"""
-"""Prints an interpreter that can run remote/, for hosts whose python3 is missing or older than that."""
-NAMES = tuple(f"python3.{minor}" for minor in range(20, 7, -1))
+def compare_hosts(
+    spec: Spec, config: Mapping[str, Any], surveys: Mapping[str, Facts], earlier: Sequence[Finding]
+) -> list[Finding]:
+    """Extend findings by comparing torch between hosts, and the data set where the copies of `data` are current."""
+    outdated = {each.host for each in earlier if each.subject == "data" and each.verdict != "ok"}
+    pythons = {name: facts["path"] for name, facts in surveys.items() if name not in outdated}
+    return [*earlier, *common_findings(surveys), *dataset_findings(spec, config, pythons)]
 
 
 class Provisioner:
-    """Provisions the hosts of a spec, or only reports on them.
+    """The steps on a single host that `submit`, `setup`, `plan` and `doctor` share.
 
     Args:
-        configs: the resolved configurations of its jobs.
-        lease: the leases of this command; None to change nothing on the hosts.
+        lease: the leases of this command; None if it changes nothing on the hosts.
 
     Raises:
         InvalidSpec: `data` cannot be read.
     """
 
-    def __init__(
-        self, spec: Spec, configs: Sequence[Mapping[str, Any]], progress: Progress = silent, lease: Lease | None = None
-    ) -> None:
+    def __init__(self, spec: Spec, configs: Configs, progress: Progress = silent, lease: Lease | None = None) -> None:
         self.session = Session(progress)
         self._spec, self._configs, self._lease = spec, configs, lease
         self._imports = imports_of(spec, configs)
         self._sources = sources_of(spec, {entry.host for entry in (*spec.ps_ip, *spec.worker_ips)})
-
-    @cached_property
-    def _packages(self) -> Packages:
-        from kuiper.cluster.prepare.packages import packages_of  # most submits use no environment
-
-        return packages_of(self._spec, self._imports)
+        self._auto_hosts = host_names(configs, "auto")
 
     def survey(self, name: str, **options: Any) -> Facts:
-        """Survey a host with the interpreter that its processes will use, after building that if it is due.
-
-        Args:
-            options: for `survey`.
+        """Survey a host with the interpreter that its processes will use, if that exists.
 
         Returns:
-            The facts of `survey`, and: environment, its folder, if the processes use one; unbuilt, the folder of one
-            that is yet to be built.
+            The facts of `survey`, which takes the options. If the processes use a virtual environment of kuiper's, its
+            folder is under "environment", or under "unbuilt" if it has yet to be built.
 
         Raises:
-            HostError: the host cannot be reached, or the environment cannot be built.
+            HostError: the host cannot be reached, or no environment can be built for it.
         """
         spec = self._spec
-        is_auto = spec.environment.mode == "auto" and bool(code_folder_name(spec, name))
-        facts = self._survey(name, **options, system=is_auto)
-        is_own = chooses_python(spec, name, facts) and not set(facts["missing"]) & set(self._imports.required)
-        if facts["place"] or not (is_auto or (facts["environments"] and not is_own)):
+        builds = spec.environment.mode == "auto" and bool(code_folder_name(spec, name))
+        options |= {"modules": self._imports.checked, "system": builds or name in self._auto_hosts}
+        facts = first_survey(spec, name, install=builds and bool(self._lease), **options)
+        has_own = chooses_python(spec, name, facts) and not set(facts["missing"]) & set(self._imports.required)
+        if facts["place"] or not (builds or (facts["environments"] and not has_own)):
             return facts
-        from kuiper.cluster.prepare.environment import HostEnvironment
-
-        host = self.host(name, facts)
         try:
-            environment = HostEnvironment(spec, self._configs[0], self._packages, host, facts)
+            environment = self._environment(name, facts)
         except KuiperError:
-            if is_auto:
+            if builds:
                 raise
             return facts  # `setup` cannot have built one, and the spec does not ask for it
-        folder, is_built = environment.folder, environment.is_built
-        if not is_built and not (is_auto and self._lease):
-            return {**facts, "unbuilt": str(folder), "torch": None, "why": ""} if is_auto else facts
-        if self._lease and not self._lease.acquire(spec.address(name), folder, RECIPE):
-            environment.build(self.session)
-        both: dict[str, Any] = {"agent": facts["path"], "python": str(folder / "bin" / "python")}
-        try:
-            inside = survey(spec, host, self._folder(name), **options, **both, modules=self._imports.checked)
-        except NoInterpreter as error:
-            remedy = f"remove {folder} there; if hosts with different Pythons share it, give them one with `python:`"
-            raise HostError(error.message, remedy) from error
-        self.session.report(f"environment {'is there' if is_built else 'is ready'}: {folder}", name)
-        return {**inside, "environment": str(folder)}
-
-    def _folder(self, name: str) -> str:
-        return str(Path(self._spec.log_path).absolute()) if name == LOCAL else self._spec.exp_path
-
-    def _survey(self, name: str, **options: Any) -> Facts:
-        """Survey a host with its own interpreter; with another one if its python3 cannot even run the survey."""
-        spec, host = self._spec, connect(self._spec.address(name))
-        try:
-            return survey(spec, host, self._folder(name), **options, modules=self._imports.checked)
-        except NoInterpreter as error:
-            if spec.python_of(name) or spec.environment.mode == "none":
-                raise
-            version, install = f"3.{sys.version_info.minor}", "1" if options["system"] and self._lease else ""
-            found = host.run(["sh", "-c", FIND_PYTHON, "sh", version, install, *NAMES], FIND_SECONDS)
-            if found.code:
-                remedy = f"install Python {version} or uv there, or name one: {{host: ..., python: /path/to/python}}"
-                raise HostError(f"{error.message}\n{found.err.strip()[-300:]}".strip(), remedy) from error
-        python = found.out.strip().splitlines()[-1]
-        return survey(spec, host, self._folder(name), **options, agent=python, modules=self._imports.checked)
-
-    def host(self, name: str, facts: Facts) -> Host:
-        """Return a host with the interpreter that its survey found."""
-        return connect(self._spec.address(name, python=facts["path"], base=facts["base"]))
+        if environment.is_built and (not self._lease or self._acquire(name, environment)):
+            self.session.report(f"environment is there: {environment.folder}", name)
+            return environment.survey(**options)
+        if builds or environment.is_built:  # `clean` has just removed it
+            return {**facts, "unbuilt": str(environment.folder), "torch": None, "why": ""}
+        return facts
 
     def findings(self, name: str, facts: Facts) -> Iterator[Finding]:
         """Check a surveyed host against the spec."""
@@ -300,18 +249,47 @@ class Provisioner:
             yield Finding(name, "environment", "warning", f"{folder} is not built yet", "`submit` and `setup` build it")
             return
         yield from found
+        if name in self._auto_hosts:
+            yield from device_findings(self._spec, name, facts)
         if folder := facts.get("environment"):
             yield Finding(name, "environment", "ok", folder)
 
-    def data(self, name: str, facts: Facts) -> list[Finding]:
-        """Copy the spec's data to a host; without a lease, return what that would do.
+    def data_findings(self, name: str, facts: Facts) -> list[Finding]:
+        """Compare the spec's `data` with the copies on a surveyed host."""
+        return list(data_findings(surveyed_host(self._spec, name, facts), self._sources if name != LOCAL else ()))
+
+    def provision(self, name: str, facts: Facts) -> Facts:
+        """Build the environment of a surveyed host if it is missing, and copy the data. Return the facts after that.
 
         Raises:
-            HostError, SpecError: it cannot be copied.
+            HostError, SpecError: either step failed, or the host does not suit the spec.
         """
-        sources = self._sources if name != LOCAL else []
-        if not self._lease:
-            return list(data_findings(self.host(name, facts), sources))
-        for source in sources:
-            self.session.report(f"{source.label}: {copy(self.host(name, facts), source, self.session)}", name)
-        return []
+        if "unbuilt" in facts:
+            environment = self._environment(name, facts)
+            if not self._acquire(name, environment):
+                environment.build(self.session)
+            facts = environment.survey(modules=self._imports.checked, system=True)
+            self.session.report(f"environment is ready: {environment.folder}", name)
+        self.session.report(f"python {facts['python']}, torch {facts['torch']}", name)
+        findings = list(self.findings(name, facts))
+        refuse_wrong(findings)
+        for finding in (each for each in findings if each.subject in SHOWN):
+            self.session.report(finding.warning)
+        for source in self._sources if name != LOCAL else ():
+            done = copy(surveyed_host(self._spec, name, facts), source, self.session)
+            self.session.report(f"{source.label}: {done}", name)
+        return facts
+
+    @cached_property
+    def _packages(self) -> Packages:
+        return packages_of(self._spec, self._imports)
+
+    def _environment(self, name: str, facts: Facts) -> HostEnvironment:
+        from kuiper.cluster.prepare.environment import HostEnvironment  # most submits use no environment
+
+        host = surveyed_host(self._spec, name, facts)
+        return HostEnvironment(self._spec, self._configs[0], self._packages, host, facts)
+
+    def _acquire(self, name: str, environment: HostEnvironment) -> bool:
+        assert self._lease
+        return self._lease.acquire(self._spec.address(name), environment.folder, RECIPE)

@@ -14,10 +14,12 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
-from kuiper.cluster.remote.survey import gpus, memory_limit, torch_installed
+from kuiper.cluster.remote.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
 from kuiper.config.memory.sizes import Sizes, sizes_of
 from kuiper.errors import HostError, SpecError
+from kuiper.identity.gpus import MASK, preferred_gpu, visible
+from kuiper.roles import SERVER, WORKER
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -30,7 +32,7 @@ OVERRIDE = "KUIPER_SKIP_MEMORY_CHECK"
 PLAUSIBLE_PARAMETERS = 25_000_000
 """A model of unknown size is built before a submit only if one of this size, a ResNet-50, could not fit."""
 SMALLEST_GPU = 2 << 30
-"""A host is asked for the memory of its GPUs only if a job needs more."""
+"""A host is asked for the memory of its GPUs only if a job needs more on all of them together."""
 _SETS_SIZES = ("model", "dataset", "client_dataset", "task")
 _SMI = ("nvidia-smi", "--query-gpu=memory.total", "--format=csv,noheader,nounits")
 _SMI_SECONDS = 20.0
@@ -44,11 +46,13 @@ class Capacity:
         ram: bytes, with swap and within cgroup limits; None if not known.
         has_gpus: True if `device: auto` may choose a GPU there.
         address: at which to ask for the memory of its GPUs; None to leave that unknown.
+        mask: its CUDA_VISIBLE_DEVICES.
     """
 
     ram: int | None = None
     has_gpus: bool = False
     address: Address | None = None
+    mask: str | None = None
 
     @classmethod
     def of(cls, spec: Spec, address: Address, facts: Mapping[str, Any]) -> Capacity:
@@ -57,23 +61,25 @@ class Capacity:
             request = request_of(spec.launcher)
             return cls(request.ram, request.may_have_gpus)
         if not facts and address.host == LOCAL:
-            hidden = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or gpus() == 0
-            facts = {"ram": memory_limit(), **({} if hidden else torch_installed())}
-        has_gpus = facts.get("gpus", 0) != 0 and not str(facts.get("torch")).endswith("+cpu")
-        return cls(facts.get("ram"), has_gpus, address if has_gpus else None)
+            facts = {"ram": memory_limit(), "gpu_mask": os.environ.get(MASK)}
+            facts |= {**torch_installed(), "cuda": torch_cuda()} if gpus() != 0 else {}
+        mask, is_cpu_build = facts.get("gpu_mask"), facts.get("cuda") == "" or str(facts.get("torch")).endswith("+cpu")
+        has_gpus = facts.get("gpus", 0) != 0 and not is_cpu_build and (mask is None or bool(visible(mask)))
+        return cls(facts.get("ram"), has_gpus, address if has_gpus else None, mask)
 
     @cached_property
-    def largest_gpu(self) -> int | None:
-        """Bytes of the largest GPU; None if not known. CUDA and nvidia-smi may number GPUs differently."""
+    def gpu_sizes(self) -> list[int]:
+        """Bytes of each visible GPU; [] if not known. All count as the largest, because CUDA may reorder them."""
         with suppress(HostError, OSError, ValueError):
             if self.address:
-                return max(map(int, connect(self.address).run(_SMI, _SMI_SECONDS).out.split())) << 20
-        return None
+                sizes = [int(word) << 20 for word in connect(self.address).run(_SMI, _SMI_SECONDS).out.split()]
+                return [max(sizes)] * len(sizes if self.mask is None else visible(self.mask)[: len(sizes)])
+        return []
 
 
 @dataclass(frozen=True)
 class _Demand:
-    """Processes that share the memory of a host or of a GPU."""
+    """Processes that share the memory of a host or of a GPU. `available` is 0 if that is not known."""
 
     place: str
     processes: Sequence[Peak]
@@ -126,9 +132,6 @@ def check_memory(
 def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> dict[str, Any]:
     """Return the estimate for one job as plain data. docs/memory.md describes its keys."""
     found, worst = _peaks(config, capacities, sizes), _worst(spec, config, capacities, sizes)
-    hosts: dict[str, list[Peak]] = {}
-    for peak in found:
-        hosts.setdefault(peak.host, []).append(peak)
     return {
         "parameters": sizes.parameters,
         "unknown": [name for name, size in (("model", sizes.parameters), ("dataset", sizes.data)) if size is None],
@@ -146,7 +149,16 @@ def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity]
         ],
         "hosts": [
             {"host": name, "bytes": together(own, False), "available": None if spec.launcher else capacities[name].ram}
-            for name, own in hosts.items()
+            for name, own in _by_host(found).items()
+        ],
+        "gpus": [
+            {
+                "processes": [peak.name for peak in each.processes],
+                "bytes": each.bytes(),
+                "available": each.available or None,
+            }
+            for each in _demands(spec, config, capacities, sizes)
+            if each.on_gpu and sizes.parameters is not None
         ],
         "refused": bool(worst and worst.cannot_fit),
         "problem": str(_problem(spec, config, worst, sizes)) if worst else None,
@@ -167,8 +179,10 @@ def _built_if_needed(
 ) -> Sizes:
     """Count the parameters in a trial build if the job holds so many copies that a model of common size cannot fit."""
     conf, plausible = config["conf"], replace(sizes, parameters=PLAUSIBLE_PARAMETERS)
-    at_risk = any(each.cannot_fit for each in _exceeded(spec, config, capacities, plausible))
-    if not at_risk or conf["dataset"].get("download") or conf["model"].get("_requires_"):  # these may download
+    worst = _worst(spec, config, capacities, plausible)
+    if (
+        not (worst and worst.cannot_fit) or conf["dataset"].get("download") or conf["model"].get("_requires_")
+    ):  # these may download
         return sizes
     key = json.dumps([conf.get(name) for name in _SETS_SIZES])
     if key not in built:
@@ -179,26 +193,55 @@ def _built_if_needed(
 
 
 def _worst(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> _Demand | None:
-    demands = _exceeded(spec, config, capacities, sizes)
-    return max(demands, key=lambda each: each.bytes(low=True) / each.available, default=None)
+    """Return the demand that exceeds its memory the most; None if all fit."""
+    demands = _demands(spec, config, capacities, sizes)
+    exceeded = [each for each in demands if each.available and each.bytes() > each.available]
+    return max(exceeded, key=lambda each: each.bytes(low=True) / each.available, default=None)
 
 
-def _exceeded(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> Iterator[_Demand]:
-    """Yield the hosts and GPUs whose memory is below the estimate."""
-    shared: dict[tuple[str, str, bool], list[Peak]] = {}
-    ram_key = request_of(spec.launcher).ram_key
-    for peak in _peaks(config, capacities, sizes):
-        # A scheduler may give each process a node of its own, and an unnumbered GPU may be any of the host's.
-        node = f"a compute node ({ram_key}) for {peak.name}" if spec.launcher else f"host {peak.host}"
-        shared.setdefault((peak.host, node, False), []).append(peak)
-        if peak.on_gpu:
-            gpu = f"GPU {peak.device[5:]}" if ":" in peak.device else f"the GPU of {peak.name}"
-            shared.setdefault((peak.host, f"{gpu} on {peak.host}", True), []).append(peak)
-    for (host, place, on_gpu), processes in shared.items():
-        capacity, needed = capacities.get(host, Capacity()), together(processes, on_gpu)
-        available = (capacity.largest_gpu if needed > SMALLEST_GPU else None) if on_gpu else capacity.ram
-        if available is not None and needed > available:
-            yield _Demand(place, processes, on_gpu, available)
+def _demands(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> Iterator[_Demand]:
+    """Yield the demand on each host or compute node, and on each GPU that processes would choose on an idle host."""
+    ranks = {process["name"]: rank for rank, process in enumerate(config["processes"])}
+    for host, processes in _by_host(_peaks(config, capacities, sizes)).items():
+        capacity = capacities.get(host, Capacity())
+        gpu_sizes = capacity.gpu_sizes if together(processes, True) > SMALLEST_GPU else []
+        nodes: dict[str, list[Peak]] = {}
+        cards: dict[int | str, list[Peak]] = {}
+        for peak in processes:
+            task = _task_of(spec, config, peak.name) if spec.launcher else peak.name
+            nodes.setdefault(task if spec.launcher else host, []).append(peak)  # each task may get a node of its own
+            if ":" in peak.device:
+                cards.setdefault(int(peak.device.removeprefix("cuda:")), []).append(peak)
+            elif peak.on_gpu:
+                card = preferred_gpu(config["processes"], ranks[peak.name], len(gpu_sizes)) if gpu_sizes else task
+                cards.setdefault(card, []).append(peak)
+        for own in nodes.values():
+            node = f"a compute node ({request_of(spec.launcher).ram_key}) for {_names(own)}"
+            yield _Demand(node if spec.launcher else f"host {host}", own, False, capacity.ram or 0)
+        for card, own in cards.items():
+            gpu = f"GPU {card}" if ":" in own[0].device else f"the GPU of {_names(own)}"
+            yield _Demand(f"{gpu} on {host}", own, True, max(gpu_sizes, default=0))
+
+
+def _task_of(spec: Spec, config: Config, name: str) -> str:
+    """Return the process whose scheduler task a process runs beside. Only workers are tasks in a job with GPUs."""
+    roles = {process["name"]: process["role"] for process in config["processes"]}
+    in_group = config["conf"]["transport"] == "collective" and roles.get(name) == SERVER  # NCCL needs a GPU for it
+    if roles.get(name, WORKER) == WORKER or in_group or not request_of(spec.launcher).gpu_per_worker:
+        return name
+    return str(next((other for other, role in roles.items() if role == WORKER), name))
+
+
+def _by_host(processes: Sequence[Peak]) -> dict[str, list[Peak]]:
+    hosts: dict[str, list[Peak]] = {}
+    for peak in processes:
+        hosts.setdefault(peak.host, []).append(peak)
+    return hosts
+
+
+def _names(processes: Sequence[Peak]) -> str:
+    names = [peak.name for peak in processes]
+    return ", ".join(names if len(names) < 4 else [*names[:2], f"{len(names) - 2} more"])
 
 
 def _problem(spec: Spec, config: Config, demand: _Demand, sizes: Sizes) -> Problem:

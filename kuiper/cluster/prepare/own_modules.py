@@ -1,9 +1,12 @@
-"""The user's own code: the files beside a spec that are part of the snapshot.
+"""Find the user's own code, which becomes part of the snapshot.
 
 Code is every Python file in and below the spec's folder, every file of a package there (a folder with __init__.py),
 the yaml files in `groups/`, and any other file that one of these modules names in a string. Not code are files that
 git ignores, hidden files, virtual environments, and everything in a log_path or a run directory. So a result, a
 picture, data or another spec in the same folder does not change the snapshot.
+
+The user's modules may also be on PYTHONPATH or beside the running program. A job's processes have neither on their
+path, so the snapshot holds these modules beside the package, where Python finds them first.
 """
 
 from __future__ import annotations
@@ -128,7 +131,9 @@ def refuse_large(where: str, code: Mapping[str, Path]) -> None:
 
 
 def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
-    """List the files of these modules, by their names in the snapshot.
+    """List the files of the user's modules that are not beside the spec, by their names in the snapshot.
+
+    These are the modules that `allow` names, and those that any of the user's modules imports.
 
     Args:
         folder: the folder of the spec.
@@ -152,7 +157,8 @@ def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
         else:
             location = next((path for path in (folder / name, folder / f"{name}.py") if path.exists()), None)
             files = {str(path): path for path in _files(location)} if location else {}
-        waiting += [top for path in files.values() if path.suffix == ".py" for top in _imported(path)]
+        modules = [path for path in files.values() if path.suffix == ".py"]
+        waiting += [dotted.split(".")[0] for module in modules for dotted, _, _ in imports_in(module)]
     refuse_large("of modules that are not beside the spec", found)
     return found
 
@@ -184,14 +190,19 @@ def _files(location: Path) -> Iterable[Path]:
     return [path for path in walk(location, set()) if whole or path.suffix in SUFFIXES]
 
 
-def _imported(module: Path) -> Iterator[str]:
-    """Yield the top-level names that a module imports, anywhere in it."""
+def imports_in(file: Path, package: Sequence[str] = ()) -> Iterator[tuple[str, int, bool]]:
+    """Yield each dotted name that a module imports, its line, and True if the import is unconditional.
+
+    Relative imports are resolved against `package`, and are left out without one.
+    """
     try:
-        tree = parsed(module)
+        tree = parsed(file)
     except (SyntaxError, ValueError):  # reported by the check of the spec, or by the job
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            yield from (alias.name.split(".")[0] for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            yield node.module.split(".")[0]
+            yield from ((alias.name, node.lineno, node in tree.body) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.level <= len(package):
+            start = [*package[: len(package) + 1 - node.level]] if node.level else []
+            start += [node.module] if node.module else []
+            yield from ((".".join([*start, alias.name]), node.lineno, node in tree.body) for alias in node.names)

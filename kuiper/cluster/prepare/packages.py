@@ -1,8 +1,7 @@
-"""Third-party modules that the processes of a job import, found without importing any."""
+"""The third-party modules that a job imports, and the packages that provide them. Nothing is imported to find them."""
 
 from __future__ import annotations
 
-import ast
 import re
 import sys
 from collections import deque
@@ -20,7 +19,7 @@ from packaging.version import Version
 
 from kuiper.cluster.prepare.code import PACKAGE
 from kuiper.cluster.prepare.findings import MIN_PYTHON, Finding
-from kuiper.cluster.prepare.own_modules import locate
+from kuiper.cluster.prepare.own_modules import imports_in, locate
 from kuiper.cluster.prepare.survey import Facts
 from kuiper.config import modules, targets
 from kuiper.errors import SpecError
@@ -36,7 +35,7 @@ LIBRARIES = {
 }  # fmt: skip
 """Package of each module that the data plane depends on. Hosts need none of the control plane's dependencies."""
 ON_DEMAND = frozenset({"torchvision", "PIL", "scipy", "networkx", "sklearn"})
-"""Those of them that only some jobs import."""
+"""Libraries that only some jobs import."""
 CHANGES_PATH = re.compile(rb"\bsys\.(meta_)?path\b|\baddsitedir\b")
 
 
@@ -93,7 +92,7 @@ def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Imports:
             if file.suffix == ".py" and (file, required) not in seen:
                 seen.add((file, required))
                 package = parts[: files.index(file) + (file.name == "__init__.py")]
-                for name, line, certain in _imported(file, package):
+                for name, line, certain in imports_in(file, package):
                     waiting.append((name, f"{file.name}:{line}", required and certain))
 
     waiting = deque((target, f"_target_ {target}", True) for target in sorted(named - built_in))
@@ -123,21 +122,6 @@ def _libraries(choice: Mapping[str, Any]) -> Iterator[str]:
         yield from ["h5py"] if ".h5" in str(choice.get("_files_")) else ()
 
 
-def _imported(file: Path, package: list[str]) -> Iterator[tuple[str, int, bool]]:
-    """Yield each dotted name that a module imports, its line, and True if the import is unconditional."""
-    try:
-        tree = modules.parsed(file)
-    except (SyntaxError, ValueError):  # reported by the check of the spec, or by the job
-        return
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            yield from ((alias.name, node.lineno, node in tree.body) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.level <= len(package):
-            start = [*package[: len(package) + 1 - node.level]] if node.level else []
-            start += [node.module] if node.module else []
-            yield from ((".".join([*start, alias.name]), node.lineno, node in tree.body) for alias in node.names)
-
-
 def import_findings(name: str, facts: Facts, imports: Imports, tracks: bool) -> Iterator[Finding]:
     """Report the modules that a host lacks, apart from torch, which has a check of its own.
 
@@ -162,7 +146,7 @@ def import_findings(name: str, facts: Facts, imports: Imports, tracks: bool) -> 
 
 
 OF_TORCH_BUILD = ("nvidia-", "cuda-", "triton", "pytorch-triton")
-"""Beginnings of the names of packages whose versions follow the host's build of torch, not the submitter's."""
+"""Prefixes of packages whose versions follow the host's build of torch, not the submitter's."""
 NEWER_PYTHONS = 4
 """Releases of Python after the submitter's that a host may use."""
 

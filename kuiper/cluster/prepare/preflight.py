@@ -1,10 +1,9 @@
-"""Checks of this machine before a job is made: log_path, ports, data set, cores."""
+"""Checks on this machine before any host is contacted: log_path, libraries, data files, ports and cores."""
 
 from __future__ import annotations
 
 import os
 import shutil
-import socket
 from collections.abc import Iterator, Mapping
 from functools import cache
 from importlib.util import find_spec
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.remote.inputs import first_missing
+from kuiper.cluster.remote.ports import listen
 from kuiper.cluster.remote.survey import has_driver
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.config.public_data import download_command
@@ -22,12 +22,12 @@ from kuiper.files import traces
 from kuiper.files.user_paths import data_folder, expanded, in_full, is_path
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.client_count import samples_by_client
+from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-HERE = ("localhost",)
 MIN_FREE, MIN_FREE_PER_PROCESS = 1 << 20, 1 << 16
 """Minimum free bytes for a start and some steps."""
 REMEDY = "free space there, or choose a log_path that this user may write to"
@@ -79,7 +79,7 @@ def oversubscription(config: Mapping[str, Any]) -> list[str]:
         return []
     on_cpu = ("cpu",) if has_driver() else ("cpu", "auto")
     here = sum(
-        process["host"] in HERE and process["device"] in on_cpu and process["role"] == WORKER
+        process["host"] == LOCAL and process["device"] in on_cpu and process["role"] == WORKER
         for process in config["processes"]
     )
     if here * threads > cores:
@@ -103,8 +103,8 @@ def check_ports(config: Mapping[str, Any], jobs: int = 1) -> None:
     conf, processes = config["conf"], config["processes"]
     if conf["ports"] is None or len(processes) == 1 or config["job"].get("launcher"):
         return
-    listen = [process for process in processes if process["role"] == SERVER] or processes
-    needed = jobs * sum(process["host"] in HERE for process in listen)
+    listening = [process for process in processes if process["role"] == SERVER] or processes
+    needed = jobs * sum(process["host"] == LOCAL for process in listening)
     first, _, last = conf["ports"].partition("-")
     free = 0
     for port in range(int(first), int(last) + 1):
@@ -119,32 +119,28 @@ def check_ports(config: Mapping[str, Any], jobs: int = 1) -> None:
 
 
 def _is_free(port: int) -> bool:
-    both = socket.has_dualstack_ipv6()  # as the agent will listen
-    with socket.socket(socket.AF_INET6 if both else socket.AF_INET, socket.SOCK_STREAM) as probe:
-        if both:
-            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("", port))
-        except OSError:  # taken, or below 1024 and not for this user
-            return False
+    try:
+        listen("", str(port)).close()
+    except OSError:  # taken, or below 1024 and not for this user
+        return False
     return True
 
 
 def folder_problem(folder: Path, processes: int) -> str:
-    """Say why a folder cannot hold a run, '' when it can; the folder need not exist.
-
-    Args:
-        processes: number of processes of the run; each needs space for its keys and its log.
-    """
+    """Return why a folder cannot hold a run of so many processes, or "". The folder need not exist."""
     while not os.path.lexists(folder):
         folder = folder.parent
     if not os.path.isdir(folder):
         return f"{folder} is not a folder"
     if not os.access(folder, os.W_OK | os.X_OK):
         return f"{folder} is not writable: it is read-only, or belongs to another user"
-    free, min_bytes = shutil.disk_usage(folder).free, MIN_FREE + processes * MIN_FREE_PER_PROCESS
-    return f"{folder} has {free >> 10} kB free, less than {min_bytes >> 10}" if free < min_bytes else ""
+    return space_problem(str(folder), shutil.disk_usage(folder).free, processes)
+
+
+def space_problem(folder: str, free: int, processes: int) -> str:
+    """Return a message if `free` bytes are too few for the keys and logs of a run, or ""."""
+    needed = MIN_FREE + processes * MIN_FREE_PER_PROCESS
+    return f"{folder} has {free >> 10} kB free, less than {needed >> 10}" if free < needed else ""
 
 
 def log_path_problems(spec: Spec, processes: int) -> Iterator[Problem]:
@@ -156,7 +152,7 @@ def log_path_problems(spec: Spec, processes: int) -> Iterator[Problem]:
 
 def _data_files(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     """Check the files of the data set and of its partition, and clients, if all processes that read them run here."""
-    if all(process["host"] in HERE for process in config["processes"]):
+    if all(process["host"] == LOCAL for process in config["processes"]):
         for group in ("dataset", "partition"):
             yield from _files_of(group, spec, config["conf"][group])
         yield from _hub_folders(spec, config["conf"])
@@ -200,7 +196,7 @@ def _files_of(group: str, spec: Spec, conf: Mapping[str, Any]) -> Iterator[Probl
 def _traces(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
     """Check the traces of the virtual clock, which the first process reads, if that runs here."""
     conf = config["conf"]
-    if conf["clock"] != "virtual" or config["processes"][0]["host"] not in HERE:
+    if conf["clock"] != "virtual" or config["processes"][0]["host"] != LOCAL:
         return
     for group in ("devices", "availability"):
         chosen = conf.get(group) or {}

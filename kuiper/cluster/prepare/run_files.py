@@ -228,7 +228,7 @@ def agent_order(
     return {
         "run_id": job.run_id, "process": process.name,
         **turn(job, prepared, env),
-        "listen": _listen(job, config, process), "server": _server(job, process),
+        "listen": _listen(job, config, process, prepared.server_address), "server": _server(job, process),
         "argv": process_argv(process, job.at(process).folder.parent), "env": env, "cwd": str(prepared.code),
         "setup_commands": setup, "choose_python": not (spec.python_of(process.host) or prepared.environment),
         "duration": duration, "grace": spec.limits.grace, "join_timeout": config["conf"]["join_timeout"],
@@ -261,14 +261,15 @@ def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> dict[str, 
     return {"series": {"file": series_path(job, prepared), "position": job.position}, "warm": warm}
 
 
-def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess) -> dict[str, Any] | None:
+def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess, address: str = "") -> dict[str, Any] | None:
     """Return the address at which a process listens: a server, or each peer of an algorithm without one."""
     if len(job.processes) == 1 or (process.role == WORKER and registry.has_server(config["conf"]["algorithm"])):
         return None
     local = all(host_run.address == Address(LOCAL) for host_run in job.host_runs)
+    on_one_host = len(job.host_runs) == 1 and not job.host_runs[0].address.launcher  # it may not know its own alias
     return {
         "address": LOOPBACK if local else "",
-        "host": LOOPBACK if local else process.host,
+        "host": LOOPBACK if on_one_host else address or process.host,
         "ports": config["conf"]["ports"],
     }
 

@@ -1,4 +1,7 @@
-"""Survey of a host in one command: interpreter, torch, GPUs, disk, clock."""
+"""Ask a host about itself in the environment that a job's processes will have: after the spec's setup commands.
+
+The survey is one command. It reports the interpreter, torch, GPUs, disk space, clock and kuiper's environments.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,14 @@ import secrets
 import sys
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.credentials import login_secrets
 from kuiper.cluster.hosts.agent import carried
-from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER
 from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import IMPORT_SECONDS, SURVEY
@@ -26,7 +32,9 @@ if TYPE_CHECKING:
 Facts = dict[str, Any]
 """The output of remote/survey.py, and `skew`: seconds by which the host's clock is ahead, within `asked` seconds."""
 
-TIMEOUT, SETUP_TIMEOUT, ENDING = 20.0, 60.0, 8.0
+TIMEOUT, SETUP_TIMEOUT, ASK_TIMEOUT = 20.0, 60.0, 60.0
+ENDING = 8.0
+"""Seconds for the agent to end the processes that setup commands leave."""
 PICK = r"""
 replaced() {  # in $1, the variable $2 by $3
   case $1 in
@@ -49,11 +57,21 @@ done
 [ $# -eq 0 ] || set -- "$found" -I -c "$loader" "$sources" trial "$seconds" "$@"
 exec "$@" "$inner" -c "$loader" "$sources" survey "$order" "$found" "$folder" "$depth" "$file"
 """
-"""The arguments end with the setup commands; the interpreter runs in the environment that they leave. The agent that
-runs them ends the processes that they leave."""
+"""Picks the first interpreter that exists, and runs the survey after the setup commands in the last arguments."""
 NONE_FOUND = 9
 LONG_WORD = re.compile(r"\S{120,}")
-"""Such as the program that an interpreter is given: it says nothing to a reader."""
+"""Matches the encoded agent, which an error message may quote."""
+FIND_SECONDS = 600.0
+FIND_PYTHON = r"""
+PATH=$PATH:$HOME/.local/bin:$HOME/.cargo/bin version=$1 install=$2; shift 2
+works() { "$1" -I -c 'import sys; assert sys.version_info >= (3, 8); print(sys.executable)' 2> /dev/null; }
+for name; do works "$name" && exit; done
+command -v uv > /dev/null && cd / || exit
+find() { works "$(uv python find --no-project "$version" 2> /dev/null)"; }
+find || { [ -n "$install" ] && uv python install "$version" >&2 && find; }
+"""
+"""Prints an interpreter that can run the agent, for hosts whose python3 is missing or too old."""
+PYTHON_NAMES = tuple(f"python3.{minor}" for minor in range(20, 7, -1))
 
 
 class NoInterpreter(HostError):
@@ -71,7 +89,7 @@ def code_folder_name(spec: Spec, host: str) -> str:
 
 
 def chooses_python(spec: Spec, host: str, facts: Facts) -> bool:
-    """Tell if the spec chooses the interpreter of a host, with `python:` or with its setup commands."""
+    """Return True if the spec chooses the interpreter of a host, with `python:` or with its setup commands."""
     return bool(spec.python_of(host) or (spec.setup_commands and facts["executable"] != facts["path"]))
 
 
@@ -113,6 +131,7 @@ def survey(
     depth = "thorough" if thorough else "quick"
     env = environment(spec)
     env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
+    setup = _setup_commands(spec, host.name)
     patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
     words = [
         *through,
@@ -129,7 +148,7 @@ def survey(
         python,
         str(len(wanted)),
         *wanted,
-        *with_setup(spec.setup_commands, [], choose=not (given or python)),
+        *with_setup(setup, [], choose=not (given or python)),
     ]
     before = time.time()
     late = HostError(
@@ -171,6 +190,64 @@ def survey(
     return {**facts, "skew": facts["time"] - before - asked / 2, "asked": asked / 2}
 
 
+def first_survey(spec: Spec, name: str, install: bool = False, **options: Any) -> Facts:
+    """Survey a host about which nothing is known yet. If its python3 cannot run the agent, look for another Python.
+
+    Args:
+        install: let uv install Python there if there is none.
+        options: for `survey`.
+    """
+    host = connect(spec.address(name))
+    folder = str(Path(spec.log_path).absolute()) if name == LOCAL else spec.exp_path
+    try:
+        return survey(spec, host, folder, **options)
+    except NoInterpreter as error:
+        if spec.python_of(name) or spec.environment.mode == "none":
+            raise
+        version = f"3.{sys.version_info.minor}"
+        found = host.run(["sh", "-c", FIND_PYTHON, "sh", version, "1" if install else "", *PYTHON_NAMES], FIND_SECONDS)
+        if found.code:
+            remedy = f"install Python {version} or uv there, or name one: {{host: ..., python: /path/to/python}}"
+            raise HostError(f"{error.message}\n{found.err.strip()[-300:]}".strip(), remedy) from error
+    return survey(spec, host, folder, agent=found.out.strip().splitlines()[-1], **options)
+
+
+def surveyed_host(spec: Spec, name: str, facts: Facts) -> Host:
+    """Return a host with the interpreter and the folder that its survey found."""
+    return connect(spec.address(name, python=facts["path"], base=facts["base"]))
+
+
+def ask(host: Host, words: Sequence[str], doing: str, timeout: float = ASK_TIMEOUT, **more: Any) -> dict[str, Any]:
+    """Run a command of the agent on a host, and return its answer.
+
+    Args:
+        doing: for the message, such as "copy ~/data".
+        more: for `Host.run`.
+
+    Raises:
+        HostError: it failed.
+    """
+    done = host.run([host.python, "-I", *carried(words)], timeout, **more)
+    with suppress(ValueError):
+        if not done.code:
+            answer: dict[str, Any] = done.json()
+            return answer
+    said = (done.err or done.out).strip()[-300:]
+    raise HostError(f"{host.name}: cannot {doing}: {said}", "check that path, its permissions and its free space there")
+
+
+def ask_after_setup(spec: Spec, host: Host, words: Sequence[str], seconds: float) -> Result:
+    """Run a command of the agent on a host after the setup commands, which may set $KUIPER_DATA or $HOME."""
+    argv = [host.python, "-I", *carried(words)]
+    argv = after_setup(host.python, _setup_commands(spec, host.name), argv, seconds)
+    return host.run(argv, seconds + ENDING, environment(spec))
+
+
+def _setup_commands(spec: Spec, name: str) -> list[str]:
+    is_guarded = spec.mode == "simulate" and name == LOCAL
+    return guarded(spec.setup_commands, ()) if is_guarded else list(spec.setup_commands)
+
+
 def environment(spec: Spec) -> dict[str, str]:
     """Return the variables for setup commands during a survey: the secrets, and a marker."""
     values = {name: os.environ[name] for name in spec.secrets if name in os.environ}
@@ -182,16 +259,11 @@ def environment(spec: Spec) -> dict[str, str]:
     }
 
 
-def after_setup(python: str, setup: Sequence[str], argv: Sequence[str], choose: bool, seconds: float) -> list[str]:
-    """Return a command that runs `argv` after the setup commands, for at most `seconds`, and ends all they start.
-
-    Args:
-        python: the interpreter that supervises them.
-        choose: let them choose the interpreter of argv, see `with_setup`.
-    """
+def after_setup(python: str, setup: Sequence[str], argv: Sequence[str], seconds: float) -> list[str]:
+    """Return a command in which `python` runs the setup commands and then `argv`, and ends all that they leave."""
     if not setup:
         return list(argv)
-    return [python, "-I", *carried(["trial", f"{seconds:g}", *with_setup(setup, argv, choose)])]
+    return [python, "-I", *carried(["trial", f"{seconds:g}", *with_setup(setup, argv, False)])]
 
 
 ENVIRONMENTS = (
@@ -200,7 +272,7 @@ ENVIRONMENTS = (
     "HOME", "PWD", "OLDPWD", "SHLVL", "PS1", "_", "BASH*", "KUIPER_RUN", "KUIPER_PROCESS", "KUIPER_ATTEMPT",
     "KUIPER_LISTENER", "KUIPER_QUEUED",
 )  # fmt: skip
-"""Variables that may change: those of environments and modules, of the shell itself, and of kuiper."""
+"""Variables that guarded setup commands may change: those of environments and modules, the shell and kuiper."""
 
 # The bash of macOS has no associative arrays, so the entries are NAME=VALUE.
 _KEEP = """kuiper_own=(); for kuiper_name in $(compgen -e); do case $kuiper_name in {but}) ;; \
@@ -216,6 +288,9 @@ _RESTORE = (
 
 def guarded(commands: Sequence[str], ours: Iterable[str]) -> list[str]:
     """Wrap setup commands in two commands that save and restore the user's variables.
+
+    A simulation on this machine runs in the user's shell, but `setup_commands` are written for other hosts. If both set
+    KUIPER_DATA, the shell's value therefore wins, as it does in `check`.
 
     Args:
         ours: names of variables that kuiper sets for the process.

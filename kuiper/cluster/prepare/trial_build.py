@@ -7,9 +7,9 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.prepare.code import PACKAGE
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.survey import ENDING, after_setup
 from kuiper.cluster.remote.protocol import OVERDUE
@@ -24,7 +24,6 @@ SECONDS, SOON = 600.0, 60.0
 """Timeouts of a whole build, and of the model alone, for which a submit waits."""
 _FIT: dict[str, tuple[list[str], list[Problem]]] = {}
 """Warnings and problems of weights by model, so that the jobs of one command are checked once."""
-PACKAGE = Path(__file__).resolve().parents[2]
 
 
 class BuildFailed(InvalidSpec):
@@ -87,7 +86,7 @@ def build_once(
     """
     argv, patience = [sys.executable, "-P", "-m", "kuiper.runtime.trial", *parts], seconds
     if spec.setup_commands and any(process["host"] == LOCAL for process in config["processes"]):
-        argv = after_setup(sys.executable, spec.setup_commands, argv, False, seconds)  # as the job's processes here run
+        argv = after_setup(sys.executable, spec.setup_commands, argv, seconds)
         patience += ENDING
     late = SpecError(
         f"building the job took more than {seconds:g} s",

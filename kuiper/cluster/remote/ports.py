@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import os
 import socket
 import time
 from typing import Any
@@ -56,3 +59,50 @@ def reach(server: dict[str, Any] | None) -> str:
                 return "cannot reach the server at %s port %d: %s" % (server["host"], server["port"], error)
         time.sleep(0.2)
     return ""
+
+
+def listen_command(words: list[str]) -> int:
+    """Listen on one of PORTS in the background, and print {port, pid} or {error}.
+
+    Args:
+        words: PORTS TOKEN COUNT SECONDS. The listener echoes messages that begin with TOKEN. It ends after COUNT
+            different ones, or after SECONDS.
+    """
+    token, count, deadline = words[1].encode(), int(words[2]), time.monotonic() + float(words[3])
+    try:
+        listener = listen("", words[0])
+    except OSError as error:
+        print(json.dumps({"error": str(error)}))
+        return 0
+    pid = os.fork()
+    if pid:
+        print(json.dumps({"port": listener.getsockname()[1], "pid": pid}))
+        return 0
+    os.setsid()
+    for number in range(3):
+        os.dup2(os.open(os.devnull, os.O_RDWR), number)
+    listener.settimeout(1)
+    seen: set[bytes] = set()
+    while len(seen) < count and time.monotonic() < deadline:
+        with contextlib.suppress(OSError), listener.accept()[0] as connection:
+            connection.settimeout(1)
+            message = connection.recv(1024)
+            if message.startswith(token):
+                seen.add(message)
+                if len(seen) == count:  # before the last answer, so that the job finds the port free
+                    listener.close()
+                connection.sendall(message)
+    os._exit(0)
+
+
+def connect_command(words: list[str]) -> int:
+    """Send MESSAGE to the listener at HOST PORT, and print {error}, which is empty if the message came back."""
+    message = words[2].encode()
+    try:
+        with socket.create_connection((words[0], int(words[1])), REACH_SECONDS) as connection:
+            connection.sendall(message)
+            error = "" if connection.recv(1024) == message else "another program answers there"
+    except (OSError, UnicodeError) as failure:
+        error = str(failure)
+    print(json.dumps({"error": error}))
+    return 0

@@ -16,6 +16,8 @@ COMMANDS = {
     "probe": "survey:probe_command",
     "survey": "survey:survey_command",
     "builds": "builds:builds_command",
+    "listen": "ports:listen_command",
+    "connect": "ports:connect_command",
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",

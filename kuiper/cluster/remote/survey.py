@@ -270,6 +270,17 @@ def nvidia() -> dict[str, Any] | None:
     return None
 
 
+def torch_cuda() -> str | None:
+    """Return the CUDA version of torch without importing it: "" for a CPU build, None if that is not known."""
+    with contextlib.suppress(OSError, ImportError, ValueError):
+        spec = find_spec("torch")
+        if spec and spec.origin:
+            with open(os.path.join(os.path.dirname(spec.origin), "version.py")) as file:
+                versions = dict(re.findall(r"^(cuda|hip|xpu)\b.*= *['\"](.+)['\"]", file.read(), re.MULTILINE))
+            return versions.get("cuda") if versions else ""
+    return None
+
+
 def survey_command(words: list[str]) -> int:
     """Print the survey.
 
@@ -284,6 +295,6 @@ def survey_command(words: list[str]) -> int:
     facts["missing"] = list(filter(is_missing, order["modules"]))
     facts["environments"] = environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     if order["system"] or facts["environments"]:
-        facts.update(system=system(), nvidia=nvidia())
+        facts.update(system=system(), nvidia=nvidia(), cuda=torch_cuda())
     sys.stdout.write(json.dumps(facts) + "\n")
     return 0

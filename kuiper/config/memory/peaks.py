@@ -51,12 +51,13 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
     pool = conf["pool"] or 0 if counter.simulated else 0
     for process in config["processes"]:
         device, role = process["device"], process["role"]
-        on_gpu = device.startswith("cuda") or (device == "auto" and process["host"] in gpu_hosts and not pool)
+        on_gpu = device.startswith("cuda") or (device == "auto" and process["host"] in gpu_hosts)
         copies = list(counter.of(role, process["nodes"]))
         if pool:
             copies.append(_shared_with_pool(counter))
         trains, evaluates = counter.simulated or role == WORKER, role != WORKER
-        parts = _parts(copies, sizes, on_gpu, KERNELS * counter.uses_kernels(trains, evaluates), trains, evaluates)
+        kernels = KERNELS * counter.uses_kernels(trains, evaluates)
+        parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, conf["dataset"].get("storage") == "memory")
         number = sum(each.number for each in copies)
         found.append(Peak(process["name"], process["host"], device, on_gpu, number, list(parts)))
     for index in range(1, pool + 1):
@@ -72,14 +73,23 @@ def _shared_with_pool(counter: CopyCounter) -> Copies:
 
 
 def _parts(
-    copies: Iterable[Copies], sizes: Sizes, on_gpu: bool, kernels: int, trains: bool, evaluates: bool
+    copies: Iterable[Copies],
+    sizes: Sizes,
+    on_gpu: bool,
+    kernels: int,
+    trains: bool,
+    evaluates: bool,
+    resident: bool = False,
 ) -> Iterator[Part]:
     yield Part(sizes.libraries + kernels, _LIBRARIES, "", "start fewer processes per host")
     if on_gpu:
         yield Part(CUDA_CONTEXT, "the CUDA context", "", "start fewer processes per GPU", True)
     data = sizes.data or 0
     remedy = "use fewer samples, `storage: mmap` if the dataset has it, or fewer processes per host"
-    yield Part(data, "the dataset", "dataset", remedy, on_gpu and data <= SMALL_BYTES)
+    yield Part(data, "the dataset", "dataset", remedy)  # it is loaded here first, even if it moves
+    if on_gpu and (resident or data <= SMALL_BYTES):
+        remedy = "write `storage: auto` in it, which moves only batches to the GPU" if resident else "use fewer samples"
+        yield Part(data, "the dataset on the GPU", "dataset", remedy, True)
     yield Part(sizes.frozen, "frozen tensors", "model", SMALLER_MODEL, on_gpu)
     for each in copies:
         size = round(each.number * FLOAT * (sizes.parameters or 0))

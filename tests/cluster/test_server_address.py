@@ -1,0 +1,58 @@
+"""The address of the server that other hosts get, and the check that they reach it."""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kuiper.cluster.prepare.findings import network_findings, refuse_wrong
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.errors import ConflictError
+from tests.cluster.jobs import SHORT, few, spec
+from tests.cluster.lab import Lab
+from tests.support.jobs import follow
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.mark.usefixtures("forked_jobs")
+@pytest.mark.parametrize("alone", [False, True], ids=["two hosts", "one host"])
+def test_a_server_that_is_an_ssh_alias(alone: bool, lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    server, other = lab.hosts[:2]
+    (tmp_path / ".ssh").mkdir()
+    (tmp_path / ".ssh/config").write_text(f"Host head.invalid\n  HostName {server.address}\n  Port {server.port}\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    worker = {"host": "head.invalid"} if alone else {"host": other.address, "port": other.port}
+    job = follow(spec(lab, tmp_path, tmp_path.name, SHORT, ps_ip="head.invalid", worker_ips=[worker]))
+    endpoint = Path(server.home, "kuiper", "runs", tmp_path.name, job["run_id"], "ps", "endpoint.json")
+    assert json.loads(endpoint.read_text())["host"] == ("127.0.0.1" if alone else server.address)
+
+
+def checked(lab: Lab, folder: Path, ports: str, **more: Any) -> Any:
+    loaded = load(spec(few(lab), folder, "ports", {**SHORT, "ports": ports}, **more))
+    surveys = {host.address: {"path": sys.executable, "base": host.home} for host in lab.hosts}
+    return network_findings(loaded, [compose(loaded)], surveys)
+
+
+def test_the_check_takes_a_port_as_the_job_would_and_leaves_it_free(lab: Lab, tmp_path: Path) -> None:
+    server = lab.hosts[0].address
+    with socket.create_server(("", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(ConflictError, match=f"cannot listen at ports {port}-{port}"):
+            refuse_wrong(checked(lab, tmp_path, f"{port}-{port}")[1])
+        addresses, findings = checked(lab, tmp_path, f"{port}-{min(port + 20, 65535)}")
+        assert addresses == {server: server} and [one.verdict for one in findings] == ["ok", "ok"]
+    addresses, findings = checked(lab, tmp_path, f"{port}-{port}")
+    assert {one.detail for one in findings} == {f"reaches {server} at port {port}"}
+    socket.create_server(("", port)).close()
+
+
+def test_a_job_on_one_host_is_not_checked(lab: Lab, tmp_path: Path) -> None:
+    entry = {"host": lab.hosts[0].address, "port": lab.hosts[0].port}
+    assert checked(lab, tmp_path, "29500-29510", worker_ips=[entry]) == ({}, [])
