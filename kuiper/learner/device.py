@@ -8,10 +8,12 @@ from typing import Any
 
 import torch
 
+from kuiper.cluster.remote.survey import has_driver
 from kuiper.errors import SpecError
 from kuiper.identity.gpus import MASK, claim_least_used, competitors, preferred_gpu, visible
 
 VARIABLES = ("CUDA_DEVICE_ORDER", "NVIDIA_TF32_OVERRIDE", "CUBLAS_WORKSPACE_CONFIG")
+_SLURM_GPUS = ("SLURM_JOB_GPUS", "SLURM_STEP_GPUS", "SLURM_GPUS_ON_NODE")
 
 
 def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
@@ -41,6 +43,26 @@ def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
     return "cuda"
 
 
+def fallback_warning() -> str:
+    """Return why torch finds no GPU, with the remedy; "" if there is no sign that this host has one."""
+    if not (has_driver() or any(os.environ.get(name) for name in _SLURM_GPUS)):
+        return ""
+    mask = os.environ.get(MASK)
+    remedy = "install a CUDA build of torch that fits the driver (`make install`, or `environment.torch` in the spec)"
+    if torch.version.cuda is None:
+        cause = f"torch {torch.__version__} is built without CUDA"
+    elif mask is not None and not visible(mask):
+        cause, remedy = f"{MASK}={mask} hides all GPUs", "correct that variable or ask the scheduler for a GPU"
+    else:
+        cause = f"torch {torch.__version__} for CUDA {torch.version.cuda} finds no GPU"
+        try:
+            torch.cuda.init()  # raises what `is_available` gives as a warning, and only once
+        except (RuntimeError, AssertionError) as error:
+            cause += f" ({str(error).partition('. ')[0].splitlines()[0]})"
+        remedy = f"check `nvidia-smi`, then update the driver or {remedy}"
+    return f"device: auto fell back to the CPU: {cause}; {remedy}, or write `device: cpu`"
+
+
 def _named_gpu(index: int, host: str) -> str:
     """Return the entry of the mask that an index of the spec stands for."""
     mask = os.environ.get(MASK)
@@ -63,6 +85,18 @@ def _free_gpu(processes: Sequence[Mapping[str, Any]], rank: int) -> int:
         return turn
     gpus = visible(os.environ.get(MASK, ""))[:count]
     return claim_least_used(gpus if len(gpus) == count else [str(index) for index in range(count)], turn)
+
+
+def configure_kernels(tf32: bool | None, cudnn_benchmark: bool, deterministic: bool) -> None:
+    """Apply the keys of job_conf with these names. Their defaults leave torch's settings as they are."""
+    if tf32 is not None:
+        torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = tf32
+    if cudnn_benchmark:
+        torch.backends.cudnn.benchmark = True
+    if deterministic:
+        os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")  # older versions of torch refuse cuBLAS without it
+        torch.backends.cudnn.deterministic = True
+        torch.use_deterministic_algorithms(True)
 
 
 def gpu_settings() -> dict[str, Any]:
