@@ -94,7 +94,7 @@ def test_under_a_scheduler_the_request_counts_and_not_the_login_node(
     slurm: dict[str, Any], cuda: str, warns: bool, tmp_path: Path
 ) -> None:
     facts = {"torch": "2.13.0", "cuda": cuda, "gpus": 0, "nvidia": {"driver": "470.82", "capabilities": []}}
-    spec = load(write(tmp_path, mode="simulate", launcher={"slurm": slurm}))
+    spec = load(write(tmp_path, launcher={"slurm": slurm}))
     assert [one.verdict for one in device_findings(spec, "localhost", facts)] == ["warning"] * warns
 
 
