@@ -107,7 +107,7 @@ def main() -> int:
         if listener is not None and rank == 0:
             host, port = listener.getsockname()[:2]
             host = config["processes"][0]["host"] if host != LOCAL else host
-            placed = json.loads(os.environ.get("KUIPER_ENDPOINT", "{}"))  # by a batch scheduler
+            placed = json.loads(os.environ.get("KUIPER_ENDPOINT", "{}"))  # by the agent
             write_json(folder / "endpoint.json", {"host": host, "port": port, **placed})
         announce(folder, "importing PyTorch")
         count = config["conf"]["pool"]

@@ -24,9 +24,9 @@ class BadHost(ValueError):
         self.remedy = remedy
 
 
-def not_reached(server: str, said: str) -> str:
-    """Return the remedy where a worker's host cannot connect to the server's: `said` is its OSError."""
-    if "[Errno -" in said:  # of getaddrinfo
+def not_reached(server: str, name_unknown: bool) -> str:
+    """Return the remedy for a host that cannot resolve the server's name, or cannot connect to it."""
+    if name_unknown:
         return f"give the workers an address of {server} that they know: in ps_ip, or as its HostName in ~/.ssh/config"
     return "open it in the firewalls between, or give a range that is open: job_conf.ports"
 

@@ -263,17 +263,15 @@ def _connect_all(server: Host, address: str, ports: str | None, clients: Sequenc
 
     def connect_from(client: Host) -> Finding:
         try:
-            error = ask(client, ["connect", address, str(listener["port"]), f"{token} {client.name}"], "connect")[
-                "error"
-            ]
+            answer = ask(client, ["connect", address, str(listener["port"]), f"{token} {client.name}"], "connect")
         except HostError as failure:
             return Finding.of(failure, client.name, "login")
-        if not error:
+        if not answer["error"]:
             return Finding(client.name, "server", "ok", f"reaches {target}")
-        remedy = not_reached(server.name, error)
+        remedy = not_reached(server.name, answer["name_unknown"])
         if is_loopback(address) and not is_loopback(client.name):
             remedy = f"{address} is a loopback address: write in ps_ip a name or an address that the workers know"
-        return Finding(client.name, "server", "wrong", f"does not reach {target}: {error}", remedy)
+        return Finding(client.name, "server", "wrong", f"does not reach {target}: {answer['error']}", remedy)
 
     found: list[Finding] = []
     try:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.remote.inputs import first_missing
 from kuiper.cluster.remote.ports import listen
+from kuiper.cluster.remote.protocol import StartError
 from kuiper.cluster.remote.survey import has_driver
 from kuiper.cluster.remote.system import usable_cores
 from kuiper.config.public_data import download_command
@@ -23,6 +24,7 @@ from kuiper.files.user_paths import data_folder, expanded, in_full, is_path
 from kuiper.roles import SERVER, WORKER
 from kuiper.spec.client_count import samples_by_client
 from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.launcher_block import advice
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 
 if TYPE_CHECKING:
@@ -62,7 +64,9 @@ def missing_data(spec: Spec) -> Iterator[Problem]:
 
 
 def oversubscription(config: Mapping[str, Any]) -> list[str]:
-    """Return warnings if a job computes with more threads than this machine has cores."""
+    """Return warnings if a job computes with more threads than it has cores, here or under a scheduler."""
+    if config["job"].get("launcher"):
+        return advice(config)
     conf, cores = config["conf"], len(usable_cores())
     threads, pool = conf["threads"], conf.get("pool")
     if threads > cores:
@@ -74,8 +78,6 @@ def oversubscription(config: Mapping[str, Any]) -> list[str]:
                 f"pool is {pool}{by}, and this machine has {cores} cores: it is fastest with one core for each, "
                 f"`pool: {cores // threads}`"
             ]
-        return []
-    if config["job"].get("launcher"):
         return []
     on_cpu = ("cpu",) if has_driver() else ("cpu", "auto")
     here = sum(
@@ -121,7 +123,7 @@ def check_ports(config: Mapping[str, Any], jobs: int = 1) -> None:
 def _is_free(port: int) -> bool:
     try:
         listen("", str(port)).close()
-    except OSError:  # taken, or below 1024 and not for this user
+    except StartError:  # taken, or below 1024 and not for this user
         return False
     return True
 

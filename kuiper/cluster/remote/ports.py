@@ -1,22 +1,25 @@
-"""Sockets that a process listens on, and whether a server can be connected to."""
+"""Bind the port of a process, and check that a server can be reached."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import socket
 import time
-from typing import Any
+
+from .files import answer
+from .protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN, Connected, Listening, StartError
 
 BACKLOG = 1024
 REACH_SECONDS = 6.0
 
 
 def listen(address: str, ports: str | None) -> socket.socket:
-    """Return a socket that listens on the first of `ports` ("first-last"; None: any) that is free.
+    """Listen on the first free port of a range, or raise StartError.
 
-    The address "" is every one of this host's, of IPv4 and of IPv6.
+    Args:
+        address: "" for all IPv4 and IPv6 addresses of this host.
+        ports: "first-last"; None for any port.
     """
     both = not address and has_ipv6()
     first, _, last = (ports or "0").partition("-")
@@ -33,11 +36,11 @@ def listen(address: str, ports: str | None) -> socket.socket:
         except OSError as error:
             listener.close()
             problem = error.strerror or str(error)
-    raise OSError("ports %s: %s" % (ports, problem))
+    raise StartError("cannot listen: ports %s: %s" % (ports, problem), PORTS_TAKEN)
 
 
 def has_ipv6() -> bool:
-    """Return whether one socket here can listen on IPv6 and IPv4."""
+    """Tell if one socket can listen on both IPv6 and IPv4."""
     try:
         with socket.socket(socket.AF_INET6) as trial:
             trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -47,36 +50,33 @@ def has_ipv6() -> bool:
         return False
 
 
-def reach(server: dict[str, Any] | None) -> str:
-    """Return '' once {host, port} can be connected to, or why not after some seconds."""
+def reach(host: str, port: int) -> None:
+    """Connect to a server, or raise StartError after trying for some seconds."""
     deadline = time.monotonic() + REACH_SECONDS
-    while server:
+    while True:
         try:
-            socket.create_connection((server["host"], server["port"]), REACH_SECONDS / 2).close()
-            break
+            return socket.create_connection((host, port), REACH_SECONDS / 2).close()
         except OSError as error:
             if time.monotonic() > deadline:
-                return "cannot reach the server at %s port %d: %s" % (server["host"], server["port"], error)
+                code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
+                raise StartError("cannot reach the server at %s port %d: %s" % (host, port, error), code) from error
         time.sleep(0.2)
-    return ""
 
 
 def listen_command(words: list[str]) -> int:
-    """Listen on one of PORTS in the background, and print {port, pid} or {error}.
+    """Run `listen PORTS TOKEN COUNT SECONDS`: listen in the background, for the network check before a submit.
 
-    Args:
-        words: PORTS TOKEN COUNT SECONDS. The listener echoes messages that begin with TOKEN. It ends after COUNT
-            different ones, or after SECONDS.
+    The listener echoes messages that begin with TOKEN. It ends after COUNT different ones, or after SECONDS.
     """
     token, count, deadline = words[1].encode(), int(words[2]), time.monotonic() + float(words[3])
     try:
         listener = listen("", words[0])
-    except OSError as error:
-        print(json.dumps({"error": str(error)}))
+    except StartError as error:
+        answer(Listening(error=error.args[0]))
         return 0
     pid = os.fork()
     if pid:
-        print(json.dumps({"port": listener.getsockname()[1], "pid": pid}))
+        answer(Listening(port=listener.getsockname()[1], pid=pid))
         return 0
     os.setsid()
     for number in range(3):
@@ -96,13 +96,13 @@ def listen_command(words: list[str]) -> int:
 
 
 def connect_command(words: list[str]) -> int:
-    """Send MESSAGE to the listener at HOST PORT, and print {error}, which is empty if the message came back."""
+    """Run `connect HOST PORT MESSAGE`. The echo proves that HOST leads to our listener, and not to another machine."""
     message = words[2].encode()
     try:
         with socket.create_connection((words[0], int(words[1])), REACH_SECONDS) as connection:
             connection.sendall(message)
             error = "" if connection.recv(1024) == message else "another program answers there"
-    except (OSError, UnicodeError) as failure:
-        error = str(failure)
-    print(json.dumps({"error": error}))
+        answer(Connected(error=error, name_unknown=False))
+    except OSError as failure:
+        answer(Connected(error=str(failure), name_unknown=isinstance(failure, socket.gaierror)))
     return 0
