@@ -258,7 +258,7 @@ def _connect_all(server: Host, address: str, ports: str | None, clients: Sequenc
         return [Finding.of(error, server.name, "login")]
     if "error" in listener:
         remedy = "free one, or give another range: job_conf.ports"
-        return [Finding(server.name, "ports", "wrong", f"cannot listen at {listener['error']}", remedy)]
+        return [Finding(server.name, "ports", "wrong", listener["error"], remedy)]
     target = f"{server.name}{'' if address == server.name else f' ({address})'} at port {listener['port']}"
 
     def connect_from(client: Host) -> Finding:
