@@ -1,7 +1,7 @@
 """Write the parts of docs/ that repeat what the code says: `python -m docs.generate`.
 
 docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between `<!-- keys of NAME -->`
-and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
+and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py. The JSON Schema for editors is written too.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from typing import Any
 import typer
 import yaml
 
-from docs import layers
+from docs import layers, spec_schema
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
 from kuiper.spec import schema
 
 FOLDER = Path(__file__).parent
+SCHEMA = FOLDER.parent / "kuiper" / "spec" / "schema.json"
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
 IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
@@ -109,3 +110,4 @@ def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 if __name__ == "__main__":
     for page, text in pages().items():
         (FOLDER / page).write_text(text)
+    SCHEMA.write_text(spec_schema.text())

@@ -10,6 +10,7 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 
+SCHEMA = Path(__file__).parents[1] / "spec" / "schema.json"
 LOCAL = """\
 # Trains on this machine; `check` shows a summary, `submit` runs it.
 job_name: {name}
@@ -80,7 +81,8 @@ def init(
     except SpecError as error:
         raise UsageError(f"the job gets the name of the file, and {error.message}", error.remedy) from error
     template = (CLUSTER if local is None else LOCAL) + COMMON
-    text = template.format(name=name, processes=local, workers=max(8, 2 * (local or 0)))
+    text = f"# yaml-language-server: $schema={SCHEMA.as_uri()}\n"
+    text += template.format(name=name, processes=local, workers=max(8, 2 * (local or 0)))
     make_folder(path.absolute().parent)
     try:
         write_new(path, text.encode())

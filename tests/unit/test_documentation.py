@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from docs import generate, hooks
-from kuiper import registry
+from kuiper import __version__, registry
 from kuiper.cli.app import command
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -120,6 +120,10 @@ def test_the_pages_that_the_source_names_exist() -> None:
     for source in [*ROOT.glob("kuiper/**/*.py"), *ROOT.glob("kuiper/**/*.yaml"), *ROOT.glob("configs/*.yml")]:
         for page, anchor in re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", source.read_text()):
             assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
+
+
+def test_the_citation_names_this_version() -> None:
+    assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == __version__
 
 
 def test_the_transport_of_the_manual_is_the_tested_one() -> None:
