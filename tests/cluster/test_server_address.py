@@ -56,3 +56,23 @@ def test_the_check_takes_a_port_as_the_job_would_and_leaves_it_free(lab: Lab, tm
 def test_a_job_on_one_host_is_not_checked(lab: Lab, tmp_path: Path) -> None:
     entry = {"host": lab.hosts[0].address, "port": lab.hosts[0].port}
     assert checked(lab, tmp_path, "29500-29510", worker_ips=[entry]) == ({}, [])
+
+
+@pytest.mark.parametrize("alias", ["node1", "127.0.9.9"], ids=["a name that workers know", "only loopback"])
+def test_the_loopback_address_of_a_tunnel_is_not_handed_out(
+    alias: str, network: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """These hosts have networks of their own, so that 127.0.0.1 leads a worker to itself."""
+    server, worker = network.hosts[:2]
+    tunnel = f"bash -c 'exec 3<>/dev/tcp/{server.address}/{server.port}; cat <&3 & exec cat >&3'"
+    (tmp_path / ".ssh").mkdir()
+    (tmp_path / ".ssh/config").write_text(
+        f"Host {alias}\n  HostName 127.0.0.1\n  HostKeyAlias {server.known_as}\n  ProxyCommand {tunnel}\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    loaded = load(spec(few(network, 2), tmp_path, "tunnel", SHORT, ps_ip=alias))
+    surveys = {name: {"path": sys.executable, "base": server.home} for name in (alias, worker.address)}
+    addresses, [finding] = network_findings(loaded, [compose(loaded)], surveys)
+    if alias == "node1":
+        assert addresses == {"node1": "node1"} and finding.verdict == "ok"
+    else:
+        assert not addresses and finding.verdict == "wrong" and "is a loopback address" in finding.remedy

@@ -167,6 +167,16 @@ def test_processes_that_fit_a_card_alone_are_refused_together(spec_of, cards):
     assert "of 42.9 GB on the GPU of ps, worker_1" in "\n".join(memory_lines(report))
 
 
+@pytest.mark.parametrize(("options", "conf", "groups"), [
+    ({"share_gpu": True}, {}, [["ps", "worker_1"], ["worker_2"]]),
+    ({"share_gpu": False}, {}, [["worker_1"], ["worker_2"]]),
+    ({}, {"transport": "collective"}, [["ps"], ["worker_1"], ["worker_2"]]),
+])
+def test_a_server_under_slurm_counts_on_the_gpu_that_it_shares(spec_of, options, conf, groups):
+    spec = spec_of({"device": "auto", **conf}, launcher={"slurm": {"gpus": 1, "workers": 2, **options}})
+    assert [gpu["processes"] for gpu in gpu_report(spec)["gpus"]] == groups
+
+
 @pytest.mark.parametrize("storage", ["memory", "mmap"])
 def test_a_data_set_counts_on_the_gpu_if_it_moves_there(spec_of, cards, storage):
     cards(40960)

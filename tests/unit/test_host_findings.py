@@ -1,4 +1,4 @@
-"""What is found out about a host, and what of it refuses a spec."""
+"""The survey of a host, and the findings for which a submit is refused."""
 
 from __future__ import annotations
 
