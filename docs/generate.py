@@ -1,7 +1,8 @@
 """Write the parts of docs/ that repeat what the code says: `python -m docs.generate`.
 
 docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between `<!-- keys of NAME -->`
-and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py. The JSON Schema for editors is written too.
+and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
+The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 """
 
 from __future__ import annotations

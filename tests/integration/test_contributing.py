@@ -54,16 +54,19 @@ def add_row(folder: Path, words: str, row: str) -> None:
     path.write_text(text)
 
 
-def follow(folder: Path, title: str) -> tuple[str, str]:
-    """Do what a recipe says, up to its command: the file of the laws that it runs, and which of them."""
-    *files, (table, row), (command, _) = steps(title)
-    for (words, text), pattern in zip(files, FILES, strict=True):
+def follow(folder: Path, title: str) -> tuple[list[str], str]:
+    """Do what a recipe says, up to its command: the files of the laws that it runs, and which of them."""
+    code, group, (table, row), *references, (command, _) = steps(title)
+    for (words, text), pattern in zip((code, group), FILES, strict=True):
         path = folder / named(words, pattern)
         assert not path.exists()
         path.write_text(text)
     add_row(folder, table, row)
-    python, *pytest, laws, option, which = shlex.split(named(command, r"\.venv/bin/python .*"))
-    assert [python, *pytest, option] == [".venv/bin/python", "-m", "pytest", "-k"]
+    for words, text in references:
+        path = folder / named(words, r"tests/reference/\w+\.py")
+        path.write_text(f"{path.read_text()}\n\n{text}")
+    python, module, name, *laws, option, which = shlex.split(named(command, r"\.venv/bin/python .*"))
+    assert [python, module, name, option] == [".venv/bin/python", "-m", "pytest", "-k"]
     return laws, which
 
 
@@ -81,7 +84,7 @@ def test_the_recipes_work_as_written(tmp_path: Path) -> None:
     """One code file, one yaml, one row; then the laws hold, and a job can use it."""
     copy = copy_repository(tmp_path / "copy")
     laws, which = zip(*(follow(copy, title) for title in RECIPES), strict=True)
-    run(copy, "-m", "pytest", *laws, "-k", " or ".join(f"({some})" for some in which), "-p", "no:cacheprovider")
+    run(copy, "-m", "pytest", *(file for files in laws for file in files), "-k", " or ".join(f"({some})" for some in which), "-p", "no:cacheprovider")
     used = {key: [conf.get(key, default) for conf in RECIPES.values()] for key, default in DEFAULTS.items()}
     spec = write_spec(tmp_path, "job", JOB, 0, study={"together": [used]})
     jobs = json.loads(run(copy, "manager.py", "submit", str(spec), "--simulate", "--follow", "--json"))

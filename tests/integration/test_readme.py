@@ -68,7 +68,7 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     printed = follow(clone, blocks("docs/results.md"))
     assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
     assert "offline-run-" in printed
-    for page in ("models", "simulation", "robustness", "federated", "gossip", "training-step"):
+    for page in ("models", "simulation", "robustness", "federated", "gossip", "communication", "training-step"):
         assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
     for name in ("logs/quickstart.png", "demo.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):

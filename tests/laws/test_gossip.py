@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import pkgutil
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -272,7 +273,7 @@ METHODS = {name: conf for name, conf in registry.table("algorithm").items() if r
 
 
 def method_of(name: str) -> type:
-    return getattr(gossip, METHODS[name]["_target_"].rpartition(".")[2])
+    return pkgutil.resolve_name(METHODS[name]["_target_"])
 
 
 def watched(method: type, states: list[dict[str, Tensor]]) -> type:
