@@ -11,7 +11,7 @@ from pathlib import Path, PurePath
 
 from kuiper.cluster.files import make_folder, write_bytes
 from kuiper.cluster.hosts.agent import agent_folder
-from kuiper.cluster.hosts.host import Host, Result
+from kuiper.cluster.hosts.host import CommandTimeout, Host, Result
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.errors import HostError
 from kuiper.spec.address import Address
@@ -47,7 +47,7 @@ class LocalHost:
                 start_new_session=True,  # a Ctrl-C at the terminal is for the submitter alone
             )  # fmt: skip
         except subprocess.TimeoutExpired:
-            raise HostError(f"{self.name}: {argv[0]} took longer than {timeout:g} s", "try again") from None
+            raise CommandTimeout(f"{self.name}: {argv[0]} took longer than {timeout:g} s", "try again") from None
         except (OSError, ValueError) as error:
             raise HostError(f"{self.name}: cannot run {argv[0]}: {error}", "check that it is installed") from error
         out, err = (data.decode(errors="replace") for data in (done.stdout, done.stderr))

@@ -9,6 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path, PurePath
 from typing import Any, Protocol
 
+from kuiper.errors import HostError
+
+
+class CommandTimeout(HostError):
+    """A command on a host took longer than its time limit."""
+
 
 @dataclass(frozen=True)
 class Result:

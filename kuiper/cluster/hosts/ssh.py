@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path, PurePath, PurePosixPath
 
 from kuiper.cluster.hosts.agent import agent_folder, carried
-from kuiper.cluster.hosts.host import Result
+from kuiper.cluster.hosts.host import CommandTimeout, Result
 from kuiper.cluster.hosts.login import CONNECT_TIMEOUT, SILENCE, Login
 from kuiper.cluster.hosts.shell import Shell, ShellEnded, ShellPool
 from kuiper.errors import HostError, Unreachable
@@ -76,7 +76,7 @@ class SshHost:
             raise HostError(f"{self.name}: cannot run {argv[0]}: an argument has a NUL byte", "leave it out")
         # `timeout` on the host as well, to end the remote process
         script = RUN.format(timeout, exports, shlex.join(argv))
-        late = HostError(f"{self.name}: {argv[0]} took longer than {timeout:g} s", "try again")
+        late = CommandTimeout(f"{self.name}: {argv[0]} took longer than {timeout:g} s", "try again")
         with self._use_shell(f"while {argv[0]} ran") as shell:
             try:
                 done = shell.run(script, timeout + 2 * CONNECT_TIMEOUT)

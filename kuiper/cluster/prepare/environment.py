@@ -33,6 +33,7 @@ from kuiper.cluster.prepare.survey import (
 from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.remote.builds import ORDER, Failed
+from kuiper.cluster.remote.protocol import BuildOrder, BuildResult, BuildState
 from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import PREFIX
 from kuiper.errors import HostError, Unreachable
@@ -66,7 +67,7 @@ class HostEnvironment:
         # A login node's driver says nothing about the compute nodes, and asking one takes a job. So the recipe names
         # the nodes, and one is asked only when the environment is built.
         self._asks_node = bool(spec.launcher and wants_gpus and spec.environment.torch == "auto")
-        self._recipe = {
+        self._recipe: dict[str, Any] = {
             "system": facts["system"],
             "python": facts["executable"] if chooses_python(spec, host.name, facts) else "",
             "torch": request.node_kind if self._asks_node else self._builds(None if spec.launcher else facts["nvidia"]),
@@ -145,7 +146,7 @@ class HostEnvironment:
         options, host = self._spec.environment, self._host
         builds = self._builds(self._node_driver(session)) if self._asks_node else self._recipe["torch"]
         work = self.folder.with_name(f".{self.folder.name}.{secrets.token_hex(4)}")
-        order = {
+        order: BuildOrder = {
             "folder": str(self.folder), "recipe": self._recipe, "pythons": self._packages.pythons,
             "builds": {build: index_of(build, options.torch_index) for build in builds},
             "download": options.download != "submitter", "wheels": str(work.with_suffix(".wheels")),
@@ -170,7 +171,7 @@ class HostEnvironment:
                 if not lost:
                     ask(host, ["builds", "cancel", str(work)], "end the installation")
 
-    def _run(self, work: PurePosixPath, order: Mapping[str, Any], session: Session) -> dict[str, Any]:
+    def _run(self, work: PurePosixPath, order: BuildOrder, session: Session) -> BuildResult:
         """Run the builder after the setup commands, which may set a proxy or load a Python; return its result."""
         spec, host, doing = self._spec, self._host, "build the environment"
         host.put(json.dumps(order).encode(), work / ORDER, 0o600)
@@ -184,16 +185,16 @@ class HostEnvironment:
         ]
         ask(host, ["builds", "start", str(work), *words], doing, env=environment(spec))
         step = ""
+        state: BuildState
         while "result" not in (state := ask(host, ["builds", "watch", str(work), step], doing)):
             session.check()
             if state["step"] != step:
                 step = state["step"]
                 session.report(step, host.name)
-        result: dict[str, Any] = state["result"]
-        return result
+        return state["result"]
 
     def _supply(
-        self, lack: Mapping[str, Any], work: PurePosixPath, order: dict[str, Any], supplied: list[str], session: Session
+        self, lack: BuildResult, work: PurePosixPath, order: BuildOrder, supplied: list[str], session: Session
     ) -> None:
         """Send what the builder lacks, uv or the packages, and add it to the order."""
         name, needs, why = self._host.name, lack["needs"], lack["why"]

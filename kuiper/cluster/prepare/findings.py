@@ -26,6 +26,7 @@ from kuiper.cluster.prepare.survey import (
     surveyed_host,
 )
 from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds
+from kuiper.cluster.remote.protocol import Connected, Listening
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK, visible
 from kuiper.spec.hostnames import is_loopback, not_reached
@@ -213,7 +214,7 @@ def _disk(spec: Spec, name: str, facts: Facts) -> Finding:
 def common_findings(surveys: Mapping[str, Facts]) -> Iterator[Finding]:
     """Find hosts whose release of torch or CPU capability differs from that of most hosts."""
     for subject, (verdict, remedy) in MUST_AGREE.items():
-        values = {name: facts[subject] for name, facts in surveys.items() if facts.get(subject)}
+        values = {name: str(facts.get(subject)) for name, facts in surveys.items() if facts.get(subject)}
         for name, value in values.items():
             usual = Counter(values.values()).most_common(1)[0][0]
             if value.partition("+")[0] != usual.partition("+")[0]:  # builds such as +cpu and +cu126 may be mixed
@@ -253,7 +254,7 @@ def _connect_all(server: Host, address: str, ports: str | None, clients: Sequenc
     """Listen on the server's host as a job would, and let every client connect to it at an address."""
     token, seconds = secrets.token_hex(8), LISTEN_SECONDS * math.ceil(len(clients) / MAX_CONCURRENT)
     try:
-        listener = ask(server, ["listen", ports or "", token, str(len(clients)), f"{seconds:g}"], "listen")
+        listener: Listening = ask(server, ["listen", ports or "", token, str(len(clients)), f"{seconds:g}"], "listen")
     except HostError as error:
         return [Finding.of(error, server.name, "login")]
     if "error" in listener:
@@ -263,7 +264,9 @@ def _connect_all(server: Host, address: str, ports: str | None, clients: Sequenc
 
     def connect_from(client: Host) -> Finding:
         try:
-            answer = ask(client, ["connect", address, str(listener["port"]), f"{token} {client.name}"], "connect")
+            answer: Connected = ask(
+                client, ["connect", address, str(listener["port"]), f"{token} {client.name}"], "connect"
+            )
         except HostError as failure:
             return Finding.of(failure, client.name, "login")
         if not answer["error"]:

@@ -65,7 +65,7 @@ class PreparedHost:
     address: Address
     code: Path
     runs: PurePosixPath | None = None
-    facts: Facts = field(default_factory=dict, compare=False, repr=False)
+    facts: Facts = field(default_factory=Facts, compare=False, repr=False)
     server_address: str = ""
 
     @classmethod

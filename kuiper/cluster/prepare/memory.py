@@ -14,6 +14,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
+from kuiper.cluster.remote.protocol import Survey
 from kuiper.cluster.remote.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
 from kuiper.config.memory.sizes import Sizes, sizes_of
@@ -55,7 +56,7 @@ class Capacity:
     mask: str | None = None
 
     @classmethod
-    def of(cls, spec: Spec, address: Address, facts: Mapping[str, Any]) -> Capacity:
+    def of(cls, spec: Spec, address: Address, facts: Survey) -> Capacity:
         """Return the capacity of a host from its survey, which may be empty, or what the spec asks of a scheduler."""
         if spec.launcher:  # the host is only the login node
             request = request_of(spec.launcher)

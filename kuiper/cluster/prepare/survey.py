@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.credentials import login_secrets
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.host import Host, Result
-from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER
+from kuiper.cluster.hosts.host import CommandTimeout, Host, Result
+from kuiper.cluster.remote.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER, SETUP_FAILED, Survey, SurveyOrder
 from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import IMPORT_SECONDS, SURVEY
 from kuiper.errors import HostError
@@ -29,8 +29,15 @@ from kuiper.spec.hostnames import LOCAL
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-Facts = dict[str, Any]
-"""The output of remote/survey.py, and `skew`: seconds by which the host's clock is ahead, within `asked` seconds."""
+
+class Facts(Survey, total=False):
+    """The survey of a host, with the submitter's additions."""
+
+    skew: float  # seconds by which the host's clock is ahead
+    asked: float  # the uncertainty of `skew`
+    environment: str  # the virtual environment that was surveyed
+    unbuilt: str  # a virtual environment that is still to be built
+
 
 TIMEOUT, SETUP_TIMEOUT, ASK_TIMEOUT = 20.0, 60.0, 60.0
 ENDING = 8.0
@@ -144,11 +151,11 @@ def survey(
         depth,
         file,
         f"{patience:g}",
-        json.dumps({"modules": list(modules), "code": code_folder_name(spec, host.name), "system": system}),
+        json.dumps(SurveyOrder(modules=list(modules), code=code_folder_name(spec, host.name), system=system)),
         python,
         str(len(wanted)),
         *wanted,
-        *with_setup(setup, [], choose=not (given or python)),
+        *with_setup(setup, [], choose=not (given or python), code=SETUP_FAILED),
     ]
     before = time.time()
     late = HostError(
@@ -157,15 +164,15 @@ def survey(
     )
     try:
         done = host.run(words, patience + ENDING, env)
-    except HostError as error:
-        if not spec.setup_commands or "took longer" not in error.message:
+    except CommandTimeout as error:
+        if not spec.setup_commands:
             raise
         raise late from error
     if done.code == OVERDUE:
         raise late
     asked = time.time() - before
     said = LONG_WORD.sub("...", (done.err or done.out).strip()[-500:])
-    if "setup command failed: " in done.err:
+    if done.code == SETUP_FAILED:
         raise HostError(
             f"{host.name}: {said}",
             "correct setup_commands: they run in bash there, before every process",
@@ -217,7 +224,7 @@ def surveyed_host(spec: Spec, name: str, facts: Facts) -> Host:
     return connect(spec.address(name, python=facts["path"], base=facts["base"]))
 
 
-def ask(host: Host, words: Sequence[str], doing: str, timeout: float = ASK_TIMEOUT, **more: Any) -> dict[str, Any]:
+def ask(host: Host, words: Sequence[str], doing: str, timeout: float = ASK_TIMEOUT, **more: Any) -> Any:
     """Run a command of the agent on a host, and return its answer.
 
     Args:
@@ -230,8 +237,7 @@ def ask(host: Host, words: Sequence[str], doing: str, timeout: float = ASK_TIMEO
     done = host.run([host.python, "-I", *carried(words)], timeout, **more)
     with suppress(ValueError):
         if not done.code:
-            answer: dict[str, Any] = done.json()
-            return answer
+            return done.json()
     said = (done.err or done.out).strip()[-300:]
     raise HostError(f"{host.name}: cannot {doing}: {said}", "check that path, its permissions and its free space there")
 
@@ -263,7 +269,7 @@ def after_setup(python: str, setup: Sequence[str], argv: Sequence[str], seconds:
     """Return a command in which `python` runs the setup commands and then `argv`, and ends all that they leave."""
     if not setup:
         return list(argv)
-    return [python, "-I", *carried(["trial", f"{seconds:g}", *with_setup(setup, argv, False)])]
+    return [python, "-I", *carried(["trial", f"{seconds:g}", *with_setup(setup, argv, code=SETUP_FAILED)])]
 
 
 ENVIRONMENTS = (

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.prepare.code import PACKAGE
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.survey import ENDING, after_setup
-from kuiper.cluster.remote.protocol import OVERDUE
+from kuiper.cluster.remote.protocol import OVERDUE, SETUP_FAILED
 from kuiper.errors import SpecError
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -117,7 +117,7 @@ def build_once(
         last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
         remedy = (
             "correct setup_commands"
-            if "setup command failed: " in done.stderr
+            if done.returncode == SETUP_FAILED
             else ("it needs torch and everything that the job's processes need; `check` without --build does not")
         )
         raise SpecError(f"the job cannot be built on this machine: {last[:300]}", remedy) from error
