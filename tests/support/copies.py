@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kuiper.cluster.prepare.code import FILE_TIME, _copy_bytecode, pack
-from kuiper.cluster.remote import unpack
+from kuiper.cluster.remote import copies
 from tests.support.jobs import ROOT
 
 
@@ -23,7 +23,7 @@ def copy_repository(folder: Path, below: str = "") -> Path:
     names = [name for name in listed if name and (ROOT / name).is_file()]
     for parent in {(folder / name).parent for name in names}:
         parent.mkdir(parents=True, exist_ok=True)
-    unpack.share_kernels(str(folder), pack().kernels)
+    copies.share_kernels(str(folder), pack().kernels)
     for name in names:
         path = folder / name
         shutil.copy(ROOT / name, path)

@@ -1,9 +1,10 @@
-"""The folder remote/: what it may use, and that it stays what one can read in a sitting."""
+"""The agent as a program: what it may import, and how it is carried to hosts."""
 
 from __future__ import annotations
 
 import ast
 import re
+import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -42,11 +43,21 @@ def test_there_is_one_scan_for_the_marker_and_one_atomic_write() -> None:
     texts = {path.relative_to(CONTROL).as_posix(): path.read_text() for path in CONTROL.rglob("*.py")}
     assert [name for name, text in texts.items() if '/environ"' in text] == ["remote/processes.py"]
     assert [name for name, text in texts.items() if "os.fsync(" in text] == ["remote/files.py"]
+    assert "os.replace(" not in (CONTROL.parent / "record" / "atomic.py").read_text()
 
 
-def test_it_travels_as_a_word_that_every_shell_leaves_alone() -> None:
-    *program, command = carried(["look"])
-    assert command == "look" and re.fullmatch("[A-Za-z0-9+/=]+", program[-1])
+@pytest.mark.parametrize("module", ["look", "start", "stop"])
+def test_frequent_commands_import_no_slow_modules(module: str) -> None:
+    code = f"import sys; sys.path.insert(0, sys.argv[1]); import remote.{module}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-IS", "-c", code, str(CONTROL)], text=True).split()
+    assert f"remote.{module}" in loaded
+    assert not {"socket", "hashlib", "ctypes", "shutil", "tempfile", "zipfile"} & set(loaded)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_it_travels_as_a_word_that_every_shell_leaves_alone(command: str) -> None:
+    *program, last = carried([command])
+    assert last == command and re.fullmatch("[A-Za-z0-9+/=]+", program[-1])
     assert all(len(word) < LONGEST_WORD // 2 for word in program)
 
 

@@ -1,7 +1,7 @@
-"""The folder remote/ on its way to a host: as words of a command, or as a folder there.
+"""Send the agent (remote/) to a host: installed in a folder there, or carried as one word of a command.
 
-A command that must leave nothing on a host, or that comes before kuiper's folder there is known, carries all of its
-files as one word, in letters that every shell leaves alone.
+A command carries the agent if it must leave nothing on the host, or runs before kuiper's folder there is known. The
+word is compressed and in base64, which no shell changes.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from kuiper.spec.hostnames import LOCAL
 
 FOLDER = Path(__file__).parents[1] / "remote"
 PROVISIONING = ("builds", "copies")
-"""Modules that are no part of the agent. Each travels with its own command only, which keeps all commands short."""
+"""Modules that are never installed. Only their own commands carry them, which keeps the others short."""
 
 LOADER = """
 import sys
-sys.path[:] = [path for path in sys.path if path]  # not what happens to lie in the home folder
+sys.path[:] = [path for path in sys.path if path]  # never import from the working directory
 import base64, json, types, zlib
 from importlib import util
 class Sources:
@@ -50,7 +50,7 @@ sys.exit(main(sys.argv[1:]))
 
 @cache
 def sources() -> dict[str, str]:
-    """Return the files of the agent by their names."""
+    """Return the files of the installed agent by name."""
     return {path.name: path.read_text() for path in sorted(FOLDER.glob("*.py")) if path.stem not in PROVISIONING}
 
 
@@ -79,13 +79,13 @@ def _packed(module: str) -> str:
 
 
 def carried(command: Sequence[str]) -> list[str]:
-    """Return what follows `python`, or `python -I`, to run a command of the folder that is not on the host."""
+    """Return the arguments of `python` that run a command of the agent without installing it."""
     module = COMMANDS[command[0]].partition(":")[0] if command else ""
     return ["-c", LOADER, _packed(module if module in PROVISIONING else ""), *command]
 
 
 def agent_folder(address: Address) -> str:
-    """Return where this version's agent is, or will be: runs of older versions are looked after by it as well."""
+    """Return the folder of this version's agent on a host. It also controls the runs of older versions."""
     if address.host == LOCAL:
         return str(FOLDER)
     return str(PurePosixPath(address.base, "agents", digest()))

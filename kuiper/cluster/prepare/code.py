@@ -32,7 +32,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.own_modules import GROUPS, own_files, path_module_files
-from kuiper.cluster.remote import files, unpack
+from kuiper.cluster.remote import copies, files
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
@@ -81,7 +81,7 @@ class Snapshot:
     @cached_property
     def kernels(self) -> str:
         """Digest of the files that Numba compiles, and of all that they include."""
-        below = f"{unpack.KERNELS}/"
+        below = f"{copies.KERNELS}/"
         return digest_of({name: data for name, data in self.contents.items() if name.startswith(below)})
 
     @cached_property
@@ -146,7 +146,7 @@ class Snapshot:
                 self._write(made)
                 if folder.exists():  # damaged by a crash of this machine
                     folder.rename(made.with_name(f"{made.name}.damaged"))
-                unpack.put_in_place(str(made), str(folder))
+                copies.put_in_place(str(made), str(folder))
             finally:
                 shutil.rmtree(made, ignore_errors=True)
                 shutil.rmtree(made.with_name(f"{made.name}.damaged"), ignore_errors=True)
@@ -160,7 +160,7 @@ class Snapshot:
         folder.chmod(0o755)
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
-        unpack.share_kernels(str(folder), self.kernels)
+        copies.share_kernels(str(folder), self.kernels)
         for name, data in self._files.items():
             path = folder / name
             path.write_bytes(data)

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.remote.inputs import first_missing
 from kuiper.cluster.remote.ports import listen
+from kuiper.cluster.remote.processes import usable_cores
 from kuiper.cluster.remote.protocol import StartError
 from kuiper.cluster.remote.survey import has_driver
-from kuiper.cluster.remote.system import usable_cores
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import ConflictError, SpecError

@@ -18,8 +18,7 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.remote.processes import alive
-from kuiper.cluster.remote.system import usable_cores
+from kuiper.cluster.remote.processes import alive, usable_cores
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT

@@ -25,6 +25,17 @@ def main(words: list[str]) -> int:
         return int(error.code if isinstance(error, protocol.StartError) else protocol.FAILED)
 
 
+def install_command(words: list[str]) -> int:
+    """Run `install FOLDER`: write the agent there, after it came as text (see kuiper/cluster/hosts/agent.py)."""
+    from .files import write_bytes  # this file is also run as a script, outside of any package
+
+    sources: dict[str, str] = sys.modules["remote"].sources
+    os.makedirs(words[0], exist_ok=True)
+    for name in sorted(sources, key=lambda name: (name == "__main__.py", name)):  # the last file marks it complete
+        write_bytes(os.path.join(words[0], name), sources[name].encode())
+    return 0
+
+
 if __name__ == "__main__":
     if "remote" not in sys.modules:  # the loader of hosts/agent.py creates it, if the agent came as text
         package = types.ModuleType("remote")

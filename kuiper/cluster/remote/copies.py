@@ -1,4 +1,4 @@
-"""The host's side of copying a folder: list it, hash its files in blocks, and apply packs of changes.
+"""Receive files on a host: unpack a snapshot of code, or update the copy of a data folder by packs of changes.
 
 A version of a file is [size, modification time in ns] at its source. A file is assembled in PARTIAL under a name that
 depends on its version, verified, and renamed. So an interrupted copy continues where it stopped, and concurrent
@@ -13,6 +13,8 @@ import json
 import os
 import shutil
 import sys
+import tarfile
+import tempfile
 from collections.abc import Sequence
 from typing import Any, BinaryIO
 
@@ -21,6 +23,7 @@ from .fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versio
 from .survey import in_full
 
 JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
+KERNELS = os.path.join("kuiper", "aggregation", "kernels")
 
 
 def partial_name(name: str, version: Sequence[int]) -> str:
@@ -133,3 +136,41 @@ def main(words: list[str]) -> int:
         tidy(root)
     sys.stdout.write(json.dumps(answer) + "\n")
     return 0
+
+
+def unpack_command(words: list[str]) -> int:
+    """Run `unpack ARCHIVE FOLDER VERSION`, which also removes the archive. VERSION is that of `share_kernels`."""
+    archive, folder, version = words
+    try:
+        made = tempfile.mkdtemp(prefix=".", dir=os.path.dirname(folder))
+        try:
+            with tarfile.open(archive) as tar:
+                tar.extractall(made)
+            share_kernels(made, version)
+            put_in_place(made, folder)
+        finally:
+            shutil.rmtree(made, ignore_errors=True)
+    finally:
+        os.unlink(archive)
+    return 0
+
+
+def share_kernels(folder: str, version: str) -> None:
+    """Link a snapshot's Numba cache to a folder that all snapshots with the same version of the kernels share.
+
+    Numba's index covers the file of a kernel but not the files that it includes, so `version` covers all of them.
+    """
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.join(os.path.expanduser("~"), ".cache")
+    shared = os.path.join(cache, "kuiper", "kernels", version)
+    with contextlib.suppress(OSError):  # without a writable home folder, each snapshot compiles for itself
+        os.makedirs(shared, exist_ok=True)
+        os.symlink(shared, os.path.join(folder, KERNELS, "__pycache__"))
+
+
+def put_in_place(made: str, folder: str) -> None:
+    """Rename a complete folder. It is no error if another process has created the target first."""
+    try:
+        os.rename(made, folder)
+    except OSError:
+        if not os.path.isdir(folder):
+            raise

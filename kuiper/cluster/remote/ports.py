@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import stat
 import time
 
 from .files import answer
@@ -61,6 +62,24 @@ def reach(host: str, port: int) -> None:
                 code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
                 raise StartError("cannot reach the server at %s port %d: %s" % (host, port, error), code) from error
         time.sleep(0.2)
+
+
+def socket_folder() -> str:
+    """Return a folder for Unix sockets that only this user can enter.
+
+    It is in /tmp, whatever TMPDIR says: all commands must find the same folder, and macOS limits the path of a socket
+    to 103 bytes.
+
+    Raises:
+        OSError: it cannot be made, or it exists and is not private.
+    """
+    path = "/tmp/kuiper-%d" % os.getuid()
+    with contextlib.suppress(FileExistsError):
+        os.mkdir(path, 0o700)
+    found = os.lstat(path)
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
+        raise PermissionError("%s is not a private folder of this user: remove it" % path)
+    return path
 
 
 def listen_command(words: list[str]) -> int:

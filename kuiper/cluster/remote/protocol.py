@@ -39,8 +39,8 @@ COMMANDS = {
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
-    "unpack": "unpack:unpack_command",
-    "install": "unpack:install_command",
+    "unpack": "copies:unpack_command",
+    "install": "__main__:install_command",
     # Only the agent itself and the scripts of batch schedulers run the following ones.
     "supervise": "supervisor:supervise_command",
     "queue": "queue:queue_command",

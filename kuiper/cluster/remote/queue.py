@@ -27,11 +27,10 @@ from typing import IO
 from .files import has, remove, say, write
 from .folders import Series, Taken, claim, owner, read_order, refusal, reserve_space, sign, take_resources, write_end
 from .ports import BACKLOG
-from .processes import myself, same
+from .processes import HAS_PROC, allow_more_files, myself, same
 from .protocol import CANNOT_START, NOT_WAITING, PROGRAM, READY, WITHDRAWN, Handover, QueueRequest, Reply, parse_reply
 from .queue_client import TIMEOUT, address, check_peer, read_all
 from .start import block_signals, spawn_agent
-from .system import HAS_PROC, allow_more_files
 from .warm import Parent, can_fork
 
 TICK, FAST_TICK, FAST_SECONDS = 0.5, 0.002, 0.1

@@ -17,8 +17,9 @@ import sys
 import time
 
 from .files import answer
+from .ports import socket_folder
+from .processes import HAS_PROC, namespace, usable_cores
 from .protocol import PROCESS_MARKER, PROGRAM, RUN_MARKER, WITHDRAWN, QueueRequest, Reply, Withdrawn, parse_reply
-from .system import HAS_PROC, namespace, socket_folder, usable_cores
 
 TIMEOUT, POLL = 30.0, 0.02
 CREDENTIALS = struct.Struct("3i")  # pid, user, group

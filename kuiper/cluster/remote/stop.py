@@ -9,9 +9,8 @@ from contextlib import suppress
 
 from .files import answer, has, read, remove, say, write
 from .folders import other_machine, owner, write_end
-from .processes import LEFTOVER_GRACE, alive, in_session, marked, of_runs, send, sweep
+from .processes import HAS_PROC, LEFTOVER_GRACE, alive, in_session, marked, of_runs, send, sweep
 from .protocol import FAILED, RUN_MARKER, STATE_FILES, Identity, Survivors
-from .system import HAS_PROC
 from .trial import abandoned
 
 MARGIN = 8.0

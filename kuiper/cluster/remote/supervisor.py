@@ -18,9 +18,11 @@ from .processes import (
     become_subreaper,
     default_signals,
     full_identity,
+    next_signal,
     offspring,
     reap,
     send,
+    signal_group,
     suspended,
     sweep,
 )
@@ -39,7 +41,6 @@ from .protocol import (
     Order,
 )
 from .start import AGENT_SIGNALS, block_signals
-from .system import next_signal, signal_group
 
 TICK, HEARTBEAT, RETRY_PAUSE, NOTIFY_SECONDS = 0.25, 2.0, 1.0, 90.0
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM

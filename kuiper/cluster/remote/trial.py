@@ -12,9 +12,18 @@ import subprocess
 import time
 
 from .files import say
-from .processes import become_subreaper, default_signals, identity, offspring, reap, sweep, with_variable
+from .processes import (
+    become_subreaper,
+    default_signals,
+    identity,
+    namespace,
+    next_signal,
+    offspring,
+    reap,
+    sweep,
+    with_variable,
+)
 from .protocol import CANNOT_START, OVERDUE, TRIAL_MARKER, Identity
-from .system import namespace, next_signal
 
 TICK = 0.02
 MARGIN = 6.0

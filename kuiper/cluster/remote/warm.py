@@ -24,10 +24,9 @@ from contextlib import suppress
 from typing import Any, NoReturn
 
 from .folders import markers_of, read_order
-from .processes import default_signals, reap
+from .processes import HAS_PROC, default_signals, reap
 from .protocol import FAILED, PROCESS_MARKER, PROGRAM, RUN_MARKER, Handover, Order
 from .supervisor import Supervisor, supervise
-from .system import HAS_PROC
 
 MESSAGE_BYTES = 1 << 20
 PADDING_VARIABLE, PADDING = "KUIPER_ROOM", " " * 500
