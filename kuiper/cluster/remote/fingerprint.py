@@ -134,7 +134,7 @@ def cache_digests(files: Iterable[tuple[str, os.stat_result]]) -> tuple[str, str
     sizes, state = hashlib.blake2b(digest_size=16), hashlib.blake2b(digest_size=16)
     for path, status in files:
         sizes.update(b"%d " % status.st_size)
-        state.update(b"%b %d %d\0" % (os.fsencode(path), *version_of(status)))
+        state.update(b"%b %d %d\0" % (os.fsencode(path), status.st_size, status.st_mtime_ns))
     return sizes.hexdigest(), state.hexdigest()
 
 
