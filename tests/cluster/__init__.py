@@ -23,6 +23,7 @@ What has to be proved, and the tests that do it:
 | logins that need the system's ssh: a master connection, certificates, two keys | test_openssh |
 | two submits at once | integration/test_submit: two_concurrent |
 | refused login, blocked ports, another torch, a bad disk, a quota, a file in the way, a wrong clock | test_bad_hosts |
+| a server that is an ssh alias; the network check | test_server_address |
 | setup commands that choose the python, a slow login, no SFTP | test_environments; login shells: test_shells |
 | the same bits as a simulation | test_jobs: no_bit; test_links: a_day |
 | on Slurm: the queue, the time limit, `scancel`, orphans under both ways to track processes, `clean` on nodes | test_slurm |

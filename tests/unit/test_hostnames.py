@@ -207,8 +207,9 @@ def test_a_host_without_ipv6_still_listens(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("name", "said"), [("no.such.host.invalid", "ps_ip"), ("127.0.0.1", "firewalls")])
-def test_a_server_that_workers_do_not_know_by_name(name: str, said: str) -> None:
-    """As an alias of the submitter's ssh config."""
-    with pytest.raises(OSError) as caught:
-        socket.create_connection((name, 1), 2)
-    assert said in not_reached(name, f"cannot reach the server: {caught.value}")
+def test_a_server_that_workers_do_not_know_by_name(name: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        ports.connect_command([name, str(closed.getsockname()[1]), "hello"])
+    answer = json.loads(capsys.readouterr().out)
+    assert answer["error"] and said in not_reached(name, answer["name_unknown"])

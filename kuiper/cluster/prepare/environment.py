@@ -17,13 +17,23 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.parallel import Session
 from kuiper.cluster.launchers.choice import launcher_of, request_of
-from kuiper.cluster.prepare.data import Session, Source, ask, copy
+from kuiper.cluster.prepare.data import Source, copy
 from kuiper.cluster.prepare.packages import Packages
-from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, environment, survey
+from kuiper.cluster.prepare.survey import (
+    Facts,
+    NoInterpreter,
+    ask,
+    chooses_python,
+    code_folder_name,
+    environment,
+    survey,
+)
 from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.cluster.remote.builds import ORDER, Failed
+from kuiper.cluster.remote.protocol import BuildOrder, BuildResult, BuildState
 from kuiper.cluster.remote.supervisor import with_setup
 from kuiper.cluster.remote.survey import PREFIX
 from kuiper.errors import HostError, Unreachable
@@ -57,7 +67,7 @@ class HostEnvironment:
         # A login node's driver says nothing about the compute nodes, and asking one takes a job. So the recipe names
         # the nodes, and one is asked only when the environment is built.
         self._asks_node = bool(spec.launcher and wants_gpus and spec.environment.torch == "auto")
-        self._recipe = {
+        self._recipe: dict[str, Any] = {
             "system": facts["system"],
             "python": facts["executable"] if chooses_python(spec, host.name, facts) else "",
             "torch": request.node_kind if self._asks_node else self._builds(None if spec.launcher else facts["nvidia"]),
@@ -71,8 +81,22 @@ class HostEnvironment:
         self.is_built = bool(fitting)
         self.folder = own if own in fitting or not fitting else fitting[0]
 
+    def survey(self, **options: Any) -> Facts:
+        """Survey the host with the interpreter of the built environment."""
+        python = str(self.folder / "bin" / "python")
+        try:
+            facts = survey(
+                self._spec, self._host, self._facts["base"], agent=self._facts["path"], python=python, **options
+            )
+        except NoInterpreter as error:
+            remedy = (
+                f"remove {self.folder} there; if hosts with different Pythons share it, give them one with `python:`"
+            )
+            raise HostError(error.message, remedy) from error
+        return {**facts, "environment": str(self.folder)}
+
     def _suits(self, recipe: Mapping[str, Any]) -> bool:
-        """Tell if an environment of another recipe will do: it differs only by additional libraries."""
+        """Return True if a recipe differs from ours only by additional libraries."""
         ours = self._recipe
         return (
             all(recipe.get(key) == ours[key] for key in ours.keys() - {"libraries", "pins"})
@@ -122,7 +146,7 @@ class HostEnvironment:
         options, host = self._spec.environment, self._host
         builds = self._builds(self._node_driver(session)) if self._asks_node else self._recipe["torch"]
         work = self.folder.with_name(f".{self.folder.name}.{secrets.token_hex(4)}")
-        order = {
+        order: BuildOrder = {
             "folder": str(self.folder), "recipe": self._recipe, "pythons": self._packages.pythons,
             "builds": {build: index_of(build, options.torch_index) for build in builds},
             "download": options.download != "submitter", "wheels": str(work.with_suffix(".wheels")),
@@ -147,7 +171,7 @@ class HostEnvironment:
                 if not lost:
                     ask(host, ["builds", "cancel", str(work)], "end the installation")
 
-    def _run(self, work: PurePosixPath, order: Mapping[str, Any], session: Session) -> dict[str, Any]:
+    def _run(self, work: PurePosixPath, order: BuildOrder, session: Session) -> BuildResult:
         """Run the builder after the setup commands, which may set a proxy or load a Python; return its result."""
         spec, host, doing = self._spec, self._host, "build the environment"
         host.put(json.dumps(order).encode(), work / ORDER, 0o600)
@@ -161,16 +185,16 @@ class HostEnvironment:
         ]
         ask(host, ["builds", "start", str(work), *words], doing, env=environment(spec))
         step = ""
+        state: BuildState
         while "result" not in (state := ask(host, ["builds", "watch", str(work), step], doing)):
             session.check()
             if state["step"] != step:
                 step = state["step"]
                 session.report(step, host.name)
-        result: dict[str, Any] = state["result"]
-        return result
+        return state["result"]
 
     def _supply(
-        self, lack: Mapping[str, Any], work: PurePosixPath, order: dict[str, Any], supplied: list[str], session: Session
+        self, lack: BuildResult, work: PurePosixPath, order: BuildOrder, supplied: list[str], session: Session
     ) -> None:
         """Send what the builder lacks, uv or the packages, and add it to the order."""
         name, needs, why = self._host.name, lack["needs"], lack["why"]

@@ -131,7 +131,7 @@ def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress
         if result.code in (NOT_REACHED, NAME_UNKNOWN):
             # if the server is dead, that is the error to report
             _check_none_ended(job, watch.observe([job], detailed=True)[0].processes[:1])
-            raise HostError(said, not_reached(job.processes[0].host, said))
+            raise HostError(said, not_reached(job.processes[0].host, result.code == NAME_UNKNOWN))
         raise HostError(said, f"see the logs in {paths[0].folder.parent} there")
     jobs = len({job.run_id for job, _ in placed})
     progress(f"{names} started" if jobs == 1 else f"{names} of {jobs} jobs started", host.name)

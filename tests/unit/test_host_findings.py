@@ -1,4 +1,4 @@
-"""What is found out about a host, and what of it refuses a spec."""
+"""The survey of a host, and the findings for which a submit is refused."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ import pytest
 import yaml
 
 from kuiper.cluster.hosts.connect import LocalHost
-from kuiper.cluster.prepare.findings import common_findings, host_findings
-from kuiper.cluster.prepare.hosts import refuse_wrong
+from kuiper.cluster.prepare.findings import common_findings, host_findings, refuse_wrong
 from kuiper.cluster.prepare.survey import survey
 from kuiper.config.load import load
 from kuiper.errors import HostError
