@@ -2,6 +2,7 @@
 
 docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between `<!-- keys of NAME -->`
 and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
+In any page, `<!-- algorithms NAME -->` starts a list of the algorithms that satisfy `ALGORITHMS[NAME]`.
 The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 """
 
@@ -17,6 +18,7 @@ import typer
 import yaml
 
 from docs import layers, spec_schema
+from kuiper import registry
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
 from kuiper.spec import schema
@@ -26,6 +28,16 @@ SCHEMA = FOLDER.parent / "kuiper" / "spec" / "schema.json"
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
 IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
+LIST = re.compile(r"(<!-- algorithms (\w+) -->).*?(?=<!-- end -->)")
+ALGORITHMS = {
+    "with_central_dp": lambda conf: "_central_dp_" in conf,
+    "without_compressor": lambda conf: not registry.uses(conf, "compressor"),
+    "without_local_update": lambda conf: "local_update" in conf.get("_refuses_", ()),
+    "gossip_with_deadline": lambda conf: registry.uses(conf, "topology") and registry.uses(conf, "deadline"),
+    "federated_without_aggregator": lambda conf: (
+        conf.get("_unit_") == "round" and not registry.uses(conf, "aggregator")
+    ),
+}
 COMMON = ("json", "quiet", "verbose", "help")
 
 
@@ -34,7 +46,20 @@ def pages() -> dict[str, str]:
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
     imports = table(["Package", "Job", "May also import"], layers.rows())
     architecture = IMPORTS.sub(lambda _: f"\n{imports}\n\n", (FOLDER / "architecture.md").read_text())
-    return {"architecture.md": architecture, "choices.md": choices_page(), "commands.md": verbs_page(), "spec.md": spec}
+    texts = {page.name: page.read_text() for page in FOLDER.glob("*.md")}
+    lists = {name: LIST.sub(algorithms, text) for name, text in texts.items() if LIST.search(text)}
+    return lists | {
+        "architecture.md": architecture,
+        "choices.md": choices_page(),
+        "commands.md": verbs_page(),
+        "spec.md": spec,
+    }
+
+
+def algorithms(marker: re.Match[str]) -> str:
+    """Return a list's marker and the names of its algorithms."""
+    *names, last = [f"`{name}`" for name, conf in registry.table("algorithm").items() if ALGORITHMS[marker[2]](conf)]
+    return marker[1] + (f"{', '.join(names)} and {last}" if names else last)
 
 
 def choices_page() -> str:

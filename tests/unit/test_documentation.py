@@ -20,12 +20,13 @@ from kuiper.spec.schema import InvalidSpec
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("evals/**/*.md")]
+GENERATED = generate.pages()
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", ["choices.md", "commands.md", "spec.md"])
+@pytest.mark.parametrize("page", GENERATED)
 def test_generated_pages_are_current(page: str) -> None:
-    assert (ROOT / "docs" / page).read_text() == generate.pages()[page], "run `python -m docs.generate`"
+    assert (ROOT / "docs" / page).read_text() == GENERATED[page], "run `python -m docs.generate`"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
