@@ -99,7 +99,7 @@ def test_the_advice_for_a_name_of_byzfl_gives_its_attack(name: str, sent: list[f
 
 
 def test_the_advice_for_every_name_of_byzfl_is_that_of_the_migration_table() -> None:
-    page = (reproductions.PAGE.parent / "migrating.md").read_text()
+    page = (reproductions.PAGE.parent / "migrating.md").read_text().partition("## ByzFL")[2]
     rows = [row.split("|")[1:3] for row in page.partition("ByzFL's benchmark file")[0].splitlines() if row[:3] == "| `"]
     assert len(rows) > 10
     for theirs, ours in rows:
