@@ -17,9 +17,8 @@ from torch.utils._pytree import tree_leaves
 from kuiper.analysis.saved_model import load
 from kuiper.config.memory.peaks import peaks, together
 from kuiper.config.memory.sizes import Sizes
-from kuiper.models.pretrained.half_precision import freeze_in_bfloat16
 from kuiper.models.pretrained.model import pretrained
-from kuiper.models.pretrained.tuning import add_lora
+from kuiper.models.pretrained.tuning import add_lora, freeze_in_bfloat16
 from kuiper.runtime.trial import trial
 from kuiper.spec.schema import InvalidSpec
 from tests.pretrained.jobs import builder, image_folder, simulate, text_table

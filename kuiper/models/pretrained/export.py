@@ -13,11 +13,10 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
 from kuiper.models.pretrained.checkpoint import Checkpoint, library, quiet
-from kuiper.models.pretrained.half_precision import freeze_in_bfloat16
 from kuiper.models.pretrained.model import auto_class_of, load_checkpoint
 from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.models.pretrained.tuning import freeze_parameters, has_adapter, in_adapter
+from kuiper.models.pretrained.tuning import freeze_in_bfloat16, freeze_parameters, has_adapter, in_adapter
 
 BASE_CONFIG = "base_config.json"
 """The configuration of an adapter's base model. As config.json it would make the folder look like a whole model."""

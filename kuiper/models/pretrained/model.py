@@ -13,10 +13,9 @@ from torch import nn
 
 from kuiper.errors import SpecError
 from kuiper.models.pretrained.checkpoint import Checkpoint, library
-from kuiper.models.pretrained.half_precision import freeze_in_bfloat16
 from kuiper.models.pretrained.pooling import MeanPooled
 from kuiper.models.pretrained.preprocessor import Preprocessor, supports
-from kuiper.models.pretrained.tuning import add_lora, freeze_parameters, head_modules
+from kuiper.models.pretrained.tuning import add_lora, freeze_in_bfloat16, freeze_parameters, head_modules
 
 log = logging.getLogger(__name__)
 

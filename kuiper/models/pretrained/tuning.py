@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
+from functools import wraps
+from types import MethodType
 from typing import Any
 
-from torch import nn
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
 
 from kuiper.errors import SpecError
 from kuiper.models.pretrained.checkpoint import library
@@ -46,6 +51,29 @@ def freeze_parameters(module: nn.Module, patterns: Sequence[str]) -> None:
         if isinstance(layer, nn.modules.batchnorm._BatchNorm):
             owner = layer if layer.affine else module.get_submodule(name.rpartition(".")[0])
             layer.train(_is_trained(owner, adapters=False))
+
+
+def freeze_in_bfloat16(module: nn.Module) -> None:
+    """Store the frozen weight matrices in bfloat16 and all else in float32, and make `forward` run under autocast.
+
+    Biases and normalization layers are small, and some of their kernels refuse mixed dtypes. Outputs are float32.
+    """
+    model = next(each for each in module.modules() if isinstance(each, library("transformers").PreTrainedModel))
+    sensitive = [re.compile(name) for name in model._keep_in_fp32_modules_strict]
+    for name, tensor in (*module.named_parameters(), *module.named_buffers()):
+        frozen = isinstance(tensor, nn.Parameter) and not tensor.requires_grad and not in_adapter(name)
+        halved = frozen and tensor.dim() > 1 and not any(each.search(name) for each in sensitive)
+        if tensor.is_floating_point():
+            tensor.data = tensor.data.to(torch.bfloat16 if halved else torch.float32)
+    forward = type(model).forward
+
+    @wraps(forward)
+    def under_autocast(self: Any, *args: Any, **kwargs: Any) -> Any:
+        with torch.autocast(self.device.type, torch.bfloat16):
+            outputs = forward(self, *args, **kwargs)
+        return tree_map_only(Tensor, lambda each: each.float() if each.is_floating_point() else each, outputs)
+
+    model.forward = MethodType(under_autocast, model)  # a deep copy binds it to the copy
 
 
 def head_modules(model: Any) -> list[str]:
