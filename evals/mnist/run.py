@@ -29,7 +29,7 @@ STUDIES: dict[str, tuple[str, list[str]]] = {
     "parameter server, average": ("mnist_parameter_server", []),
     "the same, bfloat16 rows": ("mnist_parameter_server", ["row_dtype=bfloat16"]),
     "the same, float16 rows": ("mnist_parameter_server", ["row_dtype=float16"]),
-    "all-reduce": ("mnist_parameter_server", ["algorithm=all_reduce"]),
+    "all-reduce": ("mnist_parameter_server", ["algorithm=all_reduce", "aggregator=null"]),
     "honest, average": (KRUM, [*HONEST, "aggregator=average"]),
     "honest, multi_krum (f = 4)": (KRUM, [*HONEST, "f=4"]),
     "4 of 20 alie, multi_krum": (KRUM, []),

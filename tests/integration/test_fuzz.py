@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import random
 import socket
@@ -65,6 +66,11 @@ def test_mutated_streams_over_real_connections(mesh) -> None:
     print(f"{kept} frames of 300 mutated streams were true")
 
 
+@functools.lru_cache(maxsize=16)
+def true_prefix(step: int, *nodes: int) -> bytes:
+    return wire.encode(GRADIENT, step, np.array(nodes), torch.empty(len(nodes), WIDTH), np.zeros((len(nodes), 1)), SERVING)
+
+
 class Liar:
     """Makes frames for a step: true ones, mutated ones, and noise."""
 
@@ -77,9 +83,8 @@ class Liar:
         kind = self.random.random()
         if kind < 0.15:
             return self.random.randbytes(self.random.randint(1, 200))
-        nodes = np.sort(self.random.sample(range(4, 8), self.random.randint(1, 4)))
-        prefix = wire.encode(GRADIENT, step, nodes, torch.empty(len(nodes), WIDTH), np.zeros((len(nodes), 1)), SERVING)
-        data = bytearray(prefix + self.random.randbytes(4 * WIDTH * len(nodes)))
+        nodes = sorted(self.random.sample(range(4, 8), self.random.randint(1, 4)))
+        data = bytearray(true_prefix(step, *nodes) + self.random.randbytes(4 * WIDTH * len(nodes)))
         if kind < 0.45:  # one field of the header, often at an edge
             name = self.random.choice(list(self.FIELDS))
             most = 2 ** (8 * self.FIELDS[name] - (name == "step")) - 1
@@ -108,7 +113,7 @@ def judged(mesh: Mesh, sender: Peer, data: bytes) -> str:
     return reason
 
 
-async def fuzz(frames: int, watch: Callable[[], None] = lambda: None) -> Counter:
+async def fuzz(frames: int, watch: Callable[[], None], seed: int) -> Counter:
     """Rounds in which one process lies and one is honest: how often the liar's streams ended in which way.
 
     Args:
@@ -120,7 +125,7 @@ async def fuzz(frames: int, watch: Callable[[], None] = lambda: None) -> Counter
     (true, received), dishonest = socket.socketpair(), Peer(mesh, LIAR, *socket.socketpair())
     honest = Peer(mesh, HONEST, outgoing=received, incoming=received)
     honest.start()
-    liar, ends, star = Liar(frames), Counter(), Exchange.complete(np.array([SERVING]), np.arange(8))
+    liar, ends, star = Liar(frames + seed), Counter(), Exchange.complete(np.array([SERVING]), np.arange(8))
     truth = torch.arange(4.0 * WIDTH).view(4, WIDTH)
     step = sent = 0
     while sent < frames:
@@ -145,19 +150,23 @@ async def fuzz(frames: int, watch: Callable[[], None] = lambda: None) -> Counter
     return ends + Counter({"late": mesh.drained[LIAR]})
 
 
-def judge(frames: int, watch: Callable[[], None] = lambda: None) -> None:
+def judge(frames: int, watch: Callable[[], None] = lambda: None, seed: int = 0) -> None:
     """Every stream ends in a way that is foreseen, and each of them occurs."""
-    ends = asyncio.run(fuzz(frames, watch))
+    ends = asyncio.run(fuzz(frames, watch, seed))
     print(f"{frames} frames: {dict(ends)}")
     assert set(ends) <= {*ENDS, "rows of the liar", "late"}
     assert min(ends.values()) > frames / 1000
 
 
+MILLION = [pytest.param(100_000, seed, marks=[pytest.mark.slow, pytest.mark.long]) for seed in range(1, 11)]
+"""In parts, so that workers can share them."""
+
+
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("frames", [10_000, pytest.param(1_000_000, marks=[pytest.mark.slow, pytest.mark.long])])
-def test_no_frame_changes_an_honest_bit(frames: int, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(("frames", "seed"), [(10_000, 0), *MILLION])
+def test_no_frame_changes_an_honest_bit(frames: int, seed: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
-    judge(frames)
+    judge(frames, seed=seed)
 
 
 @pytest.mark.slow

@@ -30,9 +30,9 @@ def test_one_epoch_learns(accuracy) -> None:
 
 
 @study
-@pytest.mark.parametrize("algorithm", ["parameter_server", "all_reduce"])
-def test_synchronous_training_reaches_97(algorithm: str, accuracy) -> None:
-    assert accuracy("mnist_parameter_server", f"algorithm={algorithm}") >= 97
+@pytest.mark.parametrize(("algorithm", "aggregator"), [("parameter_server", "average"), ("all_reduce", "null")])
+def test_synchronous_training_reaches_97(algorithm: str, aggregator: str, accuracy) -> None:
+    assert accuracy("mnist_parameter_server", f"algorithm={algorithm}", f"aggregator={aggregator}") >= 97
 
 
 @study

@@ -31,10 +31,14 @@ def at_step(job: dict[str, Any]) -> int:
 
 
 def wait_for(condition: Any, seconds: float = 150) -> None:
-    deadline = time.monotonic() + seconds
+    """Poll until a condition holds. A costly one, such as a command, is followed by a pause as long as it took."""
+    asked = time.monotonic()
+    deadline = asked + seconds
     while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
+        now = time.monotonic()
+        assert now < deadline, "timed out"
+        time.sleep(min(max(now - asked, 0.1), 0.5))
+        asked = time.monotonic()
 
 
 def kill(job: dict[str, Any], process: str, number: int = signal.SIGKILL) -> None:
