@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from kuiper.cluster.hosts.login import Login
 from kuiper.cluster.prepare.findings import network_findings, refuse_wrong
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -64,14 +65,18 @@ def test_the_loopback_address_of_a_tunnel_is_not_handed_out(
 ) -> None:
     """These hosts have networks of their own, so that 127.0.0.1 leads a worker to itself."""
     server, worker = network.hosts[:2]
-    tunnel = f"bash -c 'exec 3<>/dev/tcp/{server.address}/{server.port}; cat <&3 & exec cat >&3'"
+    tunnel = f"bash -c 'exec 3<>/dev/tcp/{server.address}/{server.port}; cat <&3 & cat >&3; kill $!'"
     (tmp_path / ".ssh").mkdir()
     (tmp_path / ".ssh/config").write_text(
         f"Host {alias}\n  HostName 127.0.0.1\n  HostKeyAlias {server.known_as}\n  ProxyCommand {tunnel}\n")
     monkeypatch.setenv("HOME", str(tmp_path))
     loaded = load(spec(few(network, 2), tmp_path, "tunnel", SHORT, ps_ip=alias))
     surveys = {name: {"path": sys.executable, "base": server.home} for name in (alias, worker.address)}
-    addresses, [finding] = network_findings(loaded, [compose(loaded)], surveys)
+    try:
+        addresses, [finding] = network_findings(loaded, [compose(loaded)], surveys)
+    finally:
+        for address in map(loaded.address, surveys):
+            Login.of(address.host, address.user, address.port, address.key).close()
     if alias == "node1":
         assert addresses == {"node1": "node1"} and finding.verdict == "ok"
     else:

@@ -192,7 +192,7 @@ def _four_bytes(number: int) -> bytes:
 
 
 def is_whole(folder: Path, digest: str) -> bool:
-    """True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
+    """Return True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
     return folder.name == digest and digest_of(contents_of(folder)) == digest
 
 

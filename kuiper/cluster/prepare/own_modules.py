@@ -96,7 +96,7 @@ def walk(folder: Path, excluded: set[str], above: tuple[str, ...] = ()) -> Itera
 
 
 def _is_code(folder: Path, excluded: set[str]) -> bool:
-    """True unless the folder is hidden, excluded, a run directory or a virtual environment."""
+    """Return True unless the folder is hidden, excluded, a run directory or a virtual environment."""
     if folder.name.startswith(".") or folder.name == "__pycache__" or os.path.realpath(folder) in excluded:
         return False
     return not any((folder / mark).exists() for mark in ("pyvenv.cfg", "job.json"))
