@@ -34,11 +34,13 @@ COMMANDS = {
     "probe": "survey:probe_command",
     "survey": "survey:survey_command",
     "builds": "builds:builds_command",
+    "listen": "ports:listen_command",
+    "connect": "ports:connect_command",
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
-    "unpack": "unpack:unpack_command",
-    "install": "unpack:install_command",
+    "unpack": "copies:unpack_command",
+    "install": "__main__:install_command",
     # Only the agent itself and the scripts of batch schedulers run the following ones.
     "supervise": "supervisor:supervise_command",
     "queue": "queue:queue_command",
@@ -62,7 +64,7 @@ ATTEMPT = "KUIPER_ATTEMPT"  # how often it has been restarted
 LISTENER = "KUIPER_LISTENER"  # the file descriptor of its listening socket
 QUEUED = "KUIPER_QUEUED"  # set if its run was queued behind others
 RANK = "KUIPER_RANK"  # set by the script of a batch scheduler
-ENDPOINT = "KUIPER_ENDPOINT"  # under a batch scheduler: `host` and `start` for its endpoint.json
+ENDPOINT = "KUIPER_ENDPOINT"  # `host` for its endpoint.json; under a batch scheduler also `start`
 PROCESS_TABLE = "KUIPER_PROCESS_TABLE"  # on macOS: the path of the module that replaces /proc
 
 # Exit codes.
@@ -226,7 +228,7 @@ class SurveyOrder(TypedDict):
 
 
 class Survey(TypedDict, total=False):
-    """The answer of `probe`; `survey` adds the last four keys."""
+    """The answer of `probe`; `survey` adds the last five keys."""
 
     path: str  # the interpreter of the agent
     executable: str  # the interpreter of processes, after the setup commands
@@ -252,6 +254,22 @@ class Survey(TypedDict, total=False):
     environments: dict[str, dict[str, Any]]  # recipes by path
     system: dict[str, str]
     nvidia: dict[str, Any] | None
+    cuda: str | None  # the CUDA version of torch; "" for a CPU build, None if not known
+
+
+class Listening(TypedDict, total=False):
+    """The answer of `listen`: `port` and `pid`, or `error`."""
+
+    port: int
+    pid: int
+    error: str
+
+
+class Connected(TypedDict):
+    """The answer of `connect`."""
+
+    error: str  # "" if the listener has answered
+    name_unknown: bool
 
 
 class BuildOrder(TypedDict, total=False):

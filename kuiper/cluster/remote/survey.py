@@ -52,7 +52,7 @@ def survey_command(words: list[str]) -> int:
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     if order["system"] or facts["environments"]:
-        facts.update({"system": _system(), "nvidia": _nvidia_driver()})
+        facts.update({"system": _system(), "nvidia": _nvidia_driver(), "cuda": torch_cuda()})
     answer(facts)
     return 0
 
@@ -114,6 +114,14 @@ def torch_installed() -> Survey:
         return {"torch": metadata.version("torch"), "gpus": gpus()}
     except metadata.PackageNotFoundError as error:
         return {"torch": None, "why": str(error), "gpus": gpus()}
+
+
+def torch_cuda() -> str | None:
+    """Return the CUDA version of torch without importing it: "" for a CPU build, None if that is not known."""
+    spec = None if _is_missing("torch") else find_spec("torch")
+    text = _text(os.path.join(os.path.dirname(spec.origin), "version.py")) if spec and spec.origin else ""
+    versions = dict(re.findall(r"^(cuda|hip|xpu)\b.*= *['\"](.+)['\"]", text, re.MULTILINE))
+    return versions.get("cuda") if versions or not text else ""
 
 
 def has_driver() -> bool:
