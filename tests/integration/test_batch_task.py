@@ -23,8 +23,8 @@ def test_a_process_that_cannot_listen_on_its_node_of_slurm(case: Case) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         case.start(SLEEP, listen={"address": "127.0.0.1", "host": "127.0.0.1", "ports": f"{port}-{port}"})
-        env = {**os.environ, "SLURM_PROCID": "0", "SLURM_JOB_ID": "7"}
-        subprocess.run([*AGENT, "task", str(case.folder)], env=env, timeout=60, check=True)
+        env = {**os.environ, "SLURM_PROCID": "0", "SLURM_JOB_ID": "7", "SLURM_LAUNCH_NODE_IPADDR": "192.0.2.1"}
+        subprocess.run([*AGENT, "slurm-task", "0", str(case.folder)], env=env, timeout=60, check=True)
     ended = case.json("exit.json")
     assert ended["reason"] == "not started" and ended["first_error"].startswith("cannot listen")
 
