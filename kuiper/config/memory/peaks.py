@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kuiper.config.memory.copies import OWN, SMALLER_MODEL, Copies, CopyCounter
+from kuiper.config.memory.copies import OWN, Copies, CopyCounter
 from kuiper.config.memory.sizes import FLOAT, SMALL_BYTES, Sizes
 from kuiper.roles import WORKER
 
@@ -90,7 +90,8 @@ def _parts(
     if on_gpu and (resident or data <= SMALL_BYTES):
         remedy = "write `storage: auto` in it, which moves only batches to the GPU" if resident else "use fewer samples"
         yield Part(data, "the dataset on the GPU", "dataset", remedy, True)
-    yield Part(sizes.frozen, "frozen tensors", "model", SMALLER_MODEL, on_gpu)
+    remedy = "use a smaller model, or set `frozen_dtype: bfloat16` for a pretrained one"
+    yield Part(sizes.frozen, "frozen tensors", "model", remedy, on_gpu)
     for each in copies:
         size = round(each.number * FLOAT * (sizes.parameters or 0))
         yield Part(size, each.what, each.key, each.remedy, on_gpu, each.assumed and bool(each.number))
