@@ -72,7 +72,7 @@ class Replay:
 @pytest.mark.parametrize("release", ["20.11", "22.05", "24.11", "26.05"])
 def test_what_a_release_has_answered(release: str) -> None:
     login = Replay(RECORDS / f"{release}.json")
-    now, later = ({name.removeprefix(DAY): entry for name, entry in found.items()} for found in (jobs(login), recorded(login, NAMES)))
+    now, later = ({name.removeprefix(DAY): found[name] for name in NAMES} for found in (jobs(login), recorded(login, NAMES)))
     ended = {"done": "COMPLETED", "failed": "FAILED", "cancelled": "CANCELLED", "lost": "NODE_FAIL"}
     assert {name: entry.state for name, entry in now.items() if not entry.is_active} == ended
     assert {name: entry.reason for name, entry in now.items() if entry.waits} == {"held": "JobHeldUser", "long": "PartitionTimeLimit"}
