@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from docs import generate, hooks
-from kuiper import registry
+from kuiper import __version__, registry
 from kuiper.cli.app import command
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -20,12 +20,13 @@ from kuiper.spec.schema import InvalidSpec
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("evals/**/*.md")]
+GENERATED = generate.pages()
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", ["choices.md", "commands.md", "spec.md"])
+@pytest.mark.parametrize("page", GENERATED)
 def test_generated_pages_are_current(page: str) -> None:
-    assert (ROOT / "docs" / page).read_text() == generate.pages()[page], "run `python -m docs.generate`"
+    assert (ROOT / "docs" / page).read_text() == GENERATED[page], "run `python -m docs.generate`"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -49,14 +50,14 @@ def anchors(page: Path) -> set[str]:
 FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
 federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
 platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
-ssh studies tables trackers training-step tutorial""".split()
+ssh studies tables trackers training-step tutorial"""
 
 
 def test_every_former_page_exists_or_redirects_to_a_heading(tmp_path: Path) -> None:
     hooks.on_post_build(SimpleNamespace(site_dir=str(tmp_path)))
     current = {page.stem for page in ROOT.glob("docs/*.md")}
     redirects = {page.stem: page.read_text() for page in tmp_path.iterdir()}
-    assert set(FORMER_PAGES) <= current | redirects.keys() and not current & redirects.keys()
+    assert set(FORMER_PAGES.split()) <= current | redirects.keys() and not current & redirects.keys()
     for name, text in redirects.items():
         [(page, anchor)] = re.findall(r'http-equiv="refresh" content="0; url=([\w-]+)\.html#?([\w-]*)"', text)
         assert page in current and (not anchor or anchor in anchors(ROOT / "docs" / f"{page}.md")), name
@@ -120,6 +121,10 @@ def test_the_pages_that_the_source_names_exist() -> None:
     for source in [*ROOT.glob("kuiper/**/*.py"), *ROOT.glob("kuiper/**/*.yaml"), *ROOT.glob("configs/*.yml")]:
         for page, anchor in re.findall(r"(docs/[\w-]+\.md)(?:#([\w-]+))?", source.read_text()):
             assert (ROOT / page).is_file() and (not anchor or anchor in anchors(ROOT / page)), f"{source}: {page}"
+
+
+def test_the_citation_names_this_version() -> None:
+    assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == __version__
 
 
 def test_the_transport_of_the_manual_is_the_tested_one() -> None:

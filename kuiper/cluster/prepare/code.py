@@ -1,4 +1,8 @@
-"""Snapshots of code: content-addressed copies that processes run, on this machine and on every host."""
+"""Pack and install snapshots: read-only, content-addressed copies of the code that a job's processes run.
+
+Edits after a submit therefore change no running job. A lease keeps `clean` from removing a snapshot that a command is
+about to use.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.own_modules import GROUPS, own_files, path_module_files
-from kuiper.cluster.remote import files, unpack
+from kuiper.cluster.remote import copies, files
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
@@ -52,7 +56,7 @@ FILE_TIME = 0
 NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
 """Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
-"""Seconds after which an edit gives a file another time, by which Python sees that its compiled file is old."""
+"""A compiled file is trusted only if it is this many seconds newer than its source, because file times are coarse."""
 
 
 @dataclass(frozen=True)
@@ -77,7 +81,7 @@ class Snapshot:
     @cached_property
     def kernels(self) -> str:
         """Digest of the files that Numba compiles, and of all that they include."""
-        below = f"{unpack.KERNELS}/"
+        below = f"{copies.KERNELS}/"
         return digest_of({name: data for name, data in self.contents.items() if name.startswith(below)})
 
     @cached_property
@@ -142,7 +146,7 @@ class Snapshot:
                 self._write(made)
                 if folder.exists():  # damaged by a crash of this machine
                     folder.rename(made.with_name(f"{made.name}.damaged"))
-                unpack.put_in_place(str(made), str(folder))
+                copies.put_in_place(str(made), str(folder))
             finally:
                 shutil.rmtree(made, ignore_errors=True)
                 shutil.rmtree(made.with_name(f"{made.name}.damaged"), ignore_errors=True)
@@ -156,7 +160,7 @@ class Snapshot:
         folder.chmod(0o755)
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
-        unpack.share_kernels(str(folder), self.kernels)
+        copies.share_kernels(str(folder), self.kernels)
         for name, data in self._files.items():
             path = folder / name
             path.write_bytes(data)
@@ -188,7 +192,7 @@ def _four_bytes(number: int) -> bytes:
 
 
 def is_whole(folder: Path, digest: str) -> bool:
-    """True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
+    """Return True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
     return folder.name == digest and digest_of(contents_of(folder)) == digest
 
 
@@ -338,7 +342,7 @@ def live_leases(paths: Mapping[str, Any]) -> list[str]:
 
 
 def is_leased(path: str, leases: Iterable[str]) -> bool:
-    """Tell if one of these leases covers a path beside it, or what was there.
+    """Return True if one of the leases protects a path in its folder.
 
     Every lease covers all hidden paths: leases, and archives that are being sent or unpacked.
     """

@@ -8,7 +8,19 @@ from __future__ import annotations
 
 import json
 import os
-from typing import Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from typing import TypedDict
+
+    _StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
+else:  # the real TypedDict compiles every annotation, which would add a tenth to the start-up time of each command
+
+    class TypedDict(dict):
+        def __init_subclass__(cls, total=True):
+            pass
+
+    _StatusFiles = dict
 
 COMMANDS = {
     "start": "start:start_command",
@@ -22,11 +34,13 @@ COMMANDS = {
     "probe": "survey:probe_command",
     "survey": "survey:survey_command",
     "builds": "builds:builds_command",
+    "listen": "ports:listen_command",
+    "connect": "ports:connect_command",
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
-    "unpack": "unpack:unpack_command",
-    "install": "unpack:install_command",
+    "unpack": "copies:unpack_command",
+    "install": "__main__:install_command",
     # Only the agent itself and the scripts of batch schedulers run the following ones.
     "supervise": "supervisor:supervise_command",
     "queue": "queue:queue_command",
@@ -50,7 +64,7 @@ ATTEMPT = "KUIPER_ATTEMPT"  # how often it has been restarted
 LISTENER = "KUIPER_LISTENER"  # the file descriptor of its listening socket
 QUEUED = "KUIPER_QUEUED"  # set if its run was queued behind others
 RANK = "KUIPER_RANK"  # set by the script of a batch scheduler
-ENDPOINT = "KUIPER_ENDPOINT"  # under a batch scheduler: `host` and `start` for its endpoint.json
+ENDPOINT = "KUIPER_ENDPOINT"  # `host` for its endpoint.json; under a batch scheduler also `start`
 PROCESS_TABLE = "KUIPER_PROCESS_TABLE"  # on macOS: the path of the module that replaces /proc
 
 # Exit codes.
@@ -101,6 +115,7 @@ class Order(TypedDict, total=False):
     listen: Listen | None
     server: str | None  # the path of endpoint.json of a server on another host
     join_timeout: float  # seconds that a task of a batch scheduler waits for the server's agent
+    after: Any  # written only by 0.1.0
 
 
 class _Identity(TypedDict):
@@ -143,16 +158,13 @@ class Heartbeat(TypedDict, total=False):
     suspended: bool
 
 
-_StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
-
-
 class _FromScheduler(TypedDict, total=False):
     node: str | None
     queue: str  # why its job waits
     lost: str  # why it will never write exit.json
 
 
-class ProcessFacts(_StatusFiles, _FromScheduler):
+class ProcessFacts(_FromScheduler, _StatusFiles):
     """The state of one process. A key that is named after a file holds its content, or None."""
 
     staged: bool  # agent.json exists
@@ -177,7 +189,7 @@ class Report(TypedDict):
 
     boot_id: str
     time: float
-    folders: dict[str, ProcessFacts | str]  # a launcher may replace the facts by the reason why they are unknown
+    folders: dict[str, ProcessFacts]
 
 
 class Survivors(TypedDict):
@@ -216,7 +228,7 @@ class SurveyOrder(TypedDict):
 
 
 class Survey(TypedDict, total=False):
-    """The answer of `probe`; `survey` adds the last four keys."""
+    """The answer of `probe`; `survey` adds the last five keys."""
 
     path: str  # the interpreter of the agent
     executable: str  # the interpreter of processes, after the setup commands
@@ -242,6 +254,22 @@ class Survey(TypedDict, total=False):
     environments: dict[str, dict[str, Any]]  # recipes by path
     system: dict[str, str]
     nvidia: dict[str, Any] | None
+    cuda: str | None  # the CUDA version of torch; "" for a CPU build, None if not known
+
+
+class Listening(TypedDict, total=False):
+    """The answer of `listen`: `port` and `pid`, or `error`."""
+
+    port: int
+    pid: int
+    error: str
+
+
+class Connected(TypedDict):
+    """The answer of `connect`."""
+
+    error: str  # "" if the listener has answered
+    name_unknown: bool
 
 
 class BuildOrder(TypedDict, total=False):

@@ -18,15 +18,18 @@ from .processes import (
     become_subreaper,
     default_signals,
     full_identity,
+    next_signal,
     offspring,
     reap,
     send,
+    signal_group,
     suspended,
     sweep,
 )
 from .protocol import (
     ATTEMPT,
     CANNOT_START,
+    ENDPOINT,
     FAILED,
     FINISHED,
     LISTENER,
@@ -38,7 +41,6 @@ from .protocol import (
     Order,
 )
 from .start import AGENT_SIGNALS, block_signals
-from .system import next_signal, signal_group
 
 TICK, HEARTBEAT, RETRY_PAUSE, NOTIFY_SECONDS = 0.25, 2.0, 1.0, 90.0
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
@@ -191,6 +193,9 @@ class Supervisor:
             env[QUEUED] = "1"
         if self.listener is not None:
             env[LISTENER] = str(self.listener)
+            listen = self.order.get("listen")
+            if listen and listen.get("host"):  # a scheduler's task has set the address of its node
+                env.setdefault(ENDPOINT, json.dumps({"host": listen["host"]}))
         return env
 
     def spawn(self, *words: str) -> int:

@@ -52,7 +52,7 @@ def survey_command(words: list[str]) -> int:
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     if order["system"] or facts["environments"]:
-        facts.update({"system": _system(), "nvidia": _nvidia_driver()})
+        facts.update({"system": _system(), "nvidia": nvidia_driver(), "cuda": torch_cuda()})
     answer(facts)
     return 0
 
@@ -116,6 +116,14 @@ def torch_installed() -> Survey:
         return {"torch": None, "why": str(error), "gpus": gpus()}
 
 
+def torch_cuda() -> str | None:
+    """Return the CUDA version of torch without importing it: "" for a CPU build, None if that is not known."""
+    spec = None if _is_missing("torch") else find_spec("torch")
+    text = _text(os.path.join(os.path.dirname(spec.origin), "version.py")) if spec and spec.origin else ""
+    versions = dict(re.findall(r"^(cuda|hip|xpu)\b.*= *['\"](.+)['\"]", text, re.MULTILINE))
+    return versions.get("cuda") if versions or not text else ""
+
+
 def has_driver() -> bool:
     """Tell if there is an NVIDIA driver: that of Linux, or that of Windows under WSL2."""
     return has(DRIVER) or (has(WSL_DEVICE) and bool(glob.glob(WSL_FOLDER + "/libcuda.so*")))
@@ -155,7 +163,7 @@ def gpus() -> int | None:
     return None if count == 0 and has("/dev/kfd") else count  # AMD's device
 
 
-def _nvidia_driver() -> dict[str, Any] | None:
+def nvidia_driver() -> dict[str, Any] | None:
     """Return the version of the NVIDIA driver and the compute capabilities of its GPUs; None without a driver."""
     for fields in ("driver_version,compute_cap", "driver_version"):  # old drivers lack the second field
         output = _ask_smi("--query-gpu=" + fields, "--format=csv,noheader") or ""
