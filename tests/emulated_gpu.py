@@ -302,6 +302,7 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.cuda, "get_device_capability", lambda: (8, 0))
         patch.setattr(torch.cuda, "current_device", lambda: 0)
         patch.setattr(torch.cuda, "Stream", lambda device=None: SimpleNamespace(synchronize=lambda: _wait("synchronize")))
+        patch.setattr(torch.cuda, "synchronize", lambda device=None: _wait("synchronize"))
         patch.setattr(torch.cuda, "set_device", lambda device: None)
         patch.setattr(torch.cuda, "default_stream", lambda device=None: torch.Stream(device="cpu"))
         patch.setattr(torch.cuda, "stream", nullcontext)

@@ -35,6 +35,8 @@ GROUPS = {
     "federated": (FEDERATED, "compressor optimizer selector server_optimizer local_dp"),
 }
 """A job, and the groups of which it takes each choice in turn."""
+NOT_FOR_MODELS = ("fltrust_root", "foolsgold", "rlr")
+"""Aggregators that gossip refuses. The job "attacked" runs them."""
 VIRTUAL = {f"virtual-{name}": conf | {"clock": "virtual"} for name, conf in (virtual.STARS | virtual.QUORUMS).items()}
 
 
@@ -44,6 +46,8 @@ def jobs() -> Iterator[tuple[str, Conf]]:
     for kind, (conf, groups) in GROUPS.items():
         for group in groups.split():
             for choice, about in registry.table(group).items():
+                if conf is GOSSIP and choice in NOT_FOR_MODELS:
+                    continue
                 if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
                     yield f"{kind}-{group}-{choice}", conf | {group: choice}
     for model, about in registry.table("model").items():
@@ -83,6 +87,7 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
         "user_texts": Dataset(texts, texts, texts, texts, 20, masked=0.3, train_clients=clients, test_clients=clients),
         "stackoverflow_tags": Dataset(texts, tags, texts, tags, 3, tokens=20),
     }
+    monkeypatch.syspath_prepend(Path(__file__).parents[1] / "laws")  # for plain_pytorch
     monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
 
 

@@ -27,10 +27,12 @@ def spec_of(conf: Conf, folder: Path, processes: int = 0) -> Path:
     """Write the spec of three steps, with a checkpoint after the second."""
     short = {f"{registry.unit(conf)}s": 3, "checkpoint_interval": 2, "device": "cpu"}
     servers = [f"localhost:{min(2, conf.get('num_servers', 1))}"]
-    return write_spec(folder, "job", COMMON | conf | short, processes, ps_ip=servers)
+    allowed = {"allow": ["plain_pytorch"]} if conf.get("task") == "segmentation" else {}
+    return write_spec(folder, "job", COMMON | conf | short, processes, ps_ip=servers, **allowed)
 
 
 def losses(run_dir: Path, device: str = "cuda: emulated") -> list[float]:
     """Return the losses of all steps and evaluations of a run, which must have had this device."""
     assert json.loads((run_dir / "environment.json").read_text())["device"] == device
-    return [event["loss"] for kind in ("step", "evaluation") for event in events(run_dir, kind)]
+    found = [event["loss"] for kind in ("step", "evaluation") for event in events(run_dir, kind)]
+    return [-1.0 if loss is None else loss for loss in found]  # a round without clients has none
