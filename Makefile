@@ -21,6 +21,8 @@ PIP_INSTALL := pip install -q --disable-pip-version-check
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
 PARALLEL = $(BIN)/python -m pytest --dist worksteal
+# Select the tests with the marker $(1), in whichever folder they are, without importing all other test files.
+marked = -m $(1) $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
 .PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-cluster test-slurm test-pretrained clean
 
@@ -76,10 +78,10 @@ test-slow: install
 	$(PARALLEL) -n $(WORKERS) -m '(slow or unsampled) and not slurm' -rsfE --durations=10
 
 test-docs: install
-	$(PARALLEL) -n $(WORKERS) -m docs tests/integration
+	$(PARALLEL) -n $(WORKERS) $(call marked,docs)
 
 test-browser: install
-	$(BIN)/python -m pytest -m browser $(shell grep -rl --include='*.py' mark.browser tests) -rs
+	$(BIN)/python -m pytest $(call marked,browser) -rs
 
 MINIMUM_EXTRAS := wandb,tensorboard,parquet,data,privacy
 MINIMUM_TESTS := tests/integration/test_libraries.py \
@@ -104,10 +106,10 @@ test-pretrained: .venv/pretrained
 	$(BIN)/python -m pytest -m pretrained tests/pretrained -rs
 
 test-cluster: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) -m cluster tests/cluster tests/integration tests/compat -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,cluster) -rs --durations=10
 
 test-slurm: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) -m slurm tests/cluster -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rs --durations=10
 
 clean:
 	rm -rf .venv .venv-minimum site build *.egg-info .pytest_cache .hypothesis
