@@ -54,7 +54,6 @@ nav:
       - memory.md
       - platforms.md
       - slurm.md
-      - launchers.md
       - simulation.md
       - reliability.md
   - Results:

@@ -35,6 +35,7 @@ MOVED = {
     "diloco.md": "families.md#diloco",
     "metrics.md": "training-step.md#your-own-metrics",
     "pytorch.md": "extending.md#name-objects-in-the-spec",
+    "launchers.md": "slurm.md#other-schedulers",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from pathlib import Path
 
@@ -20,6 +21,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
 def follow_on_hosts(page: str, lab: Lab) -> dict[str, str]:
     """Run the page's cluster commands with its last spec; return the state of each job."""
     local, remote = split_at_hosts(page)
+    for _, text in local:
+        if module := re.match(r"# (\w+\.py)\n", text):
+            Path(module[1]).write_text(text)
     name, text = [(named[1], text) for _, text in local if (named := SPEC_NAME.match(text))][-1]
     spec, hosts = yaml.safe_load(text), lab.spec("unused")
     spec |= {"ps_ip": hosts["ps_ip"], "worker_ips": hosts["worker_ips"][: len(spec["worker_ips"])], "auth": hosts["auth"]}

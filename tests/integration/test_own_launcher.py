@@ -1,4 +1,4 @@
-"""The launcher of docs/launchers.md, word for word, on the scheduler that it is for."""
+"""The launcher of docs/slurm.md#other-schedulers, word for word, on the scheduler that it is for."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.cluster
 @pytest.fixture
 def own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The files of the page, and the scheduler, with its command on PATH."""
-    for _, text in blocks("docs/launchers.md"):
+    for _, text in blocks("docs/slurm.md"):
         if named := re.match(r"# (own/\S+)\n", text):
             (tmp_path / named[1]).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / named[1]).write_text(text)

@@ -1,4 +1,4 @@
-"""A batch scheduler in few lines, with real processes, for the launcher of docs/launchers.md.
+"""A batch scheduler in few lines, with real processes, for the launcher of docs/slurm.md#other-schedulers.
 
     toy submit [--after=ID] SCRIPT    queue a script with a line `#TOY --name=NAME --processes=N`; prints the job's id
     toy list                          print ID NAME STATE REASON of each job that waits or runs

@@ -47,6 +47,11 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def test_the_menu_of_the_site_has_every_page() -> None:
+    menu = re.findall(r"[\w/-]+\.md", str(yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"]))
+    assert {page.name for page in ROOT.glob("docs/*.md")} <= set(menu)
+
+
 FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
 federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
 platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
