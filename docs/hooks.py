@@ -36,6 +36,10 @@ MOVED = {
     "metrics.md": "training-step.md#your-own-metrics",
     "pytorch.md": "extending.md#name-objects-in-the-spec",
     "launchers.md": "slurm.md#other-schedulers",
+    "ssh.md": "cluster.md#logging-in",
+    "setup.md": "cluster.md#environments",
+    "memory.md": "gpus.md#memory",
+    "platforms.md": "gpus.md#macos-and-windows",
 }
 """Former pages, and the sections that replace them."""
 REDIRECT = """<!doctype html>

@@ -24,7 +24,7 @@ SILENCE = 20.0
 """Seconds without data from a host or its kernel, after which a connection to it counts as lost."""
 OpenJumpChannel = Callable[[Route], Any]
 """A route with a jump host -> a channel from that host to the target."""
-MASTER_REMEDY = "log in once with `ssh {}` and keep that connection open with ControlMaster, see docs/ssh.md"
+MASTER_REMEDY = "log in once with `ssh {}` and keep that connection open with ControlMaster, see docs/cluster.md"
 
 
 class NoConnection(Unreachable):

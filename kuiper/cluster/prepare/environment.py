@@ -160,7 +160,7 @@ class HostEnvironment:
                         raise HostError(
                             f"{host.name}: cannot build the environment: {result['error']}",
                             "correct `requirements`, or install the same packages on this machine first, so that "
-                            "their versions are known to fit; see docs/setup.md#troubleshooting",
+                            "their versions are known to fit; see docs/cluster.md#troubleshooting",
                         )
                     self._supply(result, work, order, supplied, session)
         except Unreachable:
@@ -201,7 +201,7 @@ class HostEnvironment:
         remedy = GET_PYTHON.format(self._packages.pythons[0])
         if needs == "wheels":
             why = f"it cannot download the packages: {why}" if why else "environment.download is submitter"
-            remedy = "see docs/setup.md#troubleshooting"
+            remedy = "see docs/cluster.md#troubleshooting"
         if needs == "python" or needs in supplied or self._spec.environment.download == "host":
             raise HostError(f"{name}: {why}", remedy)
         supplied.append(needs)

@@ -131,7 +131,7 @@ def check_memory(
 
 
 def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> dict[str, Any]:
-    """Return the estimate for one job as plain data. docs/memory.md describes its keys."""
+    """Return the estimate for one job as plain data. docs/record.md#memory-estimates describes its keys."""
     found, worst = _peaks(config, capacities, sizes), _worst(spec, config, capacities, sizes)
     return {
         "parameters": sizes.parameters,
