@@ -139,7 +139,7 @@ class PeerAlgorithm(Algorithm):
         """Report a step of a block of peers to the observer, and hand in its state."""
         await self._report(link, step, thetas, losses)
         if self.observes(step):
-            if not self.job.in_process:
+            if not link.transport.in_process:
                 await self._wait_for_observer(link, step)
             seen = np.isin(link.nodes, self.observed(step))
             if seen.any():
