@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from kuiper import registry
 from kuiper.config.compose import problems
 from kuiper.roles import WORKER
 from kuiper.spec.job import Spec
@@ -13,8 +14,8 @@ from kuiper.spec.launcher_block import gpu_key
 
 
 def nccl_hint(spec: Spec, config: Mapping[str, Any]) -> list[str]:
-    """Return a note if an `all_reduce` job names no transport, has a GPU per worker, and is valid with NCCL."""
-    if config["conf"]["algorithm"]["_name_"] != "all_reduce" or "transport" in spec.job_conf:
+    """Return a note if a job without a server names no transport, has a GPU per worker, and is valid with NCCL."""
+    if registry.has_server(config["conf"]["algorithm"]) or "transport" in spec.job_conf:
         return []
     places = [(each["host"], each["device"]) for each in config["processes"] if each["role"] == WORKER]
     hosts = [host for host, _ in places]

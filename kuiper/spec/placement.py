@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.roles import OBSERVER, SERVER, WORKER
 from kuiper.spec.hostnames import LOCAL
-from kuiper.spec.launcher_block import servers_lack_gpus
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec, Worker
@@ -70,6 +69,8 @@ def assign_processes(
     if simulate:
         [slot] = _slots([spec.runs_on], device) if spec.runs_on else [Slot(LOCAL, device, sys.executable)]
         return [PlacedProcess(FIRST, **slot._asdict())]
+    from kuiper.spec.launcher_block import servers_lack_gpus  # loads the schema, which `status` does without
+
     in_group = num_servers and spec.job_conf.get("transport") == "collective"  # NCCL needs a GPU for each member
     servers = _slots(spec.ps_ip, "cpu" if servers_lack_gpus(spec.launcher) and not in_group else device)
     workers = _slots(spec.worker_ips, device)

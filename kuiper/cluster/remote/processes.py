@@ -169,7 +169,7 @@ def same(one: Identity | None, other: Identity | None) -> bool:
     """Tell if both are the same process."""
     if not one or not other:
         return False
-    return all(one.get(key) == other.get(key) for key in ("boot_id", "pid", "start_time"))
+    return (one["boot_id"], one["pid"], one["start_time"]) == (other["boot_id"], other["pid"], other["start_time"])
 
 
 def alive(who: Identity | None) -> bool:

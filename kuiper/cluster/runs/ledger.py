@@ -13,9 +13,6 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-import yaml
-
-from kuiper import registry
 from kuiper.cluster.files import locked, read_json, records_locked, write_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
@@ -30,7 +27,6 @@ from kuiper.compat.names import moved_names
 from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob
 from kuiper.files.messages import FileError
 from kuiper.files.text import read_text
-from kuiper.files.yaml_text import parse
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 
@@ -357,6 +353,8 @@ def follow_moves(seen: Sequence[Job]) -> bool:
 
 def unit_of(job: Job) -> str:
     """Return "round" for a federated job, else "step"."""
+    from kuiper import registry  # imports YAML, which `list` and `stop` do without
+
     try:
         return registry.unit(config_of(job)["conf"])
     except (KuiperError, KeyError, TypeError, AttributeError):  # missing, or not written by kuiper
@@ -369,6 +367,10 @@ def config_of(job: Job) -> dict[str, Any]:
     Raises:
         SpecError: it is missing or damaged.
     """
+    import yaml
+
+    from kuiper.files.yaml_text import parse
+
     try:
         config: dict[str, Any] = parse(read_kept(job.paths.config))
     except yaml.YAMLError as error:
