@@ -45,8 +45,10 @@ def test_the_check_takes_a_port_as_the_job_would_and_leaves_it_free(lab: Lab, tm
     server = lab.hosts[0].address
     with socket.create_server(("", 0)) as taken:
         port = taken.getsockname()[1]
+        _, findings = checked(lab, tmp_path, f"{port}-{port}")
+        assert [one.subject for one in findings] == ["server"]  # as in `doctor --json` of 0.3.0
         with pytest.raises(ConflictError, match=f"cannot listen: ports {port}-{port}"):
-            refuse_wrong(checked(lab, tmp_path, f"{port}-{port}")[1])
+            refuse_wrong(findings)
         addresses, findings = checked(lab, tmp_path, f"{port}-{min(port + 20, 65535)}")
         assert addresses == {server: server} and [one.verdict for one in findings] == ["ok", "ok"]
     addresses, findings = checked(lab, tmp_path, f"{port}-{port}")

@@ -44,6 +44,7 @@ MUST_AGREE = {
 }
 LISTEN_SECONDS = 60.0
 """Maximum time that the network check listens, per MAX_CONCURRENT hosts."""
+FREE_A_PORT = "free one, or give another range: job_conf.ports"
 
 
 @dataclass(frozen=True)
@@ -74,7 +75,7 @@ class Finding:
 def refuse_wrong(findings: Iterable[Finding]) -> None:
     """Raise HostError with all wrong findings, or ConflictError if the server has no free port."""
     if wrong := [each for each in findings if each.verdict == "wrong"]:
-        kind = ConflictError if wrong[0].subject == "ports" else HostError
+        kind = ConflictError if wrong[0].remedy == FREE_A_PORT else HostError
         raise combined([kind(f"{each.host}: {each.detail}", each.remedy) for each in wrong])
 
 
@@ -258,8 +259,7 @@ def _connect_all(server: Host, address: str, ports: str | None, clients: Sequenc
     except HostError as error:
         return [Finding.of(error, server.name, "login")]
     if "error" in listener:
-        remedy = "free one, or give another range: job_conf.ports"
-        return [Finding(server.name, "ports", "wrong", listener["error"], remedy)]
+        return [Finding(server.name, "server", "wrong", listener["error"], FREE_A_PORT)]
     target = f"{server.name}{'' if address == server.name else f' ({address})'} at port {listener['port']}"
 
     def connect_from(client: Host) -> Finding:
