@@ -14,6 +14,7 @@ import time
 from bdb import BdbQuit
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -123,7 +124,7 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
             stack.callback(logging.getLogger("kuiper").removeHandler, handler)
         process = _process(config, job.run_dir)
         process.recorder.log.handlers = handlers
-        process.builder.conf["loader_workers"] = 0  # so that a breakpoint in a Dataset is hit
+        process.builder.values = replace(process.builder.values, loader_workers=0)  # for breakpoints in a Dataset
         with process.recorder:
             process.run()
 

@@ -46,6 +46,16 @@ def factor(step, steps):
 
 def network():
     return torch.nn.Sequential(torch.nn.Linear(4, 8), torch.nn.Dropout(0.1), torch.nn.Linear(8, 3))
+
+class Samples(torch.utils.data.Dataset):
+    def __len__(self):
+        return 64
+    def __getitem__(self, index):
+        open(f"read_by_{os.getpid()}", "w").close()
+        return torch.randn(4), index % 3
+
+def data():
+    return Samples(), Samples()
 """
 SPEC = {"job_name": "job", "allow": ["mine"], "job_conf": {
     "algorithm": "parameter_server", "num_workers": 2, "steps": 12, "eval_interval": 4, "checkpoint_interval": 4,
@@ -126,6 +136,13 @@ def test_a_breakpoint_in_a_submitted_job_points_to_run(command: Any, monkeypatch
     monkeypatch.setenv("ACTION", "breakpoint")
     said = command("submit conf.yml --simulate --follow", 100) + command.stderr
     assert "remove the `breakpoint()`, or debug with `kuiper run SPEC`" in said
+
+
+def test_a_dataset_is_read_in_this_process_despite_loader_workers(project: Path) -> None:
+    conf = SPEC["job_conf"] | {"dataset": {"_target_": "mine.data"}, "loader_workers": 1, "self_check": False}
+    (project / "conf.yml").write_text(yaml.safe_dump(SPEC | {"job_conf": conf}))
+    kuiper.simulate("conf.yml", in_process=True)
+    assert [path.name for path in project.glob("read_by_*")] == [f"read_by_{os.getpid()}"]
 
 
 def test_a_run_records_the_settings_of_its_spec(command: Any) -> None:
