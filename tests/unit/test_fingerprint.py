@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import itertools
 import math
 import os
 from pathlib import Path
@@ -60,6 +61,22 @@ def test_only_samples_count_between_hosts(tmp_path: Path) -> None:
     assert content_digest(root) != first
     (root / "cat/2.png").unlink()
     assert content_digest(root) == first
+
+
+def test_a_folder_of_a_data_set_counts_once_however_many_links_lead_to_it(tmp_path: Path) -> None:
+    """Folders that link to each other would otherwise be listed once for each of a factorial number of paths."""
+    write(tmp_path, {f"{name}/1.png": b"" for name in "abc"})
+    for name, other in itertools.permutations("abc", 2):
+        (tmp_path / name / other).symlink_to(tmp_path / other)
+    files = fingerprint.dataset_files(str(tmp_path), "", (), math.inf)
+    assert sorted(Path(file.path).resolve().parent.name for file in files) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(("beside", "suffixes"), [("train/1.png", ()), ("train", (".gz",))])
+def test_only_a_file_that_is_read_replaces_its_gzip_file(tmp_path: Path, beside: str, suffixes: tuple[str, ...]) -> None:
+    write(tmp_path, {"train.gz": b"", beside: b""})
+    files = fingerprint.dataset_files(str(tmp_path), "", suffixes, math.inf)
+    assert str(tmp_path / "train.gz") in [file.path for file in files]
 
 
 def test_a_walk_ends_at_its_deadline(tmp_path: Path) -> None:

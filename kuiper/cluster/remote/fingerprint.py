@@ -176,19 +176,28 @@ def input_digest(files: Sequence[File]) -> str:
 def dataset_files(path: str, name: str, suffixes: Sequence[str], deadline: float) -> list[File]:
     """List the files that a data set reads at a path: all of them, or in folders those with one of `suffixes`.
 
-    A gzip file has the name of its content, and is left out if that lies beside it. Names are in Unicode's composed
-    form, because file systems spell accents differently.
+    A folder counts once, however many links lead to it, as it does for the data set. A gzip file has the name of its
+    content, and is left out if that is read beside it. Names are in Unicode's composed form, because file systems
+    spell accents differently.
 
     Raises:
         OSError: one cannot be read.
     """
+    seen: set[str] = set()
 
-    def entries(folder: str) -> Iterator[str]:
-        names = set(filter(is_data, os.listdir(folder)))
-        for entry in names - {entry + GZIP for entry in names}:
-            is_read = not suffixes or os.path.splitext(entry)[1].lower() in suffixes
-            if is_read or os.path.isdir(os.path.join(folder, entry)):
-                yield entry
+    def entries(folder: str) -> Iterable[str]:
+        real = os.path.realpath(folder)
+        if real in seen:
+            return ()
+        seen.add(real)
+        folders, files = set(), set()
+        with os.scandir(folder) as found:
+            for entry in found:
+                if os.path.isdir(entry) if entry.is_symlink() else entry.is_dir():
+                    folders.add(entry.name)
+                elif not suffixes or os.path.splitext(entry.name)[1].lower() in suffixes:
+                    files.add(entry.name)
+        return filter(is_data, folders | (files - {file + GZIP for file in files}))
 
     def plain(name: str) -> str:
         return unicodedata.normalize("NFC", name[: -len(GZIP)] if name.endswith(GZIP) else name)
