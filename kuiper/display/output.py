@@ -102,7 +102,8 @@ def exit_code_of(statuses: Sequence[JobStatus]) -> int:
 
 def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
     """`job_json` with every process."""
-    return {**job_json(job, status), "processes": [asdict(process) for process in status.processes]}
+    processes = [{key: value for key, value in asdict(one).items() if key[0] != "_"} for one in status.processes]
+    return {**job_json(job, status), "processes": processes}
 
 
 def short(path: Path) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from kuiper.cli.status import _view
 from kuiper.cluster.runs.ledger import HostRun, Job, load
+from kuiper.cluster.runs.start import _check_none_ended
 from kuiper.cluster.runs.states import (
     INTERRUPTED,
     JobStatus,
@@ -20,7 +22,8 @@ from kuiper.cluster.runs.states import (
     stopped_together,
 )
 from kuiper.display.cells import _seconds_left
-from kuiper.display.output import console
+from kuiper.display.output import console, status_json
+from kuiper.errors import JobFailed
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 from tests.support.states import BOOT, ENDED, IDENTITY, NOTHING, RUNNING
@@ -71,6 +74,21 @@ def ended(name: str = "ps", ahead: float = 0.0, **changes: Any) -> ProcessStatus
 def test_process_state(facts: dict[str, Any], state: State, reason: str) -> None:
     seen = status(**facts)
     assert (seen.state, seen.reason) == (state, reason)
+
+
+@pytest.mark.parametrize(("changes", "tolerated"), [
+    ({"code": None, "signal": 9, "reason": "failed"}, True),
+    ({"code": 3, "reason": "failed"}, False),
+    ({"code": None, "signal": 9, "reason": "duration"}, False),
+    ({"code": None, "signal": 15, "reason": "stopped", "cause": "signal from Slurm"}, False),
+])  # fmt: skip
+def test_only_a_killed_worker_may_end_during_the_start(changes: dict[str, Any], tolerated: bool) -> None:
+    record, process = Job(Path("/logs/x/r"), "x", "r", "cluster", 0.0, 30.0), ended("worker_1", **changes)
+    with nullcontext() if tolerated else pytest.raises(JobFailed):
+        _check_none_ended(record, [status(**RUNNING), process])
+    with pytest.raises(JobFailed):
+        _check_none_ended(record, [process])
+    assert not any("killed" in key for key in status_json(record, job(process))["processes"][0])
 
 
 def test_progress_comes_from_the_end_of_the_metrics_whose_first_line_may_be_cut() -> None:

@@ -210,7 +210,7 @@ def _check_none_ended(job: Job, processes: Iterable[ProcessStatus]) -> None:
         processes: some of the job, rank 0 first.
     """
     for rank, process in enumerate(processes):
-        killed = rank > 0 and process.reason.startswith("signal ")
+        killed = rank > 0 and process.state is State.FAILED and process._killed
         if process.state.final and process.state is not State.SUCCEEDED and not killed:
             why = process.reason or process.state.lower()
             message = f"{process.name} on {process.host} ended at its start: {why}"

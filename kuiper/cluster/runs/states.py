@@ -79,6 +79,7 @@ class ProcessStatus:
         starting: what it is doing, while it runs and has not begun to train; else ''.
         device: "cpu", or "cuda: " and the GPU's name; None until it has chosen, and in runs of older releases.
         device_warning: cause and remedy if `device: auto` fell back to the CPU where a GPU was expected; else ''.
+        _killed: True if it failed because a signal ended it. Not part of the JSON.
     """
 
     name: str
@@ -108,6 +109,7 @@ class ProcessStatus:
     starting: str = ""
     device: str | None = None
     device_warning: str = ""
+    _killed: bool = False
 
 
 @dataclass(frozen=True)
@@ -188,6 +190,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         degraded=(facts.get("degraded") or {}).get("absences", []),
         device=(facts.get("device") or {}).get("device"),
         device_warning=(facts.get("device") or {}).get("warning", ""),
+        _killed=bool(ended and ended["reason"] == "failed" and ended["signal"]),
         **_progress(events),
     )
     if state is not State.RUNNING or proc is None:
