@@ -8,6 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kuiper.cluster.files import make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
@@ -17,6 +18,9 @@ from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.errors import HostError
 from kuiper.files.wandb_run import OFFLINE_RUNS
 from kuiper.spec.hostnames import LOCAL
+
+if TYPE_CHECKING:
+    from kuiper.cluster.remote.protocol import Digests
 
 OWN = "config.yaml", "spec.yml", "job.json"
 """Files that the submitter wrote itself; they are not copied."""
@@ -50,7 +54,8 @@ def _collect_from(job: Job, host_run: HostRun) -> Collected:
         done = launcher_of(host_run.address).fetch(host, folders)
         if done.code:
             raise HostError(f"{host.name}: the agent cannot read the run: {done.err.strip()[-300:]}", "")
-        for folder, files in done.json().items():
+        digests: Digests = done.json()
+        for folder, files in digests.items():
             for name, (size, digest) in files.items():
                 if folder not in folders or not _is_expected(name):
                     raise HostError(f"{host.name}: it sent {folder}/{name}, which does not belong to this run", "")

@@ -22,6 +22,7 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
 from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
 from kuiper.cluster.remote.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
+from kuiper.cluster.remote.protocol import Fingerprint
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
 from kuiper.cluster.runs.states import State
@@ -222,7 +223,7 @@ class InputFiles:
     def __init__(self, spec: Spec, hosts: set[str]) -> None:
         self._spec = spec
         self._hosts = hosts
-        self._known: dict[tuple[str, str], dict[str, Any]] = {}
+        self._known: dict[tuple[str, str], Fingerprint] = {}
         self._failed: set[str] = set()
         self._sources = sources_of(spec, hosts)
         self._copies: dict[str, dict[str, str]] = {}
@@ -239,7 +240,7 @@ class InputFiles:
             found.update(self._outdated(address))
             recorded = self._recorded(job, process)
             for key, source in named.items():
-                now = self._now(address, source) or {"name": key, "digest": UNKNOWN}
+                now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
                 if how := UNCHECKED if recorded is None else _difference(recorded.get(key), now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 
@@ -272,7 +273,7 @@ class InputFiles:
                 return None
         return None
 
-    def _now(self, address: Address, source: Mapping[str, Any]) -> dict[str, Any] | None:
+    def _now(self, address: Address, source: Mapping[str, Any]) -> Fingerprint | None:
         """Return a fingerprint as a process on that host would take it; None if the host does not answer."""
         key = address.host, json.dumps(source)
         if key not in self._known and address.host not in self._failed:
@@ -282,15 +283,15 @@ class InputFiles:
                 self._failed.add(address.host)
         return self._known.get(key)
 
-    def _ask(self, address: Address, source: Mapping[str, Any]) -> dict[str, Any]:
+    def _ask(self, address: Address, source: Mapping[str, Any]) -> Fingerprint:
         if address.host == LOCAL and not self._spec.setup_commands:
             return fingerprint(source, DEFAULT_ROOT)
         words = ["inputs", json.dumps(source), DEFAULT_ROOT]
-        answer: dict[str, Any] = ask_after_setup(self._spec, connect(address), words, TIMEOUT).json()
+        answer: Fingerprint = ask_after_setup(self._spec, connect(address), words, TIMEOUT).json()
         return answer
 
 
-def _difference(recorded: Mapping[str, Any] | None, now: Mapping[str, Any], submitted: float) -> str:
+def _difference(recorded: Fingerprint | None, now: Fingerprint, submitted: float) -> str:
     """Return how two fingerprints differ; "" if they do not."""
     if UNKNOWN in (now["digest"], recorded and recorded["digest"]):
         return UNCHECKED

@@ -23,6 +23,7 @@ from kuiper.cluster.prepare.preflight import missing_data
 from kuiper.cluster.prepare.survey import ask, ask_after_setup
 from kuiper.cluster.remote.copies import PARTIAL, partial_name
 from kuiper.cluster.remote.fingerprint import BLOCK, block_hashes, version_of, versions, versions_digest
+from kuiper.cluster.remote.protocol import CopyListing, Dataset, DatasetOrder
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError, SpecError, Unreachable
@@ -32,6 +33,7 @@ from kuiper.spec.provision import portable
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
+    from kuiper.cluster.remote.protocol import Hashes
     from kuiper.spec.job import Spec
 
 PACK_BYTES, PACK_FILES = 16 << 20, 5000
@@ -139,7 +141,7 @@ def compare(host: Host, source: Source) -> Difference:
     other, found.removed = _candidates(source, listing)
     ours, begun = set(listing["ours"]), {f"{PARTIAL}/{name}" for name in listing["partial"]}
     partials = {name: f"{PARTIAL}/{partial_name(name, source.versions[name])}" for name in other}
-    there: dict[str, list[str]] = {}
+    there: Hashes = {}
     for some in in_batches([*filter(listing["files"].__contains__, other), *begun.intersection(partials.values())]):
         there |= ask(host, ["copies", "hash", found.root, *some], f"read {source.label}", COPY_TIMEOUT)
     for name in other:
@@ -187,11 +189,13 @@ def copy(host: Host, source: Source, session: Session) -> str:
     return f"{files} {'file' if files == 1 else 'files'} updated, {size / 1e6:.1f} MB sent" if files else "up to date"
 
 
-def _listing(host: Host, source: Source) -> dict[str, Any]:
-    return ask(host, ["copies", "list", source.root, source.only, source.digest], f"list {source.label}", COPY_TIMEOUT)
+def _listing(host: Host, source: Source) -> CopyListing:
+    words = ["copies", "list", source.root, source.only, source.digest]
+    listing: CopyListing = ask(host, words, f"list {source.label}", COPY_TIMEOUT)
+    return listing
 
 
-def _candidates(source: Source, listing: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+def _candidates(source: Source, listing: CopyListing) -> tuple[list[str], list[str]]:
     """Return the files of which the host has no or another version, and those that it should remove."""
     other = [name for name, version in source.versions.items() if listing["files"].get(name) != version]
     return other, [name for name in listing["ours"] if name not in source.versions]
@@ -303,7 +307,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     if has_client_datasets(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
-        order = {
+        order: DatasetOrder = {
             "given": conf["dataset"][parameter],
             "default": DEFAULT_ROOT,
             "files": files,
@@ -319,14 +323,14 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
             yield _dataset_finding(name, conf, parameter, one, usual)
 
 
-def _ask_dataset(spec: Spec, order: dict[str, Any], host: tuple[str, str]) -> dict[str, Any] | str:
+def _ask_dataset(spec: Spec, order: DatasetOrder, host: tuple[str, str]) -> Dataset | str:
     """Return the answer of a host, given with its interpreter, about the data set; or why there is none."""
     name, python = host
     try:
         done = ask_after_setup(
             spec, connect(spec.address(name, python=python)), ["datasets", json.dumps(order)], SECONDS
         )
-        said: dict[str, Any] = done.json()
+        said: Dataset = done.json()
     except HostError as error:
         return error.message.removeprefix(f"{name}: ")
     except ValueError:
@@ -334,9 +338,7 @@ def _ask_dataset(spec: Spec, order: dict[str, Any], host: tuple[str, str]) -> di
     return said
 
 
-def _dataset_finding(
-    name: str, conf: Mapping[str, Any], parameter: str, found: dict[str, Any] | str, usual: str
-) -> Finding:
+def _dataset_finding(name: str, conf: Mapping[str, Any], parameter: str, found: Dataset | str, usual: str) -> Finding:
     dataset, finding = conf["dataset"], partial(Finding, name, "dataset")
     if isinstance(found, str):
         return finding("wrong", found, "log in by hand and try it")

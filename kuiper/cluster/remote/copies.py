@@ -20,6 +20,7 @@ from typing import Any, BinaryIO
 
 from .files import write_bytes
 from .fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versions_digest
+from .protocol import CopyListing
 from .survey import in_full
 
 JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
@@ -42,7 +43,7 @@ def journal(root: str) -> dict[str, list[list[int]]]:
     return entries
 
 
-def listing(root: str, only: str, digest: str) -> dict[str, Any]:
+def listing(root: str, only: str, digest: str) -> CopyListing:
     """Compare a copy with its source's digest; if they differ, return its files, those of kuiper, and partial ones."""
     files, entries = versions(root, only), journal(root)
     ours = [name for name, version in files.items() if name in entries and entries[name][0] == version]
@@ -125,7 +126,8 @@ def tidy(root: str) -> None:
 
 def main(words: list[str]) -> int:
     """Run `list ROOT ONLY DIGEST`, `hash ROOT NAME...`, `apply ROOT PACK` or `tidy ROOT`; print the answer as JSON."""
-    action, root, answer = words[0], in_full(words[1]), {}
+    action, root = words[0], in_full(words[1])
+    answer: object = {}
     if action == "list":
         answer = listing(root, *words[2:4])
     elif action == "hash":

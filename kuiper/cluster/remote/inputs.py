@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 from .fingerprint import File, Late, content_digest, dataset_files, input_digest, input_files, is_data
+from .protocol import Dataset, DatasetOrder, Fingerprint
 
 RECORD = "inputs.json"
 SECONDS = 30.0
@@ -80,12 +81,12 @@ def sources(conf: Any, key: str = "") -> dict[str, dict[str, Any]]:
     return found
 
 
-def fingerprint(source: Mapping[str, Any], default_root: str) -> dict[str, Any]:
-    """Return {name, digest, modified} of one of `sources` on this host. `name` is for messages."""
+def fingerprint(source: Mapping[str, Any], default_root: str) -> Fingerprint:
+    """Return the fingerprint of one of `sources` on this host."""
     root = _root(source["path"] or None, default_root)
     places = [os.path.normpath(os.path.join(root, _base(part))) for part in source["below"] or ["."]]
     named = places if len(places) <= 2 else [os.path.commonpath(places)]
-    found = {"name": " or ".join(map(os.path.basename, named)), "digest": UNKNOWN, "modified": 0.0}
+    found: Fingerprint = {"name": " or ".join(map(os.path.basename, named)), "digest": UNKNOWN, "modified": 0.0}
     with suppress(Late):
         deadline = time.monotonic() + SECONDS
         files = [file for index, place in enumerate(places) for file in input_files(place, str(index), deadline)]
@@ -133,20 +134,14 @@ def _class_folders(root: str, path: str) -> list[str]:
 
 
 def datasets_command(words: list[str]) -> int:
-    """Print the location, size and digest of a data set.
-
-    Args:
-        words: ORDER, as JSON. given: its folder or file, or null for $KUIPER_DATA; default: the folder without that
-            variable; files, suffixes: its `_files_` and `_suffixes_`; compare: compute the digest; seconds: time limit.
-    """
-    order = json.loads(words[0])
+    """Run `datasets ORDER`, which is JSON: print the location, size and digest of a data set."""
+    order: DatasetOrder = json.loads(words[0])
     deadline = time.monotonic() + order["seconds"]
     root = _root(order["given"], order.get("default", ""))
     missing = [first_missing(root, entry) for entry in order["files"]]
     complete = [entry for entry, path in zip(order["files"], missing) if not path]
-    answer: dict[str, Any] = {"place": None, "bytes": 0, "digest": "", "unreadable": ""}
-    answer["looked"] = [os.path.normpath(os.path.join(root, path)) for path in missing]
-    answer["relative"] = not os.path.isabs(root)
+    looked = [os.path.normpath(os.path.join(root, path)) for path in missing]
+    answer = Dataset(place=None, looked=looked, relative=not os.path.isabs(root), bytes=0, digest="", unreadable="")
     if complete:
         paths = [os.path.normpath(os.path.join(root, expanded(path))) for path in paths_of(complete[0])]
         answer["place"] = os.path.commonpath(paths)

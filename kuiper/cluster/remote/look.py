@@ -7,11 +7,15 @@ import os
 import time
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from .files import answer, has, read, recent_metrics
 from .folders import Series, other_machine
 from .processes import alive, boot_id, marked_runs
 from .protocol import PRIVATE, Inventory, Order, ProcessFacts, Report, Stored
+
+if TYPE_CHECKING:
+    from .protocol import Digests
 
 COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*", "pretrained/**"
 """The files of a process that `collect` copies to the submitter. Checkpoints and uploaded wandb runs stay."""
@@ -79,7 +83,7 @@ def digest_command(folders: list[str]) -> int:
     """Run `digest FOLDER...`, which prints {folder: {file: [size, SHA-256]}} for the files that `collect` copies."""
     import hashlib  # slow to import, and `look` does not need it
 
-    digests: dict[str, dict[str, tuple[int, str]]] = {folder: {} for folder in folders}
+    digests: Digests = {folder: {} for folder in folders}
     for folder in folders:
         patterns = [os.path.join(glob.escape(folder), pattern) for pattern in COLLECTED]
         for path in sorted(path for pattern in patterns for path in glob.glob(pattern, recursive=True)):

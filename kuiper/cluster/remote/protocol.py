@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from typing import TypedDict
 
+    Hashes = dict[str, list[str]]  # the answer of `copies hash`: hashes of blocks by file
+    Digests = dict[str, dict[str, tuple[int, str]]]  # the answer of `digest`: size and SHA-256 by folder and file
     _StatusFiles = TypedDict("_StatusFiles", {"proc.json": "Identity | None", "exit.json": "Exit | None"})
 else:  # the real TypedDict compiles every annotation, which would add a tenth to the start-up time of each command
 
@@ -255,6 +257,44 @@ class Survey(TypedDict, total=False):
     system: dict[str, str]
     nvidia: dict[str, Any] | None
     cuda: str | None  # the CUDA version of torch; "" for a CPU build, None if not known
+
+
+class DatasetOrder(TypedDict):
+    given: str | None  # its folder or file; None for $KUIPER_DATA
+    default: str  # the folder without that variable
+    files: list[str | list[str]]  # its `_files_`
+    suffixes: list[str]  # its `_suffixes_`
+    compare: bool  # compute the digest
+    seconds: float  # time limit
+
+
+class Dataset(TypedDict):
+    """The answer of `datasets`."""
+
+    place: str | None  # None if no entry of `files` is complete
+    looked: list[str]  # the first missing path of each entry
+    relative: bool
+    bytes: int
+    digest: str  # "" if it was not requested, or took too long
+    unreadable: str  # why, or ""
+
+
+class Fingerprint(TypedDict):
+    """The answer of `inputs`, and a value in inputs.json."""
+
+    name: str  # for messages
+    digest: str
+    modified: float  # the time of the newest file
+
+
+class CopyListing(TypedDict, total=False):
+    """The answer of `copies list`; the last three keys only if the copy differs."""
+
+    root: str
+    same: bool
+    files: dict[str, list[int]]  # versions by name; for files that kuiper wrote, those of the source
+    ours: list[str]  # the files that kuiper wrote
+    partial: list[str]  # files whose copy was interrupted
 
 
 class Listening(TypedDict, total=False):
