@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from kuiper.cluster.remote.survey import has_driver
+from kuiper.cluster.remote.survey import has_driver, nvidia_driver
 from kuiper.errors import SpecError
 from kuiper.identity.gpus import MASK, claim_least_used, competitors, preferred_gpu, visible
 
@@ -45,7 +45,7 @@ def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
 
 def fallback_warning() -> str:
     """Return why torch finds no GPU, with the remedy; "" if there is no sign that this host has one."""
-    if not (has_driver() or any(os.environ.get(name) for name in _SLURM_GPUS)):
+    if not (has_driver() or nvidia_driver() or any(os.environ.get(name) for name in _SLURM_GPUS)):
         return ""
     mask = os.environ.get(MASK)
     remedy = "install a CUDA build of torch that fits the driver (`make install`, or `environment.torch` in the spec)"

@@ -173,6 +173,7 @@ class JobConf:
     device: Literal["auto", "cpu", "cuda"] = declare(
         "device of every process; auto: a GPU if available; workers with explicit GPUs (host:[2,2]) use those",
         default="auto",
+        also={"gpu": "cuda"},
     )
     threads: int = declare("torch threads per process", default=1, low=1, high=1024)
     loader_workers: int | None = declare(

@@ -43,6 +43,14 @@ def test_the_cause_is_named_on_a_host_with_a_driver(cuda: str | None, mask: str 
     assert cause in fallback_warning() and remedy in fallback_warning()
 
 
+def test_a_driver_that_only_nvidia_smi_reports_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "nvidia-smi").write_text("#!/bin/sh\necho '570.86.15, 8.0'\n")
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setattr(torch.version, "cuda", None)
+    assert "is built without CUDA" in fallback_warning()
+
+
 @pytest.mark.parametrize("device", ["auto", "cpu"])
 def test_follow_status_and_the_report_warn_if_slurm_has_given_gpus(device: str, tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "fallback", CONF | {"device": device}, 1, setup_commands=["export SLURM_JOB_GPUS=0"])

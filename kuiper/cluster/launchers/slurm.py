@@ -19,7 +19,6 @@ from kuiper.cluster.remote.slurm import ONE_GPU, SERVER_CPUS
 from kuiper.errors import HostError
 from kuiper.files.wandb_run import KEY as WANDB_KEY
 from kuiper.roles import SERVER
-from kuiper.spec.launcher_block import cores_needed
 
 WARNING = 90
 """Seconds before the time limit at which Slurm signals the script, which then requeues the job."""
@@ -159,6 +158,8 @@ def _srun_now(config: Mapping[str, Any], more: Sequence[str]) -> list[str]:
 
 def _per_task(config: Mapping[str, Any]) -> list[str]:
     """Return the options for the cores and the GPU of a worker."""
+    from kuiper.spec.launcher_block import cores_needed  # loads the schema, which `status` does without
+
     chosen = config["job"]["launcher"]["slurm"]
     gpus = [f"--gpus-per-task={chosen['gpus']}"] if chosen.get("gpus") else []
     return [f"--cpus-per-task={chosen['cpus'] or cores_needed(config['conf'])}", *gpus]
