@@ -102,6 +102,7 @@ def test_a_simulation_followed_to_its_end(conf: Path) -> None:
     manager("logs", "hello", "--errors")
 
 
+@pytest.mark.slow
 def test_leaving_a_job_does_not_stop_it(conf: Path) -> None:
     command = [*MANAGER, "submit", str(conf), "--simulate", "-f", *LONG]
     following = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

@@ -35,6 +35,7 @@ TWO_BUCKETS = {**COMMON, "algorithm": "all_reduce", "num_workers": 3, "steps": 3
 """The bucket of the last layers leaves during the backward pass; one process has two nodes, and the other has one."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [ALL_REDUCE, TWO_BUCKETS], ids=["small", "two buckets"])
 def test_reduced_rows_are_the_meshs_to_rounding(conf: dict[str, Any], tmp_path: Path) -> None:
     mesh, collective = both(tmp_path, conf)

@@ -36,6 +36,7 @@ FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1.0, "l
 LARGE = {"model": {"mlp": {"hidden": [1001, 1001], "norm": "batch"}}, "num_workers": 2, "optimizer": "adam"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [SERVER, SERVER | {"algorithm": "all_reduce"}, FEDAVG | {"rounds": 3}], ids=["server", "all_reduce", "fedavg"])
 def test_a_large_model_trains_as_on_the_cpu(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its gradients are handed over inside hooks, and most of its tensors begin at odd offsets."""

@@ -90,5 +90,10 @@ def test_every_algorithm_trains_such_a_model(name, tmp_path):
     conf = {"steps": None} | EVERY_ALGORITHM[name] | {"model": own("Everything"), "dataset": own("data"), "partition": "iid", "engine": "sequential"}
     if name == "choco_top_k":  # its attacker would flip the sign of the counter that the model divides by
         conf["attack"] = "none"
+    if name == "fedavg_backdoor":  # the images have 6 x 6 pixels
+        conf["attack"] = {"backdoor": conf["attack"]["backdoor"] | {"patches": [[0, 0, 2, 1], [0, 5, 2, 1]]}}
+    if name == "fltrust_root":  # there are 96 samples
+        conf["aggregator"] = {"fltrust_root": {"root_samples": 32}}
     first, *_, last = events(simulate(spec(tmp_path, **conf), tmp_path / "run"), "evaluation")
-    assert first["digest"] != last["digest"] and last["loss"] < 100
+    trained = "nodes_mean" if name == "local_only" else "digest"  # local_only has no shared model
+    assert first[trained] != last[trained] and last["loss"] < 100

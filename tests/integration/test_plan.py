@@ -60,6 +60,7 @@ def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     assert needs() == [("done", ""), ("again", "spec/mine.py (changed)")]  # the job that left counts when it is back
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [{"steps": None, "epochs": 3}, {"algorithm": "d_psgd", "num_workers": 4}])
 def test_two_steps_tell_the_bytes_of_all(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tried = []

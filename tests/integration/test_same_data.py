@@ -55,6 +55,7 @@ def test_a_digest_is_of_the_samples(tmp_path: Path) -> None:
     assert said == f"the test set is {first['test'][:12]} here and {test['test'][:12]} there"
 
 
+@pytest.mark.slow
 def test_data_of_its_own_has_the_classes_and_the_shape_of_all() -> None:
     """Names are compared, too: the third of other classes is another one. What is held may then differ."""
     x, y = torch.zeros(6, 2), torch.arange(6) % 3

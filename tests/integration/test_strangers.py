@@ -54,6 +54,7 @@ def ended(folder: Path, does: str, seeds: list[int] | int) -> list[ledger.Job]:
     return jobs
 
 
+@pytest.mark.slow
 def test_json_of_a_verb_has_one_shape(tmp_path: Path, called: Any) -> None:
     spec = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 1}
     path = str(write_spec(tmp_path, "planned", spec, 0))

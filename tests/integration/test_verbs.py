@@ -41,6 +41,7 @@ def test_init_writes_what_check_accepts_and_submit_trains(tmp_path: Path) -> Non
     assert follow(Path("first.yml"))["evaluation"]["top_1"] > 90
 
 
+@pytest.mark.slow
 def test_smoke_needed_retry_and_show(tmp_path: Path) -> None:
     path = write_spec(tmp_path, "job", CONF, 0)
     both = manager("submit", str(path), "--follow", "--detach")
@@ -100,6 +101,7 @@ def test_plan_tells_and_makes_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
     assert [process["nodes"] for process in host["processes"]] == [[2], [0], [1]]
 
 
+@pytest.mark.slow
 def test_clean_removes_what_is_old(tmp_path: Path) -> None:
     (tmp_path / "logs").mkdir()  # with code of its own
     run = follow(write_spec(tmp_path, "job", CONF, 0), "--simulate")

@@ -305,6 +305,7 @@ def test_a_problem_found_by_building_reads_as_a_sentence(write: Write) -> None:
     assert f"{problem['key']} {problem['message']}".startswith("attack.words needs the tokenizer")
 
 
+@pytest.mark.slow
 def test_check_builds_in_a_process_of_its_own(
     write: Write, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
