@@ -105,6 +105,8 @@ def test_processes_go_on_with_the_same_bits(family: str, tmp_path: Path) -> None
         conf |= {"algorithm": family, "worker_momentum": "mu2", "optimizer": "anytime"}
     whole = forked.follow(write_spec(tmp_path, "whole", conf, 0), simulate=True)
     step, expected = (5, 4) if "rounds" in conf else (8, 6)
+    if "rounds" in conf:  # one worker may begin round 5 while the other still writes its checkpoint
+        (tmp_path / "die_after").write_text("4.checkpoint")
     if family != "parameter_server":
         run_dir = killed_and_resumed(tmp_path, conf, 2, step)
     else:  # as a user; the newest is damaged at one process only: the one before it is taken by all

@@ -13,12 +13,11 @@ from tests.support import forked
 from tests.support.jobs import own_choice, write_spec
 
 # A schedule beside the spec. At the step that a file names, once, it kills whatever runs of the job, itself last.
+# If the file `die_after` names a checkpoint, it first waits until every process has written that.
 DYING = """
-import os, signal
+import os, signal, time
 from pathlib import Path
-from kuiper.cluster.remote import files
-from kuiper.cluster.remote import processes
-from kuiper.cluster.remote import processes
+from kuiper.cluster.remote import files, processes
 
 def dying(step, steps):
     when = Path("{folder}/die_at")
@@ -29,6 +28,10 @@ def dying(step, steps):
     except FileNotFoundError:  # it has happened, or another process is at it
         return 1.0
     run, own = os.environ["KUIPER_RUN"], os.environ.get("KUIPER_PROCESS", "none")
+    if (after := when.with_name("die_after")).exists():
+        folders = list(Path("{folder}/logs/job", run).glob("*/checkpoint"))
+        while not all((folder / after.read_text()).exists() for folder in folders):
+            time.sleep(0.01)
     mine = [os.getpid(), *(who["pid"] for who in processes.marked(KUIPER_RUN=run, KUIPER_PROCESS=own))]
     others = map(files.read, map(str, Path("{folder}/logs/job", run).glob("*/proc.json")))
     for who in [*processes.marked(KUIPER_RUN=run), *others]:
