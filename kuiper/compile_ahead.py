@@ -17,6 +17,7 @@ import numpy as np
 import torch
 
 from kuiper import aggregation
+from kuiper.aggregation.kernels import encoding
 from kuiper.aggregation.kernels.differences import add_differences
 from kuiper.aggregation.sums import partial_sum
 from kuiper.attacks import optimal_alie
@@ -38,6 +39,7 @@ def compile_kernels() -> None:
     partial_sum(rows_nd, [1.0] * N)
     flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
     add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
+    encoding.subtract(flat.copy(), flat)
     node = np.arange(1)
     for compressor in (TopK(), QSGD(), RandomK(), SignNorm()):
         compressor.decode(compressor.encode(rows_nd[:1], node, 1), node, 1, D)

@@ -96,6 +96,11 @@ class Algorithm(ABC):
         """True if workers keep what compression leaves out of their rows, see `kuiper.compression.ErrorFeedback`."""
         return self.job.compressor is not None and self.job.compressor.error_feedback
 
+    @property
+    def _reduced_widths(self) -> tuple[int, ...]:
+        """The width of each all-reduce of a step."""
+        return (self.job.learner.size,)
+
     def errors(self, nodes: int) -> State:
         """Return the errors of so many workers that have sent nothing; {} where none are kept."""
         return {ERROR: self.job.theta.new_zeros(nodes, self.job.learner.size)} if self.corrects_errors else {}

@@ -18,6 +18,7 @@ import torch
 from kuiper.aggregation.sums import ordered_mean
 from kuiper.compat.configs import NEW_STATE
 from kuiper.compression import ERROR
+from kuiper.compression.power_sgd_all_reduce import WARM_START
 from kuiper.errors import SpecError
 from kuiper.optim import State
 from kuiper.record.checkpoint import StoredTensor, verified
@@ -191,7 +192,7 @@ def _owner(name: str, optimizer: tuple[str, Collection[str]]) -> str:
         return ""
     if name.removeprefix("inner ").removeprefix("local optimizer ") in optimizer[1]:
         return optimizer[0]
-    return "compressor" if name == ERROR else "algorithm"
+    return "compressor" if name in (ERROR, WARM_START) else "algorithm"
 
 
 def _joined(name: str, stored: Sequence[StoredTensor], like: torch.Tensor) -> torch.Tensor | None:

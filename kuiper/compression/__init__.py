@@ -9,6 +9,7 @@ from __future__ import annotations
 from kuiper.compression.base import Compressor
 from kuiper.compression.feedback import ERROR, ErrorFeedback
 from kuiper.compression.power_sgd import PowerSGD
+from kuiper.compression.power_sgd_all_reduce import AllReducePowerSGD
 from kuiper.compression.qsgd import QSGD
 from kuiper.compression.random_k import RandomK
 from kuiper.compression.rounding import bfloat16, float16, float32
@@ -19,6 +20,7 @@ from kuiper.compression.top_k import TopK
 __all__ = [
     "ERROR",
     "QSGD",
+    "AllReducePowerSGD",
     "Compressor",
     "ErrorFeedback",
     "PowerSGD",

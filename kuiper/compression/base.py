@@ -6,10 +6,13 @@ Dimension letters: k nodes of a block, d parameters, b bytes of a row on the wir
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 
 import numpy as np
 import torch
 from torch import Tensor
+
+from kuiper.memory import pieces
 
 _VALUES = 1 << 24
 
@@ -33,15 +36,18 @@ class Compressor(ABC):
     unbiased = False
     error_feedback = False
     runs_on_device = False
+    _decodes_in_pieces = False
+    """True if `_pieces` is implemented. As with `runs_on_device`, a subclass with its own coding does not inherit it."""
 
     def __init_subclass__(cls, **options: object) -> None:
         super().__init_subclass__(**options)
-        for base in cls.__mro__:
-            if "runs_on_device" in vars(base):
-                break
-            if vars(base).keys() & {"encode", "decode", "encode_row", "decode_row"}:
-                cls.runs_on_device = False
-                break
+        for ability in ("runs_on_device", "_decodes_in_pieces"):
+            for base in cls.__mro__:
+                if ability in vars(base):
+                    break
+                if vars(base).keys() & {"encode", "decode", "encode_row", "decode_row"}:
+                    setattr(cls, ability, False)
+                    break
 
     def device_for(self, device: torch.device) -> torch.device:
         """Return the device on which rows of this device are encoded and decoded."""
@@ -69,6 +75,13 @@ class Compressor(ABC):
     @abstractmethod
     def decode(self, data: Tensor, nodes: np.ndarray, step: int, width: int) -> Tensor:
         """Return rows (k, width) float32 from bytes (k, b) uint8, whoever has made them."""
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        """Decode the bytes (b,) of one row on the CPU, in consecutive pieces that fit the cache.
+
+        The lengths of the pieces are the same for all rows of one width.
+        """
+        raise NotImplementedError
 
 
 class RowCompressor(Compressor):
@@ -130,6 +143,21 @@ def _batches(count: int, width: int) -> list[slice]:
     """Split rows into batches of at most _VALUES values, or of one row."""
     size = max(1, _VALUES // width)
     return [slice(start, start + size) for start in range(0, count, size)]
+
+
+def piece_bounds(width: int) -> list[tuple[int, int]]:
+    """Return the start and stop of each piece of a row. Codes of less than 8 bits fill whole bytes in every piece."""
+    size = pieces.PIECE + -pieces.PIECE % 8
+    return [(start, min(start + size, width)) for start in range(0, width, size)]
+
+
+def sparse_pieces(indices: np.ndarray, values: np.ndarray, width: int) -> Iterator[Tensor]:
+    """Iterate over the pieces of a row that has `values` (k,) at sorted `indices` (k,), and zeros elsewhere."""
+    bounds = piece_bounds(width)
+    for (start, stop), (first, last) in zip(bounds, np.searchsorted(indices, bounds), strict=True):
+        piece = np.zeros(stop - start, np.float32)
+        piece[indices[first:last] - start] = values[first:last]
+        yield torch.from_numpy(piece)
 
 
 def kept(ratio: float, width: int) -> int:

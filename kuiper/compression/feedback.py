@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 
 import numpy as np
 import torch
 from torch import Tensor
+
+from kuiper.memory.pieces import is_large
 
 ERROR = "compression error"
 """Name of the errors in a worker's state."""
@@ -54,6 +57,12 @@ class ErrorFeedback:
         """
         if self._error is None:
             return
+        if rows.is_cpu and is_large(rows.shape[1]):
+            for index, row, received in zip(self._index(nodes).tolist(), rows, sent(), strict=True):
+                residual = Residual(self._error[index].copy_(row))
+                residual.subtract(0, received)
+                residual.finish()
+            return
         error = rows - sent()
         longest = torch.linalg.vector_norm(rows, dim=1, dtype=torch.float64) * _ROUNDING
         valid = torch.linalg.vector_norm(error, dim=1, dtype=torch.float64) <= longest
@@ -61,3 +70,24 @@ class ErrorFeedback:
 
     def _index(self, nodes: np.ndarray) -> Tensor:
         return torch.from_numpy(np.searchsorted(self._block, nodes))
+
+
+class Residual:
+    """Turns a large row (d,) on the CPU into its error in place, by the rule of `ErrorFeedback.keep`."""
+
+    def __init__(self, row: Tensor) -> None:
+        self._row = row
+        self._squares = np.zeros(2)
+
+    def subtract(self, offset: int, received: Tensor) -> None:
+        """Subtract a piece of the row as its receivers get it."""
+        from kuiper.aggregation.kernels import encoding
+
+        piece = self._row[offset : offset + len(received)]
+        self._squares += encoding.subtract(piece.numpy(), received.contiguous().numpy())
+
+    def finish(self) -> None:
+        """Discard an error that is longer than its row, or not finite."""
+        before, after = np.sqrt(self._squares).tolist()
+        if not (after <= before * _ROUNDING and math.isfinite(before)):
+            self._row.zero_()

@@ -11,6 +11,7 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper.compression.base import BatchedCompressor
+from kuiper.memory.pieces import is_large, spans
 
 
 class PowerSGD(BatchedCompressor):
@@ -21,8 +22,8 @@ class PowerSGD(BatchedCompressor):
     are.
 
     In the paper Q is M^T P of the step before, a state of each node. Here it is M^T M times random numbers, drawn by
-    seed, node and step: one iteration more, and no state. The paper's all-reduce of P is left out: rules and peers need
-    single rows.
+    seed, node and step: one iteration more, and no state. The paper's all-reduce of P is left out, because aggregators
+    and peers need single rows; see `AllReducePowerSGD` for it.
 
     Args:
         rank: r.
@@ -35,12 +36,13 @@ class PowerSGD(BatchedCompressor):
     """
 
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(
         self, rank: int = 2, shapes: Sequence[Sequence[int]] = (), seed: int = 0, error_feedback: bool = True
     ) -> None:
         self.rank = rank
-        self.shapes = [(int(shape[0]), int(np.prod(shape[1:]))) for shape in shapes if len(shape)]
+        self.shapes = [(int(np.prod(shape[:1])), int(np.prod(shape[1:]))) for shape in shapes]
         self.seed = seed
         self.error_feedback = error_feedback
 
@@ -80,7 +82,18 @@ class PowerSGD(BatchedCompressor):
         self._encode(torch.from_numpy(row), torch.from_numpy(out.view(np.float32)), node, step)
 
     def decode_row(self, data: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
-        self._decode(torch.from_numpy(data.view(np.float32)), torch.from_numpy(out))
+        for piece in self._pieces(torch.from_numpy(data), node, step, len(out)):
+            out[: len(piece)], out = piece.numpy(), out[len(piece) :]
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        floats = data.view(torch.float32)
+        for n, m, rank, size in self.parts(width):
+            sent, floats = floats.tensor_split((size,))
+            if rank:
+                basis, weights = sent.double().tensor_split((n * rank,))
+                yield from product_in_pieces(basis.view(n, rank), weights.view(m, rank).T)
+            elif size:
+                yield sent
 
     def encode_batch(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
         floats = rows.new_empty((len(rows), self.row_bytes(rows.shape[1]) // 4))
@@ -100,15 +113,16 @@ class PowerSGD(BatchedCompressor):
             if not rank:
                 sent.copy_(part)
                 continue
-            matrix = part.unflatten(-1, (n, m)).double()
-            start = random.normals(self.seed, "power-sgd", node, step, index, np.arange(m * rank))
-            near = matrix.mT @ (matrix @ torch.from_numpy(start).to(matrix.device).unflatten(-1, (m, rank)))
-            basis = torch.linalg.qr(matrix @ near).Q
+            matrix = part.unflatten(-1, (n, m))
+            draws = random.normals(self.seed, "power-sgd", node, step, index, np.arange(m * rank))
+            start = torch.from_numpy(draws).to(matrix.device).unflatten(-1, (m, rank))
+            factors = _factors_in_pieces if matrix.dim() == 2 and is_large(n * m) else _factors
+            basis, weights = factors(matrix, start)
             sent[..., : n * rank].unflatten(-1, (n, rank)).copy_(basis)
-            sent[..., n * rank :].unflatten(-1, (m, rank)).copy_(matrix.mT @ basis)
+            sent[..., n * rank :].unflatten(-1, (m, rank)).copy_(weights)
 
     def _decode(self, floats: Tensor, values: Tensor) -> None:
-        """Write the row (d,) or the rows (k, d) that `floats` stand for to `values`."""
+        """Write the rows (k, d) that `floats` stand for to `values`."""
         for n, m, rank, size in self.parts(values.shape[-1]):
             part, values = values.tensor_split((n * m,), dim=-1)
             sent, floats = floats.tensor_split((size,), dim=-1)
@@ -118,3 +132,29 @@ class PowerSGD(BatchedCompressor):
                 part.unflatten(-1, (n, m)).copy_(product)
             else:
                 part.copy_(sent)
+
+
+def product_in_pieces(left_nr: Tensor, right_rm: Tensor) -> Iterator[Tensor]:
+    """Iterate over the flat product of two factors in float32, a few rows at a time."""
+    for rows in spans(len(left_nr), left_nr, rows=right_rm.shape[1]):
+        yield (left_nr[rows] @ right_rm).float().flatten()
+
+
+def _factors(matrix: Tensor, start: Tensor) -> tuple[Tensor, Tensor]:
+    """Return P (..., n, r) and M^T P (..., m, r) of matrices (..., n, m) in float64, from random numbers (..., m, r)."""
+    matrix = matrix.double()
+    basis = torch.linalg.qr(matrix @ (matrix.mT @ (matrix @ start))).Q
+    return basis, matrix.mT @ basis
+
+
+def _factors_in_pieces(matrix: Tensor, start: Tensor) -> tuple[Tensor, Tensor]:
+    """Compute `_factors` of one matrix in three passes, without a float64 copy of it."""
+    tiles, start = list(spans(len(matrix), matrix, rows=2 * matrix.shape[1])), start.T.contiguous()
+    near, weights = torch.zeros_like(start), torch.zeros_like(start)
+    for rows in tiles:
+        tile = matrix[rows].double()
+        near.addmm_((tile @ start.T).T, tile)
+    basis = torch.linalg.qr(torch.cat([matrix[rows].double() @ near.T for rows in tiles])).Q
+    for rows in tiles:
+        weights.addmm_(basis[rows].T, matrix[rows].double())
+    return basis, weights.T

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
 from kuiper import random
-from kuiper.compression.base import BatchedCompressor
+from kuiper.compression.base import BatchedCompressor, piece_bounds
 from kuiper.compression.bits import INFINITE, MAGNITUDE, packed, unpacked
 
 _WORD = 0xFFFFFFFF
@@ -34,6 +36,7 @@ class QSGD(BatchedCompressor):
 
     unbiased = True
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(self, bits: int = 4, bucket: int = 512, seed: int = 0) -> None:
         self.bits = bits
@@ -63,7 +66,16 @@ class QSGD(BatchedCompressor):
         from kuiper.aggregation.kernels import encoding
 
         scales, codes = np.split(data, [4 * self.buckets(len(out))])
-        encoding.dequantise(scales.view(np.float32), codes, out, self.bucket, self.bits)
+        encoding.dequantise(scales.view(np.float32), codes, out, self.bucket, self.bits, 0)
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        from kuiper.aggregation.kernels import encoding
+
+        scales, codes = np.split(data.numpy(), [4 * self.buckets(width)])
+        for start, stop in piece_bounds(width):
+            piece = torch.empty(stop - start)
+            encoding.dequantise(scales.view(np.float32), codes, piece.numpy(), self.bucket, self.bits, start)
+            yield piece
 
     def encode_batch(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
         width, values = rows.shape[1], self._in_buckets(rows)

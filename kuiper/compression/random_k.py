@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper import random
-from kuiper.compression.base import BatchedCompressor, kept
+from kuiper.compression.base import BatchedCompressor, kept, sparse_pieces
 
 
 class RandomK(BatchedCompressor):
@@ -27,6 +29,7 @@ class RandomK(BatchedCompressor):
 
     unbiased = True
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(self, ratio: float = 0.01, seed: int = 0) -> None:
         self.ratio = ratio
@@ -46,6 +49,9 @@ class RandomK(BatchedCompressor):
 
     def decode_row(self, data: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
         out[self.drawn(len(out), node, step)[0]] = data.view(np.float32)
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        return sparse_pieces(self.drawn(width, node, step)[0], data.numpy().view(np.float32), width)
 
     def encode_batch(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
         indices, sizes = (

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.compression.base import Compressor
+from kuiper.compression.base import Compressor, piece_bounds
 
 
 class Rounding(Compressor):
@@ -17,6 +19,7 @@ class Rounding(Compressor):
     """
 
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(self, dtype: torch.dtype) -> None:
         self.dtype = dtype
@@ -33,6 +36,9 @@ class Rounding(Compressor):
 
     def decode(self, data: Tensor, nodes: np.ndarray, step: int, width: int) -> Tensor:
         return data.contiguous().view(self.dtype).float()
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        return (data.view(self.dtype)[start:stop].float() for start, stop in piece_bounds(width))
 
 
 def float16() -> Rounding:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.compression.base import BatchedCompressor
+from kuiper.compression.base import BatchedCompressor, piece_bounds
 from kuiper.compression.bits import packed, unpacked
 
 
@@ -24,6 +26,7 @@ class SignNorm(BatchedCompressor):
     """
 
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(self, error_feedback: bool = True) -> None:
         self.error_feedback = error_feedback
@@ -46,6 +49,15 @@ class SignNorm(BatchedCompressor):
         from kuiper.aggregation.kernels import encoding
 
         encoding.signed(data[:4].view(np.uint32)[0], data[4:], out.view(np.uint32))
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        from kuiper.aggregation.kernels import encoding
+
+        magnitude, signs = np.split(data.numpy(), [4])
+        for start, stop in piece_bounds(width):
+            piece = torch.empty(stop - start)
+            encoding.signed(magnitude.view(np.uint32)[0], signs[start // 8 :], piece.numpy().view(np.uint32))
+            yield piece
 
     def encode_batch(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
         means = torch.linalg.vector_norm(rows, 1, dim=1, keepdim=True, dtype=torch.float64) / rows.shape[1]

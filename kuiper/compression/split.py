@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
@@ -22,6 +24,7 @@ class SplitCompressor(Compressor):
         self.unbiased = compressor.unbiased
         self.error_feedback = compressor.error_feedback
         self.runs_on_device = compressor.runs_on_device
+        self._decodes_in_pieces = compressor._decodes_in_pieces
 
     def for_span(self, start: int, stop: int) -> Compressor:
         inner = self.compressor.for_span(start, min(stop, self.parameters))
@@ -45,3 +48,9 @@ class SplitCompressor(Compressor):
         statistics = torch.empty(len(data), width - first, device=data.device)
         statistics.view(torch.uint8).copy_(exact)
         return torch.cat([self.compressor.decode(encoded, nodes, step, first), statistics], dim=1)
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        first = min(self.parameters, width)
+        exact, encoded = data.tensor_split((4 * (width - first),))
+        yield from self.compressor._pieces(encoded, node, step, first)
+        yield exact.clone().view(torch.float32)

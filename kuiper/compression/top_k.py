@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.compression.base import BatchedCompressor, kept
+from kuiper.compression.base import BatchedCompressor, kept, sparse_pieces
 from kuiper.compression.bits import MAGNITUDE
 
 _SAMPLE = 1 << 15
@@ -31,6 +33,7 @@ class TopK(BatchedCompressor):
     """
 
     runs_on_device = True
+    _decodes_in_pieces = True
 
     def __init__(self, ratio: float = 0.01, error_feedback: bool = True) -> None:
         self.ratio = ratio
@@ -52,6 +55,11 @@ class TopK(BatchedCompressor):
             out[indices] = values.view(np.float32)
         else:
             out[indices[inside]] = values.view(np.float32)[inside]
+
+    def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
+        indices, values = data.numpy().view(np.uint32).reshape(2, -1)
+        order = np.argsort(indices, kind="stable") if (indices[1:] < indices[:-1]).any() else slice(None)
+        return sparse_pieces(indices[order], values.view(np.float32)[order], width)
 
     def encode_batch(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
         bits, width = rows.view(torch.int32), rows.shape[1]

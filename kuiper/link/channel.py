@@ -48,6 +48,7 @@ class Channel:
         work_after: samples that a node processes after it has sent a reply, while the reply and the next request
             travel. On the virtual clock, it begins its next reply only after them.
         _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
+        _stays_encoded: True if a gather returns the compressor's bytes, for a receiver that decodes them itself.
     """
 
     name: str
@@ -69,6 +70,7 @@ class Channel:
     unit: str = "step"
     work_after: float = field(default=0.0, compare=False)
     _acknowledged: bool = field(default=False, repr=False)
+    _stays_encoded: bool = field(default=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.compressor is not None and (self.layout == SUM or self.dtype != torch.float32):
@@ -113,6 +115,8 @@ class Channel:
         if self.compressor is None:
             return rows.to(device, torch.float64 if self.layout == SUM else torch.float32)
         rows = rows.to(self.compressor.device_for(device))
+        if self._stays_encoded:
+            return rows
         if not isinstance(steps, np.ndarray):
             return self.compressor.decode(rows, senders, steps, self.width).to(device)
         made = torch.empty(len(rows), self.width, device=device)

@@ -78,6 +78,23 @@ class VirtualClock:
         self.times = np.zeros(self.workers + others)
         self.departed: dict[tuple[int, int], np.ndarray] = {}
         self._busy_until = np.zeros(self.workers)
+        self._encode_seconds = self._decode_seconds = np.zeros_like(self.times)
+
+    def _set_coding_cost(self, encode_ns: float, decode_ns: float) -> None:
+        """Charge so many nanoseconds per value on a server and on the median device, and on others by their speed."""
+        speeds, slowness = self.profiles.ms_per_sample, np.ones_like(self.times)
+        if (median := np.median(speeds)) > 0:
+            slowness[: self.workers] = speeds / median
+        self._encode_seconds, self._decode_seconds = 1e-9 * encode_ns * slowness, 1e-9 * decode_ns * slowness
+
+    def _encoding(self, channel: Channel, nodes: np.ndarray) -> np.ndarray | float:
+        """Return the seconds (k,) that each node needs to encode one row of a channel."""
+        return 0.0 if channel.compressor is None else channel.width * self._encode_seconds[nodes]
+
+    def _decode(self, channel: Channel, receivers: np.ndarray) -> None:
+        """Let nodes decode one row of a channel for each time that they are named."""
+        if channel.compressor is not None:
+            np.add.at(self.times, receivers, channel.width * self._decode_seconds[receivers])
 
     @property
     def state(self) -> dict[str, torch.Tensor]:
@@ -142,7 +159,11 @@ class VirtualClock:
         profiles = self.profiles
         rate = np.minimum(profiles.kbit_per_s[nodes], profiles.server_kbit_per_s)
         moved = transfer(frame_bytes(model, 1) + node_bytes(model.reply), rate)
-        return 2 * profiles.latency[nodes] + moved + profiles.compute(nodes, model.reply.work_of(nodes))
+        return 2 * profiles.latency[nodes] + moved + self._work(model.reply, nodes)
+
+    def _work(self, answer: Channel, nodes: np.ndarray) -> np.ndarray:
+        """Return the seconds (m,) that each worker needs to compute and encode an answer."""
+        return self.profiles.compute(nodes, answer.work_of(nodes)) + self._encoding(answer, nodes)
 
     def _answers_among_peers(self, model: Channel, back: Exchange) -> np.ndarray:
         """Return when answers arrive (e,) at nodes that share their bandwidth among all their transfers."""
@@ -164,7 +185,7 @@ class VirtualClock:
         """Return when each piece of work is done (e,), if its node begins it once it is ready and idle."""
         order = np.lexsort((ready, nodes))
         nth = np.arange(len(order)) - np.searchsorted(nodes[order], nodes[order])  # of the work of one node
-        seconds = self.profiles.compute(nodes, answer.work_of(nodes))
+        seconds = self._work(answer, nodes)
         done, idle = np.empty(len(order)), self._busy_until.copy()
         for turn in range(int(nth.max(initial=-1)) + 1):
             work = order[nth == turn]

@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from kuiper.link.channel import EDGE, NODE, SUM, Channel
+from kuiper.link.clock import VirtualClock
 from kuiper.link.coordination import Group
 from kuiper.link.gathered import Gathered, Received, Request, Tamper
 from kuiper.link.reduction import Reduction
@@ -300,14 +301,19 @@ class Link:
         """Pass the mean of `reduce` to a sink, piece by piece as it arrives. The rows may be reused afterwards."""
         if self._standalone:
             return sink(0, await self.reduce(step, nodes, rows, dtype, finite))
-        rows = self._adversary.leaving(nodes, rows, step).to(dtype)
-        self.clock.all_reduce(rows.shape[1] * dtype.itemsize, self._attendance.workers)
+        await self._reduce(sink, step, nodes, self._adversary.leaving(nodes, rows, step).to(dtype), finite)
+
+    async def _reduce(
+        self, sink: Sink, step: int, nodes: np.ndarray, rows: torch.Tensor, finite: bool, nth: int = 0
+    ) -> None:
+        """Run the nth all-reduce of a step, see `Algorithm._reduced_widths`, on rows as they travel."""
+        self.clock.all_reduce(rows.shape[1] * rows.itemsize, self._attendance.workers)
         native, self._ahead = self._ahead or self.transport.all_reduce(rows), None
         if native is None:
-            await Reduction(self._schedule, step, nodes, rows, finite, sink).run()
+            await Reduction(self._schedule, step, nodes, rows, finite, sink, nth).run()
         else:
             await native.finish(sink, finite)
-        both_ways = rows.shape[1] * (dtype.itemsize + torch.float32.itemsize)
+        both_ways = rows.shape[1] * (rows.itemsize + torch.float32.itemsize)
         moved = (len(nodes) - 1) * both_ways if self._schedule.simulated else 0
         self.traffic.add(bytes_in=moved, bytes_out=moved, rows=len(nodes))
 
@@ -328,6 +334,12 @@ class Link:
     def charge(self, samples: float) -> None:
         """Advance the clocks of this block's nodes: each has processed so many samples."""
         self.clock.charge(self._timed, samples)
+
+    def _charge_coding(self, width: int) -> None:
+        """Advance the clocks of all workers: each has encoded and decoded a row outside of any channel."""
+        if isinstance(clock := self.clock, VirtualClock):
+            workers = self._attendance.workers
+            clock.times[workers] += width * (clock._encode_seconds + clock._decode_seconds)[workers]
 
     def times(self) -> np.ndarray:
         """Return the seconds (k,) of each node of this block; of all nodes where processes copy the virtual clock."""

@@ -28,13 +28,13 @@ from kuiper.roles import WORKER
 from kuiper.topology import Exchange
 
 
-def reduce_channels(width: int, processes: int, dtype: torch.dtype) -> tuple[Channel, Channel, Channel]:
-    """Return the channels of an all-reduce: parts of rows, parts of the mean, and parts of a running sum."""
-    buckets = -(-width // (processes * pieces.LARGE))
-    parts = Channel("reduce", 200, -(-width // (buckets * processes)), WORKER, WORKER, dtype=dtype)
+def reduce_channels(width: int, processes: int, dtype: torch.dtype, nth: int = 0) -> tuple[Channel, Channel, Channel]:
+    """Return the channels of the nth all-reduce of a step: parts of rows, of the mean, and of a running sum."""
+    buckets, number = -(-width // (processes * pieces.LARGE)), 200 + 3 * nth
+    parts = Channel("reduce", number, -(-width // (buckets * processes)), WORKER, WORKER, dtype=dtype)
     parts = replace(parts, unit="step" if buckets == 1 else "bucket")
-    sums = replace(parts, name="running sum", number=202, layout=SUM, columns=("count",), unit="bucket")
-    return parts, replace(parts, name="reduced", number=201, dtype=torch.float32), sums
+    sums = replace(parts, name="running sum", number=number + 2, layout=SUM, columns=("count",), unit="bucket")
+    return parts, replace(parts, name="reduced", number=number + 1, dtype=torch.float32), sums
 
 
 class Reduction:
@@ -44,28 +44,43 @@ class Reduction:
         rows: (k, d) of `nodes`, the block of this process.
         finite: True to leave out rows with a NaN or an infinity.
         sink: receives the mean. A piece of `rows` may be overwritten once the sink has got that piece.
+        nth: counts the all-reduces of one step.
     """
 
     def __init__(
-        self, schedule: Schedule, step: int, nodes: np.ndarray, rows: Tensor, finite: bool, sink: Sink
+        self, schedule: Schedule, step: int, nodes: np.ndarray, rows: Tensor, finite: bool, sink: Sink, nth: int = 0
     ) -> None:
         self._schedule, self._transport, attendance = schedule, schedule.transport, schedule.transport.attendance
         self._step, self._nodes, self._rows, self._finite, self._sink = step, nodes, rows, finite, sink
         self._ranks = attendance.placement.ranks(WORKER)
         self._blocks = [attendance.blocks[rank] for rank in self._ranks]
         self._here = self._ranks.index(self._transport.rank)
-        self._parts, self._means, self._sums = reduce_channels(rows.shape[1], len(self._ranks), rows.dtype)
+        self._parts, self._means, self._sums = reduce_channels(rows.shape[1], len(self._ranks), rows.dtype, nth)
         self._buckets = -(-rows.shape[1] // (self._parts.width * len(self._ranks)))
 
     async def run(self) -> None:
         """Compute the mean, with the algorithm that moves fewer bytes."""
-        nodes = np.concatenate(self._blocks)
+        nodes, large = np.concatenate(self._blocks), pieces.is_large(self._rows.shape[1])
         if len(self._ranks) == 1:
             self._sink(0, ordered_mean(self._rows.float(), finite_rows(self._rows) if self._finite else None))
-        elif pieces.is_large(self._rows.shape[1]) and len(nodes) > 2 * len(self._ranks) and (np.diff(nodes) > 0).all():
+        elif large and len(nodes) > 2 * len(self._ranks) and (np.diff(nodes) > 0).all():
             await self._pass_running_sum()
+        elif large and len(nodes) == 2 and self._rows.itemsize == 2 and not self._finite:
+            await self._swap()
         else:
             await self._scatter_and_gather()
+
+    async def _swap(self) -> None:
+        """Let two nodes exchange their rows of 16 bits, which is less than half a row and half a float32 mean."""
+        other, parts = 1 - self._here, -(-self._rows.shape[1] // self._parts.width)
+        first = (self._step - 1) * parts + 1
+        self._expect(self._parts, self._blocks[other], first)
+        for part in range(-1, parts):
+            if part + 1 < parts:  # a copy, because the last parts may still be queued when the rows are reused
+                await self._send(self._parts, first + part + 1, self._nodes, self._part(part + 1).clone(), [other])
+            if part >= 0:
+                theirs = await self._receive(self._parts, first + part, 1)
+                self._deliver(part, ordered_mean([theirs.rows[0], self._part(part)[0].float()]))
 
     async def _scatter_and_gather(self) -> None:
         """Let each process average its part of every bucket, and share it. A process sends (k + 1)(P - 1) / P rows.

@@ -88,7 +88,9 @@ class Builder(ModelBuilder):
         if self.values.clock == "wall":
             return WallClock()
         availability = self.make("availability", self.n, self.seed) if "availability" in self.conf else None
-        return VirtualClock(self.make("devices", self.n, self.seed), max(1, len(self.servers)), availability)
+        clock = VirtualClock(self.make("devices", self.n, self.seed), max(1, len(self.servers)), availability)
+        clock._set_coding_cost(self.values.encode_ns_per_value, self.values.decode_ns_per_value)
+        return clock
 
     def learner(self, adversary: Adversary, device: str, data: Dataset | None = None) -> Learner:
         """Build the learner on `device`, for `data` or else the job's dataset.

@@ -167,6 +167,14 @@ class JobConf:
     clock: Literal["auto", "virtual", "wall"] = declare(
         "time base; auto: virtual in a simulation, wall-clock time otherwise", default="auto"
     )
+    encode_ns_per_value: float = declare(
+        "virtual time to compress a message, in nanoseconds per model value; `plan --measure` calibrates it",
+        default=0.0,
+        low=0,
+    )
+    decode_ns_per_value: float = declare(
+        "virtual time to decompress a received message, in nanoseconds per model value", default=0.0, low=0
+    )
     transport: Literal["mesh", "collective"] = declare(
         "mesh (TCP with TLS), or collective (torch.distributed; needs trusted hosts and a full quorum)", default="mesh"
     )

@@ -1,6 +1,6 @@
 """Compiled kernels of compressors, each one pass over a row; imported, with Numba, at the first use.
 
-Their results do not depend on the processor: sums are added in a fixed order, and the rest is exact.
+Their codes and values do not depend on the processor: sums are added in a fixed order, and the rest is exact.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ _OPTIONS = {"nogil": True, "cache": True, "error_model": "numpy"}
 _LANES = 64
 _WIDE = 64
 """Values that `reached` looks at."""
+_GROUP = 4
+"""Buckets whose codes fill whole bytes, whatever their size."""
 MAGNITUDE, _INFINITE = np.uint32(0x7FFFFFFF), np.uint32(0x7F800000)
 
 
@@ -83,10 +85,15 @@ def choose(indices, found, cut, out):
 @njit(**_OPTIONS)
 def all_finite(bits):
     """Return True if every value is finite, from the bits (d,) uint32 of a row."""
+    return _largest(bits) < _INFINITE
+
+
+@njit(**_OPTIONS)
+def _largest(bits):
     largest = np.uint32(0)
     for i in range(len(bits)):
-        largest = max(largest, bits[i] & MAGNITUDE)
-    return largest < _INFINITE
+        largest = max(largest, np.uint32(bits[i] & MAGNITUDE))
+    return largest
 
 
 @njit(**_OPTIONS)
@@ -115,41 +122,85 @@ def signed(magnitude, signs, out):
         out[i] = magnitude ^ np.uint32((signs[i // 8] >> (i % 8)) & 1) << np.uint32(31)
 
 
+@njit(**_OPTIONS, fastmath={"reassoc"})
+def subtract(row, other):
+    """Subtract `other` from a row (d,) float32 in place, and return its squared norms before and after, in float64.
+
+    These two sums are added in any order, so they suit only comparisons with a tolerance.
+    """
+    before = after = 0.0
+    for i in range(len(row)):
+        value = row[i]
+        row[i] = difference = value - other[i]
+        before += np.float64(value) * np.float64(value)
+        after += np.float64(difference) * np.float64(difference)
+    return before, after
+
+
 @njit(**_OPTIONS)
 def quantise(row, scales, codes, bucket, bits, key):
     """Write the scale of each bucket, and the code of each value, see `kuiper.compression.QSGD`."""
-    levels, each = np.float32(2 ** (bits - 1) - 1), 8 // bits
-    magnitudes, mask = row.view(np.uint32), np.uint8(2**bits - 1)
-    level = np.empty(bucket, np.int8)
-    for number in range(len(scales)):
-        start = number * bucket
-        size = min(bucket, len(row) - start)
-        top = np.uint32(0)
-        for i in range(start, start + size):
-            top = max(top, magnitudes[i] & MAGNITUDE)
-        scales.view(np.uint32)[number] = top
-        if top == 0 or top >= _INFINITE:
-            continue
-        scale = scales[number]
-        for i in range(size):
-            draw = np.uint32(np.uint32(start + i) * np.uint32(0x9E3779B1)) ^ np.uint32(key)
-            draw = np.uint32((draw ^ (draw >> np.uint32(16))) * np.uint32(0x85EBCA6B))
-            draw = np.uint32((draw ^ (draw >> np.uint32(13))) * np.uint32(0xC2B2AE35))
-            draw ^= draw >> np.uint32(16)
-            uniform = np.float32(np.int32(draw >> np.uint32(8))) * np.float32(2.0**-24)
-            value = row[start + i]
-            rounded = min(abs(value) / scale * levels + uniform, levels)
-            level[i] = np.int8(np.int32(np.copysign(np.float32(np.int32(rounded)), value)))
-        for i in range(size):
-            codes[(start + i) // each] |= (np.uint8(level[i]) & mask) << np.uint8((start + i) % each * bits)
+    levels = np.empty(min(_GROUP * bucket, len(row)) + _GROUP, np.int8)
+    for first in range(0, len(scales), _GROUP):
+        levels[:] = 0
+        for number in range(first, min(first + _GROUP, len(scales))):
+            values, out = row[number * bucket : (number + 1) * bucket], levels[(number - first) * bucket :]
+            scales.view(np.uint32)[number] = top = _largest(values.view(np.uint32))
+            if 0 < top < _INFINITE:
+                _round_at_random(values, scales[number], np.float32(2 ** (bits - 1) - 1), number * bucket, key, out)
+        start, stop = first * bucket, min((first + _GROUP) * bucket, len(row))
+        packed = codes[start * bits // 8 : -(-stop * bits // 8)]
+        if bits == 2:  # the loops are vectorised only for a constant number of bits
+            _pack(levels, packed, 2)
+        elif bits == 4:
+            _pack(levels, packed, 4)
+        else:
+            _pack(levels, packed, 8)
 
 
 @njit(**_OPTIONS)
-def dequantise(scales, codes, out, bucket, bits):
-    """Write the values that `quantise` has encoded to `out` (d,) float32."""
-    levels, each, unused = np.float32(2 ** (bits - 1) - 1), 8 // bits, np.uint8(8 - bits)
-    for number in range(len(scales)):
-        scale = scales[number] / levels
-        for i in range(number * bucket, min((number + 1) * bucket, len(out))):
-            code = codes[i // each] >> np.uint8(i % each * bits)
-            out[i] = np.float32(np.int8(code << unused) >> unused) * scale
+def _round_at_random(values, scale, levels, start, key, out):
+    for i in range(len(values)):
+        draw = np.uint32(np.uint32(start + i) * np.uint32(0x9E3779B1)) ^ np.uint32(key)
+        draw = np.uint32((draw ^ (draw >> np.uint32(16))) * np.uint32(0x85EBCA6B))
+        draw = np.uint32((draw ^ (draw >> np.uint32(13))) * np.uint32(0xC2B2AE35))
+        draw ^= draw >> np.uint32(16)
+        uniform = np.float32(np.int32(draw >> np.uint32(8))) * np.float32(2.0**-24)
+        rounded = min(abs(values[i]) / scale * levels + uniform, levels)
+        out[i] = np.int8(np.int32(np.copysign(np.float32(np.int32(rounded)), values[i])))
+
+
+@njit(**_OPTIONS, inline="always")
+def _pack(levels, codes, bits):
+    for byte in range(len(codes)):
+        code = 0
+        for place in range(8 // bits):
+            code |= (levels[8 // bits * byte + place] & ((1 << bits) - 1)) << (place * bits)
+        codes[byte] = code
+
+
+@njit(**_OPTIONS)
+def dequantise(scales, codes, out, bucket, bits, start):
+    """Write the values that `quantise` has encoded to `out` float32, from the value `start`, a multiple of 4."""
+    packed = codes[start * bits // 8 :]
+    if bits == 2:
+        _unpack(packed, out, 2)
+    elif bits == 4:
+        _unpack(packed, out, 4)
+    else:
+        _unpack(packed, out, 8)
+    for number in range(start // bucket, -(-(start + len(out)) // bucket)):
+        scale = scales[number] / np.float32(2 ** (bits - 1) - 1)
+        values = out[max(number * bucket - start, 0) : (number + 1) * bucket - start]
+        for i in range(len(values)):
+            values[i] *= scale
+
+
+@njit(**_OPTIONS, inline="always")
+def _unpack(codes, out, bits):
+    each, unused = 8 // bits, 8 - bits
+    for byte in range(len(out) // each):
+        for place in range(each):
+            out[each * byte + place] = np.int8(np.int8(codes[byte] << (unused - place * bits)) >> unused)
+    for i in range(len(out) // each * each, len(out)):
+        out[i] = np.int8(codes[i // each] << (unused - i % each * bits)) >> unused

@@ -20,6 +20,8 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
             f"is {name}, which encodes float32, and row_dtype is {conf['row_dtype']}",
             "leave one of them out",
         )
+    if conf["compressor"].get("_averages_factors_"):
+        return _averaged_factors(conf, name, report)
     if conf["transport"] == "collective":
         report(
             "compressor",
@@ -45,4 +47,20 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
             "compressor",
             f"is {name}, which leaves out most of a row, and {algorithm['_name_']} mixes the models that nodes send",
             f"choose {' or '.join(suits)}, or an algorithm that sends changes: {', '.join(others)}",
+        )
+
+
+def _averaged_factors(conf: dict[str, Any], name: str, report: Report) -> None:
+    """Check that nothing in the job needs the gradient of a single node."""
+    if conf["algorithm"]["_target_"] != registry.table("algorithm")["all_reduce"]["_target_"]:
+        report(
+            "compressor",
+            f"is {name}, whose factors only all_reduce can average, and the algorithm is {conf['algorithm']['_name_']}",
+            "choose power_sgd, or write `algorithm: all_reduce`",
+        )
+    elif conf["num_byzantine"] and conf["attack"].get("_acts_on_") == "rows":
+        report(
+            "compressor",
+            f"is {name}, which sends no gradients for the attack {conf['attack']['_name_']} to replace",
+            "choose power_sgd, or an attack on data",
         )

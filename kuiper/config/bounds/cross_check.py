@@ -65,7 +65,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", *SERVERS}, servers.attack),
         ({"algorithm", "aggregator", "pre_aggregator", *SERVERS}, servers.rule),
         ({"transport", "algorithm", "attack", "quorum", "deadline", "security"}, collective.collective),
-        ({"compressor", "algorithm", "row_dtype", "transport"}, compressor.compressor),
+        ({"compressor", "algorithm", "row_dtype", "transport", "attack", "num_byzantine"}, compressor.compressor),
         ({"algorithm", "num_servers"}, run.retry),
         ({*COUNTS, "algorithm", "topology", "seed"}, topology.graph),
         ({"algorithm", "deadline", "clock"}, topology.deadline),

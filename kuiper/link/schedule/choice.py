@@ -88,6 +88,7 @@ def first(
         )
     order = np.argsort(chosen)
     dropped = to[leaves <= np.minimum(arrival, clock.times[asker])]
+    clock._decode(model.reply, np.full(len(chosen), asker))
     return chosen[order], arrived[order] - begun, np.sort(dropped)
 
 

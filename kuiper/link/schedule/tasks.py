@@ -68,6 +68,7 @@ class VirtualTasks(Working):
         tasks, missing = self._next(count, concurrency, oldest)
         if not tasks and not missing:
             raise self._nobody(channel)
+        self._clock._decode(channel, np.full(len(tasks), self._server))
         by_version: dict[int, list[int]] = {}
         for task in tasks:
             by_version.setdefault(task.version, []).append(task.node)

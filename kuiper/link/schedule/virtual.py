@@ -108,6 +108,9 @@ class VirtualSchedule(Schedule):
 
     async def publish(self, message: Message) -> None:
         channel, times = message.channel, self._timeline.times
+        if channel.compressor is not None:  # every copy of the clock charges all peers
+            senders = np.unique(message.along.senders) if channel.among_equals else message.nodes
+            times[senders] += self._timeline._encoding(channel, senders)
         if self._all_to_all and needs_departures(channel):
             message = message._replace(columns={**(message.columns or {}), DEPARTED: times[message.nodes]})
         elif channel.charged and self._knows_departures:
@@ -134,6 +137,7 @@ class VirtualSchedule(Schedule):
         in_time[np.flatnonzero(in_time)] = choice.first_of_each(
             timeline, adversary, channel, step, departed, edges, quorum
         )
+        timeline._decode(channel, along.receivers[in_time])
         return rows, in_time
 
 
