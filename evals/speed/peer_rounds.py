@@ -17,6 +17,7 @@ from torch.nn import functional
 from evals.speed.bare import LR, network
 
 ROUNDS = 100_000
+NO_TELEMETRY = {"FLWR_TELEMETRY_ENABLED": "0", "FLWR_DISABLE_UPDATE_CHECK": "1", "RAY_USAGE_STATS_ENABLED": "0"}
 Turn = Callable[[], None]
 
 
@@ -65,6 +66,7 @@ def pfl(kind: str, clients: int, per_round: int, samples: int, batch: int, proce
 
 def flower(kind: str, clients: int, per_round: int, samples: int, batch: int, processes: int, turn: Turn) -> None:
     """Ray's actors train, one on each core; it is started first, because Flower's first round begins before it runs."""
+    os.environ.update(NO_TELEMETRY)  # Flower reads these at import, and Ray's processes inherit them
     import ray
     from flwr.app import ArrayRecord, Context, Message, MetricRecord, RecordDict
     from flwr.clientapp import ClientApp
@@ -98,7 +100,7 @@ def flower(kind: str, clients: int, per_round: int, samples: int, batch: int, pr
         strategy = Turns(per_round / clients, 0.0, min_train_nodes=per_round, min_available_nodes=clients)
         strategy.start(grid=grid, initial_arrays=ArrayRecord(network(kind).state_dict()), num_rounds=ROUNDS)
 
-    ray.init(num_cpus=processes, include_dashboard=False)
+    ray.init(address="local", num_cpus=processes, include_dashboard=False)
     resources = {"client_resources": {"num_cpus": 1, "num_gpus": 0.0}}
     run_simulation(server_app, client_app, clients, backend_config=resources)
 

@@ -6,8 +6,8 @@
 
 They live side by side and take turns, a round each, as in simulation.py. A peer that does not start in three attempts
 is left out, and the last line that it wrote is shown: Ray gives up after 30 s, which a busy machine may need. Prints a
-table, and writes it after each workload to peers.md beside this file, with the rows of workloads that are not run now.
-The processor's seconds are those of all processes of a contender: other work on the machine changes them little.
+table, and writes it after each workload to peers.md beside this file. Workloads that are not run now keep their rows,
+under the versions that they were measured with. CPU time is that of all processes of a contender.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import platform
+import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from evals.machine import measured_with
 from evals.speed.simulation import CORES, ROOT, WARM_UP, WORKLOADS, Contender, by_hand, ours
 
 RESULT = Path(__file__).with_suffix(".md")
@@ -29,6 +30,9 @@ TICKS = os.sysconf("SC_CLK_TCK")
 BY_HAND = "by hand, 1 process"
 DEFAULT = ["mlp-32", "mlp-10", "cnn-32", "cnn-10", "shufflenet-10"]
 PEERS = {"pfl, 1 process": ("pfl", 1), f"Flower, {CORES} actors": ("flower", CORES)}
+LIBRARIES = ("pfl", "flwr", "ray", "torch")
+LABELS = [BY_HAND, "kuiper", f"kuiper, pool: {CORES}", *PEERS]
+HEAD = "| clients, per round, samples, batch | " + " | ".join(LABELS) + " |\n|---|" + "---|" * len(LABELS)
 
 
 def processor_seconds(root: int) -> float:
@@ -98,31 +102,41 @@ def pid_of(job: Path) -> int:
     return int(json.loads(next(job.glob("*/ps/proc.json")).read_text())["pid"])
 
 
-def machine() -> str:
-    """Return the name of the processor, and the cores that may be used."""
-    lines = Path("/proc/cpuinfo").read_text().splitlines()
-    name = next((line.partition(": ")[2] for line in lines if line.startswith("model name")), platform.machine())
-    return f"{name}, {len(os.sched_getaffinity(0))} cores"
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--python", help="interpreter that has pfl and Flower; they are left out without it")
     parser.add_argument("--rounds", type=int, default=6, help="at least 2")
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=DEFAULT)
     arguments = parser.parse_args()
-    labels = [BY_HAND, "kuiper", f"kuiper, pool: {CORES}", *PEERS]
-    head = ["| clients, per round, samples, batch | " + " | ".join(labels) + " |", "|---|" + "---|" * len(labels)]
-    print("\n".join(head), flush=True)
+    setup = measured_with() + (f" The peers ran with {versions(arguments.python)}." if arguments.python else "")
+    print(setup, "", HEAD, sep="\n", flush=True)
     for name in arguments.only:
         found = play(name, arguments.python, arguments.rounds)
-        cells = ["{:.3f} ({:.3f})".format(*found[label]) if label in found else "" for label in labels]
-        row = " | ".join([titles()[name], *cells])
-        print(f"| {row} |", flush=True)
-        kept = RESULT.read_text().splitlines() if RESULT.exists() else []
-        latest = {line.split(" | ")[0][2:]: line for line in [*kept, f"| {row} |"]}
-        rows = [latest[title] for title in titles().values() if title in latest]
-        RESULT.write_text("\n".join([about(), "", *head, *rows, ""]))
+        cells = ["{:.3f} ({:.3f})".format(*found[label]) if label in found else "" for label in LABELS]
+        row = f"| {' | '.join([titles()[name], *cells])} |"
+        print(row, flush=True)
+        RESULT.write_text(with_row(RESULT.read_text() if RESULT.exists() else "", setup, row))
+
+
+def with_row(page: str, setup: str, row: str) -> str:
+    """Return the results with a workload's row replaced. Each setup has a table of its own, and this one is first."""
+    tables, current = {setup: list[str]()}, setup
+    for line in page.splitlines():
+        if line.startswith("Measured with"):
+            current = line
+        elif title_of(line) in titles().values() and title_of(line) != title_of(row):
+            tables.setdefault(current, []).append(line)
+    tables[setup].append(row)
+    order = list(titles().values())
+    parts = ["Seconds for the fastest round, with the mean CPU time per round in parentheses."]
+    for current, rows in tables.items():
+        parts += [current, "\n".join([HEAD, *sorted(rows, key=lambda line: order.index(title_of(line)))])]
+    return "\n\n".join(parts) + "\n"
+
+
+def title_of(row: str) -> str:
+    """Return the first cell of a row."""
+    return row.removeprefix("| ").partition(" | ")[0]
 
 
 def titles() -> dict[str, str]:
@@ -130,13 +144,11 @@ def titles() -> dict[str, str]:
     return {name: f"{kind.upper()}: {', '.join(map(str, sizes))}" for name, (kind, *sizes) in WORKLOADS.items()}
 
 
-def about() -> str:
-    """Return what the last result was measured on."""
-    load = os.getloadavg()[2]
-    return (
-        "Seconds for the fastest round, with the mean CPU time per round in parentheses. "
-        f"{machine()}; load average {load:.1f}{', so other work ran beside it' if load > 2 * CORES else ''}."
-    )
+def versions(python: str) -> str:
+    """Return the versions of the peers' libraries that an interpreter has, without importing them."""
+    program = "from importlib.metadata import distributions\nfor one in distributions(): print(one.name, one.version)"
+    installed = subprocess.check_output([python, "-c", program], text=True).splitlines()
+    return ", ".join(sorted({line for line in installed if line.split()[0] in LIBRARIES}))
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
     python evals/speed/simulation.py [--rounds 40] [--only mlp-32 ...]
 
 The contenders live side by side and take turns, a round each, so that whatever else the machine does meets all.
-Prints a table and writes simulation.json and simulation.png beside this file.
+Prints a table. The recorded results are those of peers.py, which uses the same workloads.
 """
 
 from __future__ import annotations
@@ -138,49 +138,16 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     arguments = parser.parse_args()
     starts: dict[str, list[float]] = {"import torch": []}
-    kept = HERE / "simulation.json"
-    summary = json.loads(kept.read_text()) if kept.exists() else {}  # of workloads that are not run now
     print("|", " | ".join(["workload", *CONTENDERS]), "|\n|", "---|" * (1 + len(CONTENDERS)))
     for name in arguments.only:
         starts["import torch"].append(importing_torch())
         found = play(name, arguments.rounds, starts)
-        summary[name] = {label: {"median": statistics.median(s), "least": min(s)} for label, s in found.items()}
-        cells = [f"{each['median']:.4f} ({each['least']:.4f})" for each in summary[name].values()]
+        cells = [f"{statistics.median(seconds):.4f} ({min(seconds):.4f})" for seconds in found.values()]
         print("|", " | ".join([name, *cells]), "|", flush=True)
     print(
         "\nstart to first round, median (least):",
         {label: f"{statistics.median(s):.1f} ({min(s):.1f})" for label, s in starts.items()},
     )
-    kept.write_text(json.dumps(summary, indent=1) + "\n")
-    draw(summary)
-
-
-def draw(summary: dict[str, dict[str, dict[str, float]]]) -> None:
-    """Bars in units of the loop by hand in two processes; its rounds in milliseconds stand above."""
-    import matplotlib
-
-    matplotlib.use("Agg")
-    from matplotlib import pyplot
-
-    figure, axes = pyplot.subplots(figsize=(8, 3.6), layout="constrained")
-    reference = list(CONTENDERS)[1]
-    for number, (label, colour) in enumerate(zip(CONTENDERS, ["#c6ccd5", "#7c8797", "#a5c8ec", "#1f6fb4"])):
-        least = [cells[label]["least"] for cells in summary.values()]
-        heights = [each / cells[reference]["least"] for each, cells in zip(least, summary.values())]
-        bars = axes.bar(
-            [at + 0.2 * (number - 1.5) for at in range(len(summary))], heights, 0.19, label=label, color=colour
-        )
-        axes.bar_label(bars, [f"{each * 1000:.0f}" for each in least], fontsize=8)
-    axes.axhline(1, color="#7c8797", linewidth=0.8)
-    axes.set_xticks(range(len(summary)), [
-        f"{name}\n{clients} clients, {per_round} a round" for name, (_, clients, per_round, *_) in WORKLOADS.items()
-        if name in summary])  # fmt: skip
-    axes.set_ylabel("relative to by hand, 2 processes")
-    axes.set_title("A round of FedAvg, least of many (labels: milliseconds)", fontsize=10)
-    axes.legend(ncols=4, fontsize=8, frameon=False, loc="upper center")
-    axes.set_ylim(0, 1.2 * axes.get_ylim()[1])
-    axes.spines[["top", "right"]].set_visible(False)
-    figure.savefig(HERE / "simulation.png", dpi=130)
 
 
 if __name__ == "__main__":

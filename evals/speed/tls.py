@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from evals.speed.peers import machine
+from evals.machine import measured_with
 from kuiper.identity.certificates import issue
 from kuiper.link.transport.mesh import tls
 from kuiper.link.transport.mesh.handshake import SILENCE_SECONDS, tune
@@ -198,7 +198,7 @@ def main() -> None:
         f"| lower bound: plain + cipher | {sent:.2f} | {received:.2f} | {sent + received:.2f} | {most:.2f} |",
         "",
         f"CPU seconds per GB, medians of {options.turns} turns, {options.senders} senders.",
-        f"{machine()}; {ssl.OPENSSL_VERSION}.",
+        f"{measured_with()} {ssl.OPENSSL_VERSION}.",
     ]
     Path(__file__).with_suffix(".md").write_text("\n".join([*lines, ""]))
     print("\n".join(lines))
