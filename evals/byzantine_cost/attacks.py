@@ -10,8 +10,6 @@ machine whose speed changes slows both; a time is the median of all runs.
 from __future__ import annotations
 
 import argparse
-import os
-import platform
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -22,6 +20,7 @@ import torch
 from torch.nn import functional
 
 from kuiper import aggregation, attacks
+from kuiper.identity.environment import environment
 from kuiper.models.mnist_cnn import mnist_cnn
 
 N, F, SAMPLES = 25, 5, 32
@@ -62,8 +61,10 @@ def main() -> None:
     arguments = parser.parse_args()
     runs = 3 if arguments.small else arguments.runs
     rows, gradient = gradients()
+    here = environment()
     lines = [
-        f"{platform.platform()}, {os.cpu_count()} cores, {rows.shape[1]:,} parameters, medians of {runs} runs",
+        f"kuiper {here['packages']['kuiper']} on {here['cpu']}, {here['cores']} cores, "
+        f"{rows.shape[1]:,} parameters, medians of {runs} runs",
         "",
         "| attack | against | 1 thread: ms | a step | share | 2 threads: ms | a step | share |",
         "|---|---|---|---|---|---|---|---|",

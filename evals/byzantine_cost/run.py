@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import platform
 import signal
 import statistics
 import subprocess
@@ -26,6 +25,7 @@ from typing import NamedTuple
 
 import yaml
 
+from kuiper.identity.environment import environment
 from kuiper.link import EDGE, SHARED, Channel
 from kuiper.link.transport.wire import HEADER_BYTES, index_bytes
 from kuiper.record.metrics import read_metrics
@@ -164,7 +164,12 @@ def main() -> None:
     parser.add_argument("--small", action="store_true", help="two turns of a few settings; writes nothing")
     arguments = parser.parse_args()
     settings = {name: options for name, options in (RULES | SERVERS).items() if name in SMALL or not arguments.small}
-    lines = [f"{platform.platform()}, {os.cpu_count()} cores, --turns {arguments.turns}", "", *HEAD]
+    here = environment()
+    lines = [
+        f"kuiper {here['packages']['kuiper']} on {here['cpu']}, {here['cores']} cores, --turns {arguments.turns}",
+        "",
+        *HEAD,
+    ]
     print("\n".join(lines), flush=True)
     with tempfile.TemporaryDirectory() as folder, started("cost-average", RULES["average"], 1, Path(folder)) as plain:
         for name, options in settings.items():

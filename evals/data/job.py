@@ -43,9 +43,13 @@ def write_results(script: str, lines: list[str]) -> None:
     """Print a Markdown table, and save it beside a script together with a description of the machine."""
     from importlib.metadata import version
 
+    from kuiper import __version__
+
     name = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     machine = f"{name[1] if name else platform.machine()}, {len(os.sched_getaffinity(0))} cores"
-    text = "\n".join([*lines, "", f"Measured on {machine}, with torch {version('torch')}.", ""])
+    text = "\n".join(
+        [*lines, "", f"Measured on {machine}, with kuiper {__version__} and torch {version('torch')}.", ""]
+    )
     Path(script).with_suffix(".md").write_text(text)
     print(text)
 

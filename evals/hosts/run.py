@@ -19,6 +19,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+from evals.machine import measured_with
 from kuiper.cluster.hosts import ssh_config, transport
 from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.stop import stop
@@ -126,7 +127,7 @@ def main(hosts: int) -> int:
             known.parent.mkdir(parents=True)
             known.write_text(lab.known_hosts())
             conf = write_spec(lab, "many", hosts)
-            lines = [f"{hosts} hosts on {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} before.", ""]
+            lines = [f"{hosts} hosts. {measured_with()}", ""]
             for title in ("First submit", "With the code already on the hosts"):
                 with counted(lab) as most:
                     words = [sys.executable, "-m", "evals.hosts.run", "measure", str(conf)]

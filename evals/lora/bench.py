@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper import __version__
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.files.user_paths import data_folder
@@ -113,7 +114,7 @@ def main() -> int:
         f"| bytes, against the {values:,} trainable values | {moved:,.0f} | {payload:,} | {moved / payload:.4f} "
         f"| {BYTES_LIMIT} |\n\n"
         f"Medians of {len(ours)} rounds on one thread ({platform.machine()}, "
-        f"{torch.backends.cpu.get_cpu_capability()}); {versions}.\n"
+        f"{torch.backends.cpu.get_cpu_capability()}); kuiper {__version__}, {versions}.\n"
     )
     arguments.out.write_text(report)
     print(report)

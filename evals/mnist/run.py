@@ -17,6 +17,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from kuiper import __version__
 from kuiper.record import load_perf
 
 HERE = Path(__file__).parent
@@ -64,7 +65,7 @@ def run(config: str, overrides: list[str]) -> tuple[float, float]:
 
 
 def machine() -> str:
-    return f"{platform.machine()}, {os.cpu_count()} cores, Python {platform.python_version()}"
+    return f"kuiper {__version__}, {platform.machine()}, {os.cpu_count()} cores, Python {platform.python_version()}"
 
 
 def main() -> None:

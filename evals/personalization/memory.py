@@ -16,7 +16,8 @@ from typing import Any
 
 import yaml
 
-from evals.speed.large.contenders import ENVIRONMENT, machine
+from evals.machine import measured_with
+from evals.speed.large.contenders import ENVIRONMENT
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.memory.peaks import peaks, together
@@ -86,7 +87,7 @@ def main() -> None:
     if sys.argv[1:]:
         simulate(Path(sys.argv[1]), "resume" in sys.argv[2:])
         return
-    print(f"{machine()}.\n")
+    print(f"{measured_with()}\n")
     print("| Job | Clients trained | Peak (MB) | Peak on resume (MB) | `plan` (MB) | Checkpoint (MB) | Digest, score |")
     print("|---|---:|---:|---:|---:|---:|---|", flush=True)
     for name, job in JOBS.items():

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import torch
 
+from evals.machine import measured_with
 from evals.rules.pairs import BY_NAME, PAIRS, SETS, Call
 from kuiper import aggregation
 
@@ -38,9 +39,10 @@ WHY = {
 def main() -> None:
     shifted = [f"n = {n}, f = {f}" + (f", all {by:+g}" if by else "") for n, f, by in CASES]
     lines = [
-        "The largest difference between kuiper and ByzFL 0.0.11, relative to the largest entry of the "
+        "The largest difference between kuiper and ByzFL, relative to the largest entry of the "
         f"result: Gaussian inputs, d = {D:,}, float32,",
         "with f outliers. Written by `python -m evals.rules.agree`.",
+        measured_with("byzfl"),
         "",
         f"| aggregator | {' | '.join(shifted)} | |",
         "|---" * (len(CASES) + 2) + "|",

@@ -17,6 +17,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from evals.machine import measured_with
 from evals.rules.pairs import BY_NAME, PAIRS, Pair
 from evals.rules.report import report
 from kuiper.aggregation.kernels.vectors import LANES
@@ -39,7 +40,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="*", choices=list(BY_NAME), default=list(BY_NAME), metavar="NAME")
     parser.add_argument("--update", action="store_true", help="keep the other recorded rows; add no new table")
     options = parser.parse_args()
-    found: dict[str, Any] = {"threads": options.threads, "sizes": [], "growth": [], "memory": []}
+    found: dict[str, Any] = {"threads": options.threads, "setups": [], "sizes": [], "growth": [], "memory": []}
     pairs = [pair for pair in PAIRS if pair.name in options.only]
     measured = ["sizes"] if options.quick else list(PARTS)
     if options.update:
@@ -51,6 +52,9 @@ def main() -> None:
         measured = [part for part in measured if found[part]]
         for part in measured:
             found[part] = [one for one in found[part] if one["rule"] not in options.only]
+    setup = measured_with("byzfl")
+    if setup not in found["setups"]:
+        found["setups"].append(setup)
 
     def add(part: str, what: str, pair: Pair, size: tuple[int, int, int], passes: int) -> None:
         found[part].append(_ask(what, pair.name, *size, passes, options.threads, part != "growth"))
@@ -73,7 +77,7 @@ def main() -> None:
 
 def _write(found: dict[str, Any]) -> None:
     """A line for each measurement."""
-    parts = [f'"threads": {found["threads"]}']
+    parts = [f'"threads": {found["threads"]}', f'"setups": {json.dumps(found["setups"])}']
     for part in PARTS:
         parts.append(f'"{part}": [\n' + ",\n".join(map(json.dumps, found[part])) + "]")
     RESULT.with_suffix(".json").write_text("{" + ",\n".join(parts) + "}\n")

@@ -10,12 +10,10 @@ from typing import Any
 from evals.rules.measure import summary
 from evals.rules.pairs import BY_NAME, ONCE
 
-DISTANCES, MIXES = "1.2 (read + Gram)", "1.2 (read + Gram + product)"
-
 
 def report(found: dict[str, Any], result: Path) -> None:
     """Write a table and, where sizes grow, a plot: `result` with .md and .png."""
-    lines = [f"{found['threads']} threads, float32; medians in milliseconds.", ""]
+    lines = [f"{found['threads']} threads, float32; medians in milliseconds.", *found["setups"]]
     sizes = list(dict.fromkeys((one["n"], one["d"], one["f"]) for one in found["sizes"]))
     for size in sizes:
         lines += _table(size, [one for one in found["sizes"] if (one["n"], one["d"], one["f"]) == size])
@@ -40,7 +38,7 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
         "",
         f"n = {size[0]}, d = {size[1]:,}, f = {size[2]}:",
         "",
-        "| aggregator | kuiper | ByzFL | speed-up | time in input reads | fraction of target | first call |",
+        "| aggregator | kuiper | ByzFL | speed-up | time in input reads | time in reads and products | first call |",
         "|---|---|---|---|---|---|---|",
     ]
     ratios = []
@@ -49,16 +47,11 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
         if "refused" in taken:
             lines.append(f"| {pair.name} | refused | | | | | |")
             continue
-        bound, said = 1.2 * (taken["read"] + taken.get("gram", 0) + taken.get("product", 0)), DISTANCES
-        if pair.kind == "mixes":
-            said = MIXES
-        elif pair.kind in ("reads", "columns"):
-            reads = 3 if pair.name in ("median", "trimmed_mean") else 5
-            bound, said = reads * taken["read"], f"{reads} reads"
+        baseline = taken["read"] + taken["gram"] + taken.get("product", 0) if "gram" in taken else None
         speedup = taken["byzfl"] / taken["ours"] if "byzfl" in taken else None
         if speedup and pair.name not in ONCE:
             ratios.append(speedup)
-        part = f"{taken['ours'] / bound:.2f} of {said}"
+        part = _shown(baseline and taken["ours"] / baseline, "{:.2f}")
         lines.append(
             f"| {pair.name} | {taken['ours']:.1f} | {_shown(taken.get('byzfl'), '{:.0f}')} | "
             f"{_shown(speedup, '{:.1f}')} | {taken['ours'] / taken['read']:.1f} | {part} | "

@@ -16,6 +16,8 @@ from typing import Any
 
 import yaml
 
+from evals.machine import measured_with
+
 ROOT = Path(__file__).resolve().parents[2]
 JOB = {"algorithm": "parameter_server", "model": "mlp", "dataset": "digits", "num_workers": 20, "num_byzantine": 2}
 CHOICES = {
@@ -50,8 +52,8 @@ def main() -> None:
     version = subprocess.check_output([sys.executable, "-m", "kuiper.cli", "--version"], cwd=checkouts[0], text=True)
     lines = [
         "# Cost of composition\n",
-        f"Written by `python -m evals.speed.composition OTHER_CHECKOUT` on {os.cpu_count()} {os.uname().machine} cores",
-        f"at load {os.getloadavg()[0]:.1f}. CPU seconds, best of 5 for `check` and of {options.repeats} for `plan`.\n",
+        f"Written by `python -m evals.speed.composition OTHER_CHECKOUT`. {measured_with()}",
+        f"CPU seconds, best of 5 for `check` and of {options.repeats} for `plan`.\n",
         f"| Command | {version.strip()} | This version | Ratio |\n|---|---|---|---|",
     ]
     with tempfile.TemporaryDirectory() as folder:

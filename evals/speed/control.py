@@ -21,6 +21,7 @@ from typing import Any
 
 import yaml
 
+from evals.machine import measured_with
 from tests.cluster.idle import DEAF, IDLE, counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
 
@@ -30,7 +31,6 @@ HOSTS, MANY = 8, 64
 GRACE = 2.0
 SETTLED = 8.0
 """Seconds after which all processes have imported torch, so that a stop is not measured against that."""
-LIMITS = {"logs": 0.4, "check": 1.5}
 STEPS = {
     "reached": "reached",
     "python": "python and torch found",
@@ -120,12 +120,12 @@ def verbs(spec: Path) -> list[str]:
     path.write_text(yaml.safe_dump(local))
     run("manager.py", "submit", str(path), "--follow", "-q")
     words = {"check": ["check", str(spec)], "logs": ["logs", "here"]}
-    rows = ["| verb | seconds, median of 5 | CPU | limit |", "|---|---|---|---|"]
+    rows = ["| subcommand | seconds, median of 5 | CPU |", "|---|---|---|"]
     for name, arguments in words.items():
         run("manager.py", *arguments)
         taken = [run("manager.py", *arguments)[:2] for _ in range(5)]
         wall, cpu = (statistics.median(column) for column in zip(*taken, strict=True))
-        rows.append(f"| `{name}` | {wall:.2f} | {cpu:.2f} | {LIMITS[name]} |")
+        rows.append(f"| `{name}` | {wall:.2f} | {cpu:.2f} |")
     return rows
 
 
@@ -181,10 +181,8 @@ def measure(lab: Lab) -> str:
     known.write_text(lab.known_hosts())
     few = write_spec(lab, "few", HOSTS, limits={"grace": f"{GRACE}s"})
     many = write_spec(lab, "many", MANY)
-    load = os.getloadavg()[0]
     lines = [
-        f"Measured on {os.cpu_count()} cores, load {load:.1f} before it began. "
-        "Every host is an sshd on these cores, and so is the submitter.",
+        f"{measured_with()} Every host is an sshd on these cores, and so is the submitter.",
         "",
         *verbs(few),
         "",
@@ -203,14 +201,14 @@ def measure(lab: Lab) -> str:
         "",
         *timeline(again["said"]),
         "",
-        f"RUNNING after {running:.2f} s (limit 3), {again['cpu']:.2f} s of CPU the submitter's and {cpu:.1f} "
+        f"RUNNING after {running:.2f} s, {again['cpu']:.2f} s of CPU the submitter's and {cpu:.1f} "
         f"the whole machine's, where processes import torch meanwhile.",
         "",
         f"Bytes to and from a host, headers included: {most_of(first):.0f} kB with the code, then "
-        f"{most_of(again):.0f} kB at the most (limit 100).",
+        f"{most_of(again):.0f} kB at the most.",
         "",
         f"`stop` of {HOSTS} hosts with a grace of {GRACE:g} s: {obeyed[0]:.2f} s where processes end at "
-        f"once, {deaf[0]:.2f} s where they ignore SIGTERM (limit {GRACE + 3:g}).",
+        f"once, {deaf[0]:.2f} s where they ignore SIGTERM.",
         "",
     ]
 

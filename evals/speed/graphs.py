@@ -19,6 +19,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from evals.machine import measured_with
+
 CASES = (("d_psgd", "ring", 2), ("d_psgd", "torus", 4), ("d_psgd", "random_regular", 4), ("robust_gossip", "ring", 2))
 """Algorithm, graph, and neighbours of a node."""
 RULE = {"aggregator": "gts", "f": 1}
@@ -77,7 +79,7 @@ def main() -> None:
                 f"{1e6 * found['step'] / nodes / degree:.1f} | {found['start']:.1f} | {found['memory'] / 1e6:.0f} |"
             )
             print(lines[-1], flush=True)
-    Path(__file__).with_suffix(".md").write_text("\n".join(lines) + "\n")
+    Path(__file__).with_suffix(".md").write_text("\n".join([*lines, "", measured_with(), ""]))
 
 
 if __name__ == "__main__":

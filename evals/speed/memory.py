@@ -21,6 +21,8 @@ from typing import Any, NamedTuple
 import psutil
 import yaml
 
+from evals.machine import measured_with
+
 HERE = Path(__file__).parent
 MANAGER = (sys.executable, str(HERE.parents[1] / "manager.py"))
 PATIENCE, TOLERANCE = 240.0, 0.25
@@ -152,7 +154,7 @@ def main() -> None:
             print(*found, sep="\n", flush=True)
             lines += found
     if not only:
-        (HERE / "memory.md").write_text("\n".join(lines) + "\n")
+        (HERE / "memory.md").write_text("\n".join([*lines, "", measured_with(), ""]))
 
 
 if __name__ == "__main__":

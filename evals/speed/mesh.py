@@ -219,7 +219,6 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=8, help="for each line of both tables")
     arguments = parser.parse_args()
     torch.set_num_threads(1)
-    busy = os.getloadavg()[0]
     both: dict[Load, Measured] = {}
     rows: dict[Load, Measured] = {}
     with tempfile.TemporaryDirectory() as temporary:
@@ -239,7 +238,7 @@ def main() -> None:
             where: [seconds for _ in range(KILL_ALL) for seconds in notice(kill, moving, folder)]
             for where, moving in (("between two steps", False), ("in the middle of a step", True))
         }
-    text = report(both, rows, killed, kill, busy)
+    text = report(both, rows, killed, kill)
     print("", text, sep="\n")
     (HERE / "mesh.md").write_text(text)
     draw({"Model out and row in": both, "Rows only, into the server": rows}, HERE / "mesh.png")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import platform
 import ssl
 import statistics
 from pathlib import Path
@@ -11,6 +9,7 @@ from typing import NamedTuple
 
 import torch
 
+from kuiper.identity.environment import environment
 from kuiper.link import EDGE, SHARED, Channel
 from kuiper.roles import SERVER, WORKER
 
@@ -96,9 +95,7 @@ def draw(panels: dict[str, dict[Load, Measured]], path: Path) -> None:
     figure.savefig(path, dpi=130)
 
 
-def report(
-    both: dict[Load, Measured], rows: dict[Load, Measured], killed: dict[str, list[float]], kill: Load, busy: float
-) -> str:
+def report(both: dict[Load, Measured], rows: dict[Load, Measured], killed: dict[str, list[float]], kill: Load) -> str:
     """Markdown.
 
     Args:
@@ -106,7 +103,6 @@ def report(
         rows: rows only.
         killed: seconds until a kill was noticed, by when it was.
         kill: what moved then.
-        busy: load average before all.
     """
     every = [*both.values(), *rows.values()]
     lines = ["Models sent and gradients received, combined:", "", *table(both), ""]
@@ -118,12 +114,14 @@ def report(
     for when, times in killed.items():
         middle, worst = 1e3 * statistics.median(times), 1e3 * max(times)
         lines.append(f"- {when}: {middle:.1f} ms, worst of {len(times)} {worst:.1f} ms")
-    versions = f"{' '.join(ssl.OPENSSL_VERSION.split()[:2])}, torch {torch.__version__}"
-    beside = ": other work ran beside it" if busy > 0.5 else ""
+    here = environment()
+    versions = (
+        f"kuiper {here['packages']['kuiper']}, torch {torch.__version__}, {' '.join(ssl.OPENSSL_VERSION.split()[:2])}"
+    )
     server, workers = max(one.server for one in every), max(one.workers for one in every)
     lines += [
         "",
-        f"{os.cpu_count()} cores, {platform.machine()}, {versions}; load average {busy:.1f} at the start{beside}.",
+        f"Measured with {versions} on {here['cpu']}, {here['cores']} cores.",
         f"Peak memory with all three transports open: {server:.1f} GB in the server, {workers:.1f} GB in all workers.",
     ]
     return "\n".join(lines) + "\n"

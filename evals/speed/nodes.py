@@ -80,7 +80,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=keep_lines)
     parser.add_argument("--nodes", type=int, nargs="+", default=[10, 100, 1000, 10_000])
     arguments = parser.parse_args()
-    load, found = os.getloadavg()[0], {}
+    found = {}
     print("| algorithm | nodes | ms a step, median (least) | us a node | of them the learner's | peak MB |")
     print("|---|---|---|---|---|---|")
     with tempfile.TemporaryDirectory() as folder:
@@ -102,7 +102,6 @@ def main() -> None:
             f"{algorithm}: {1e6 * (many['least'] - few['least']) / further:.1f} us and "
             f"{(many['memory'] - few['memory']) / further:,.0f} bytes for each further node"
         )
-    print(f"load average {load:.1f} at the start")
     (HERE / "nodes.json").write_text(json.dumps(found, indent=1) + "\n")
     draw(found, arguments.nodes)
 

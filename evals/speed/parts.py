@@ -79,7 +79,7 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=25)
     parser.add_argument("--rule", default="average")
     arguments = parser.parse_args()
-    load, found = os.getloadavg()[0], {}
+    found = {}
     print("|", " | ".join(["ms a step, median", *PARTS, "whole", "rest"]), "|")
     print("|---" * (len(PARTS) + 3) + "|")
     with tempfile.TemporaryDirectory() as folder:
@@ -90,7 +90,7 @@ def main() -> None:
             cells = [f"{1e3 * seconds:.1f}" for seconds in found[way].values()]
             share = f"{found[way]['rest'] / found[way]['whole']:.1%}"
             print("|", " | ".join([way, *cells, share]), "|", flush=True)
-    print(f"{arguments.rule}; load average {load:.1f} at the start")
+    print(arguments.rule)
     (HERE / "parts.json").write_text(json.dumps(found, indent=1) + "\n")
     draw(found)
 

@@ -19,6 +19,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from evals.machine import measured_with
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 
@@ -67,7 +68,7 @@ def main() -> None:
         done = subprocess.run(words, capture_output=True, text=True, check=True)
         memory, milliseconds = json.loads(done.stdout.splitlines()[-1])
         lines.append(f"| {clients:,} | {memory:,} | {milliseconds:.0f} |")
-    RESULT.write_text("\n".join(lines) + "\n")
+    RESULT.write_text("\n".join([*lines, "", measured_with(), ""]))
     print(RESULT.read_text(), end="")
 
 

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import numpy as np
 
+from evals.machine import measured_with
 from kuiper import registry
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
@@ -65,8 +66,8 @@ def main() -> None:
         os.execve(sys.executable, sys.orig_argv, os.environ | KEEP_MEMORY)
     columns, slow = ["register", *TRIED], []
     lines = [
-        f"CPU milliseconds to register clients and to select {CHOSEN} of them, median of {REPEATS}; "
-        f"load average {os.getloadavg()[0]:.1f}.",
+        f"CPU milliseconds to register clients and to select {CHOSEN} of them, median of {REPEATS}.",
+        measured_with(),
         "",
         f"| clients | selector | {' | '.join(columns)} | array copy (baseline) |",
         "|---|---|" + "---|" * (len(columns) + 1),

@@ -43,13 +43,13 @@ Times = dict[str, list[float]]
 REPORT = """\
 # Start-up
 
-Measured with `python -m evals.speed.startup` on {cores} cores of an {cpu}, with Python {python} and
+Measured with `python -m evals.speed.startup` on {cores} cores of an {cpu}, with kuiper {kuiper}, Python {python} and
 torch {torch}. All SSH hosts share these cores. kuiper's installation has its bytecode unless a line says otherwise.
 
 ## From `submit` to the first step
 
 Seconds from the start of the command until every process has finished its first step: the median of the turns, and its
-ratio to torchrun's in the same turns. The target is 1.5. torchrun starts one local process per worker, which runs
+ratio to torchrun's in the same turns. torchrun starts one local process per worker, which runs
 [a minimal DDP script](startup_ddp.py) on gloo with the same MLP and data of the same shape. kuiper starts one more
 process, the server or observer, connects with TLS and evaluates the initial model first. Over SSH, each process has its
 own host.
@@ -62,7 +62,7 @@ Without kernels, Numba also compiles the aggregator, which happens once per host
 
 ## Subcommands
 
-Median seconds of `python -c pass`, and the seconds that each subcommand takes longer. The target is 0.3.
+Median seconds of `python -c pass`, and the seconds that each subcommand takes longer.
 
 {commands}
 """
@@ -262,6 +262,7 @@ def commands_table(on: Bench) -> str:
 def report(measured: dict[Case, Times], commands: str) -> str:
     here = environment()
     return REPORT.format(
+        kuiper=here["packages"]["kuiper"],
         cores=here["cores"],
         cpu=here["cpu"],
         python=here["python"],

@@ -20,7 +20,6 @@ from kuiper.cluster.remote.processes import usable_cores
 
 ROOT = Path(__file__).parents[2]
 PHASES = "compute", "wait", "aggregate", "communicate", "evaluate"
-TARGET = 0.85
 
 
 class Run(NamedTuple):
@@ -65,7 +64,6 @@ def main(spec: str = str(ROOT / "configs" / "study.yml"), *options: str) -> None
     print(f"{len(runs)} jobs on {cores} cores: {ended - began:.1f} s")
     for name, seconds in parts.items():
         print(f"  {name:<40}{seconds:6.1f} s {seconds / (ended - began):6.1%}")
-    print(f"the target is {TARGET:.0%} in training")
 
 
 if __name__ == "__main__":

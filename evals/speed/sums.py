@@ -17,6 +17,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from evals.machine import measured_with
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -72,7 +73,7 @@ def main() -> None:
         "|---|---|---|",
         *(f"| {clients:,} | {' | '.join(f'{each:,}' for each in peaks)} |" for clients, peaks in found.items()),
     ]
-    RESULT.write_text("\n".join(lines) + "\n")
+    RESULT.write_text("\n".join([*lines, "", measured_with(), ""]))
     print(RESULT.read_text(), end="")
     (fewest, _), *_, (most, _) = found.values()
     sys.exit(f"sums of more clients take {most - fewest} MiB more" if most - fewest > LIMIT else 0)

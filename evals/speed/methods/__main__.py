@@ -17,8 +17,9 @@ from pathlib import Path
 
 import torch
 
+from evals.machine import measured_with
 from evals.speed.large import gate
-from evals.speed.large.contenders import job, machine, programs
+from evals.speed.large.contenders import job, programs
 from evals.speed.methods import Comparison
 
 HERE = Path(__file__).parent
@@ -63,7 +64,7 @@ def main() -> None:
         torch.manual_seed(0)
         comparisons()[name].loop(gate.steps(int(rounds), path))
         return
-    print(f"{machine()}, `--turns {arguments.turns}`.\n")
+    print(f"{measured_with()} `--turns {arguments.turns}`.\n")
     print("| Method | Plain loop (s) | kuiper (s) | Ratio (quartiles) |\n|---|---|---|---|", flush=True)
     for name, comparison in comparisons().items():
         if any(word in name for word in arguments.only):
