@@ -35,3 +35,12 @@ job_conf:
   steps: 600
   eval_interval: 30
   checkpoint_interval: 150
+
+# The authors' logs give these test accuracies for some cells that are not run:
+#   aggregator                      momentum  sign_flip  label_flip  mimic  ipm   alie
+#   Krum                            no        27.9       1.0         37.3   36.9  78.9
+#   median                          no        37.2       35.6        64.3   50.3  78.9
+#   geometric median                no        68.8       90.3        78.9   14.6  79.7
+#   centered clipping               no        75.2       90.9        91.5   91.8  91.1
+#   geometric median, buckets of 2  yes       -          -           97.1   -     91.7
+#   centered clipping               yes       -          97.6        97.8   97.6  98.0

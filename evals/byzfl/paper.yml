@@ -27,3 +27,10 @@ job_conf:
   eval_interval: 50
   eval_batch_size: 250  # fits the cache
   checkpoint_interval: 200
+
+# ByzFL's documentation gives these test accuracies for the geometric median:
+#   gamma   1 attacker   2    3    4
+#   0       87           56   26   27
+#   0.33    98           96   94   94
+#   0.66    98           97   97   96
+#   1       98           98   98   97

@@ -33,3 +33,8 @@ job_conf:
   epochs: 100
   eval_interval: 2000
   checkpoint_interval: 1000
+
+# The thesis reports these test accuracies for cells that are not run:
+#   4 nodes: 97.23 without communication, and 98.49 for gossiping SGD with p = 1/32
+#   4 nodes, elastic gossip: 98.62, 98.38 and 98.47 with p = 1/8, 1/128 and 1/512
+#   8 nodes, elastic gossip: 98.45 with p = 1/32

@@ -23,3 +23,6 @@ job_conf:
   steps: 900  # the authors' table labels this step 870
   eval_interval: 900
   checkpoint_interval: 100
+
+# For the cells that are not run, the average of all models in the authors' logs scores 93.65 with the average and
+# 88.64 with the geometric median. On IID data, all four aggregators score between 95.4 and 96.5.
