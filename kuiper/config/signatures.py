@@ -28,11 +28,27 @@ _ATTACK = {"labels": ("labels", "classes"), "rows": ("rows",), "inputs": ("input
 _OFFERED = {
     "aggregator": ("generator", "state", "weights"),
     "pre_aggregator": ("generator", "state", "min_rows"),
-    "attack": ("generator", "rule", "state", "n", "across"),
     "model": ("tokens", "per_token", "causal"),
     "dataset": ("preprocessor", "preprocess", "_saved"),
     "task": ("loss",),
     "topology": ("seed", "step"),
+}
+_OFFERED_TO_ATTACK = {
+    "gather": ("generator", "rule", "state", "across"),
+    "neighbours": ("generator", "rule", "state", "across"),
+    "batches": ("rule", "n"),
+    "rows": ("generator",),
+    "labels": ("generator",),
+    "inputs": ("generator",),
+}
+"""The arguments that `kuiper.attacks.adversary.Adversary` supplies, by what the attack acts on."""
+_AT_RECEIVER = "only attacks on `gather` or `neighbours` receive it"
+_WITHHELD_FROM_ATTACK = {
+    "generator": "give it a default: attacks on `samples` or with `knowledge: own` do not receive it",
+    "rule": f"give it a default: {_AT_RECEIVER}",
+    "state": f"give it a default: {_AT_RECEIVER}, and not with `knowledge: own`",
+    "across": f"give it a default: {_AT_RECEIVER}, in gossip",
+    "n": "give it a default: only attacks with `knowledge: own` receive it",
 }
 
 
@@ -57,15 +73,16 @@ class Call:
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
     """The call of the target of a choice, with the parameters that its yaml has."""
-    positional = _POSITIONAL.get(group, ())
-    if group == "attack":
-        positional = _ATTACK.get(registry.acts_on(conf), ("rows", "count"))
     keywords = [
         *registry.target_parameters(conf),
         *(conf.get("_context_") or ()),
         *(["records", *registry.groups_passed(conf)] if group == "algorithm" else []),
     ]
-    return Call(positional, keywords, _OFFERED.get(group, ()))
+    if group == "attack":
+        acts_on = registry.acts_on(conf)
+        positional, offered = _ATTACK.get(acts_on, ("rows", "count")), _OFFERED_TO_ATTACK.get(acts_on, ())
+        return Call(positional, keywords, offered, _withheld=_WITHHELD_FROM_ATTACK)
+    return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()))
 
 
 def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, str]:
