@@ -32,6 +32,7 @@ from kuiper.spec.source import Document
 OURS = {"algorithm", "dataset"}  # without which no spec of ours can be
 HOME = re.compile(r"\$(HOME|\{HOME\})(?=/|\Z)")
 FEDSCALE_HOME = re.compile(r"\$(FEDSCALE_HOME|\{FEDSCALE_HOME\})(?=/|\Z)")
+_FEDSCALE_PARTICIPANTS = 4  # the default of its num_participants
 
 
 def is_kuipers(job_conf: Any) -> bool:
@@ -276,9 +277,20 @@ class _Translator:
             if to in self.ours or group in self.unresolved or (group in GROUPS and group not in uses):
                 continue
             self.ours[to] = value
+            if to == "algorithm.clients_per_round" and self.dialect is FEDSCALE and value != _FEDSCALE_PARTICIPANTS:
+                self._note_participants(value)
+                continue
             added.append(f"{to} {value:.6g}" if isinstance(value, float) else f"{to} {value}")
         if added:
             self.notes.append(f"{self.document.name}: not set, so as in {self.dialect.name}: {', '.join(added)}")
+
+    def _note_participants(self, count: int) -> None:
+        """Report that the default cohort is Oort's. FedScale's could leave a worker process without a client."""
+        if "algorithm.clients_per_round" not in self.recipe.replaced:
+            self.notes.append(
+                f"{self.document.name}: differs from FedScale: clients_per_round is {count}, one per worker process; "
+                f"there it is {_FEDSCALE_PARTICIPANTS}, which `num_participants: {_FEDSCALE_PARTICIPANTS}` sets"
+            )
 
     def processes(self) -> int:
         """Return the number of processes of worker_ips, at least 1: so many clients take part if nothing is said."""

@@ -183,3 +183,15 @@ def test_fedscales_map_of_texts_counts_whole_blocks(translate: Any, texts: Path,
         (tmp_path / name).write_text("word " * words)
     data = user_texts(1, str(tmp_path), masked=0.9, length=4, drop_last=True)
     assert (data.train_clients.tolist(), len(data.test)) == ([0, 0, 1], 1)
+
+
+def test_one_client_per_process_is_the_default_of_oort_and_not_of_fedscale(translate: Any) -> None:
+    def note(job_conf: dict[str, Any], processes: int) -> str:
+        config, notes = translate(job_conf, ps_ip="node1", worker_ips=[f"node2:[{processes}]"])
+        assert config["conf"]["algorithm"]["clients_per_round"] == processes
+        [line] = [line for line in notes.splitlines() if "clients_per_round" in line]
+        return line
+
+    assert "not set, so as in Kuiper" in note({"epochs": 2}, 3)
+    assert "differs from FedScale: clients_per_round is 3, one per worker process; there it is 4" in note({"rounds": 2}, 3)
+    assert "not set, so as in FedScale" in note({"rounds": 2}, 4)
