@@ -59,6 +59,11 @@ def groups_passed(algorithm: Conf) -> list[str]:
     return [name for name in algorithm.get("_uses_") or () if name not in IN_JOB]
 
 
+def compresses(conf: Conf) -> bool:
+    """Return True if a resolved job_conf has a compressor."""
+    return bool(conf.get("compressor", {}).get("_name_", "none") != "none")
+
+
 def has_server(algorithm: Conf) -> bool:
     """Return True if a node holds the model; without one nodes talk to each other, and `ps` only observes.
 

@@ -6,8 +6,10 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from itertools import combinations
 
+from kuiper import registry
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.code import used_by
+from kuiper.compat.keys import with_defaults
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.spec.job_conf import LENGTHS
 
@@ -94,6 +96,18 @@ def fork_notes(runs: Iterable[Run]) -> list[str]:
     """Return a sentence that names the forks, whose first steps ran with other settings than their labels say."""
     forks = [f"{run.config['job']['job_name']} of {_origin(run)}" for run in runs if run.config["job"].get("parent")]
     return [f"Forks, which began with their parents' settings: {', '.join(dict.fromkeys(forks))}."] if forks else []
+
+
+def compression_notes(runs: Iterable[Run]) -> list[str]:
+    """Return a sentence that names the compressors that took no time on a virtual clock, if there are any."""
+    free = dict.fromkeys(
+        conf["compressor"]["_name_"]
+        for conf in (with_defaults(run.config["conf"]) for run in runs)
+        if conf["clock"] == "virtual" and registry.compresses(conf)
+        if not (conf["encode_ns_per_value"] or conf["decode_ns_per_value"])
+    )
+    remedy = "`plan --measure` calibrates its cost"
+    return [f"Compression took no virtual time ({', '.join(free)}); {remedy}."] if free else []
 
 
 def code_notes(runs: Iterable[Run]) -> list[str]:

@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, overload
 
 from kuiper.analysis.cells import cells, without_seed
 from kuiper.analysis.environments import environment_notes
-from kuiper.analysis.groups import by_configuration, code_notes, distinctions, fork_notes, length_axes
+from kuiper.analysis.groups import (
+    by_configuration,
+    code_notes,
+    compression_notes,
+    distinctions,
+    fork_notes,
+    length_axes,
+)
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json
 from kuiper.errors import RecordError, UsageError
@@ -261,7 +268,7 @@ def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({}
     """
     notes = environment_notes([read_json(run.folder / "environment.json") for run in runs])
     notes += privacy_notes([(run.config["conf"], run.evaluations) for run in runs])
-    notes += code_notes(runs) + fork_notes(runs)
+    notes += code_notes(runs) + fork_notes(runs) + compression_notes(runs)
     recorded = _recorded(runs, study)
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
         if not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):

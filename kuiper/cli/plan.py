@@ -90,6 +90,16 @@ def plan(
         print("\nmilliseconds of a forward pass per sample on this machine's CPU, for `job_conf` on a virtual clock:")
         for job in jobs:
             print(f"  devices.ms_per_sample: {job['ms_per_sample']:.3g}  # {job['job_name']}")
+        if compressed := [job for job in jobs if planned.CODING_COSTS[0] in job]:
+            print("nanoseconds per value to compress and decompress a message:")
+            print(
+                *(
+                    f"  {key}: {job[key]:.3g}  # {job['job_name']}"
+                    for job in compressed
+                    for key in planned.CODING_COSTS
+                ),
+                sep="\n",
+            )
 
 
 def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, Any]]:

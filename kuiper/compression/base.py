@@ -37,7 +37,7 @@ class Compressor(ABC):
     error_feedback = False
     runs_on_device = False
     _decodes_in_pieces = False
-    """True if `_pieces` is implemented. As with `runs_on_device`, a subclass with its own coding does not inherit it."""
+    """True if `_pieces` is implemented. Like `runs_on_device`, it is false for a subclass with its own coding."""
 
     def __init_subclass__(cls, **options: object) -> None:
         super().__init_subclass__(**options)

@@ -14,7 +14,13 @@ from kuiper.memory.pieces import Sink
 
 
 def mean_in_pieces(
-    compressor: Compressor, data: Tensor, nodes: np.ndarray, step: int, width: int, sink: Sink, own: Mapping[int, Tensor]
+    compressor: Compressor,
+    data: Tensor,
+    nodes: np.ndarray,
+    step: int,
+    width: int,
+    sink: Sink,
+    own: Mapping[int, Tensor],
 ) -> None:
     """Pass the `ordered_mean` of the decoded rows to a sink.
 

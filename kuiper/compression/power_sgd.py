@@ -141,7 +141,7 @@ def product_in_pieces(left_nr: Tensor, right_rm: Tensor) -> Iterator[Tensor]:
 
 
 def _factors(matrix: Tensor, start: Tensor) -> tuple[Tensor, Tensor]:
-    """Return P (..., n, r) and M^T P (..., m, r) of matrices (..., n, m) in float64, from random numbers (..., m, r)."""
+    """Return P (..., n, r) and M^T P (..., m, r) of matrices (..., n, m) in float64, from a start (..., m, r)."""
     matrix = matrix.double()
     basis = torch.linalg.qr(matrix @ (matrix.mT @ (matrix @ start))).Q
     return basis, matrix.mT @ basis

@@ -1,4 +1,4 @@
-"""`python -m kuiper.runtime.trial [model|steps]`: build a job once in a temporary folder, and print what fails as JSON.
+"""`python -m kuiper.runtime.trial [model|steps|coding]`: build a job once, and print what fails as JSON.
 
 The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
 once: a gradient, a score, the rule and the attack on rows of noise.
@@ -13,7 +13,6 @@ import os
 import re
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Mapping
 from contextlib import redirect_stdout
 from functools import partial
@@ -25,6 +24,7 @@ import torch
 from torch.nn.parameter import is_lazy
 
 from kuiper import registry, user_code
+from kuiper.algorithms.base import Algorithm
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.sizes import shape
 from kuiper.data import Dataset
@@ -35,6 +35,7 @@ from kuiper.learner.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
+from kuiper.runtime.calibration import coding_ns, forward_ms
 from kuiper.runtime.label_counts import label_counts
 from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.torch_objects import is_torch_optimizer
@@ -42,22 +43,24 @@ from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate
 
 SCORED = 1000  # test samples
-MIN_TIMED, TIMING = 3, 0.1  # steps, and their seconds together
 BATCHED = 16  # nodes that a batched engine is timed with
-ONLY_MODEL, STEPS = "model", "steps"
+ONLY_MODEL, STEPS, CODING = "model", "steps", "coding"
 VALUES = 1 << 22  # of noise for a rule or an attack
 _KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
 
-def trial(config: Mapping[str, Any], only_model: bool = False, steps: bool = False) -> dict[str, Any]:
+def trial(
+    config: Mapping[str, Any], only_model: bool = False, steps: bool = False, coding: bool = False
+) -> dict[str, Any]:
     """Build a job and use each of its parts once.
 
     Args:
         config: the resolved configuration.
         only_model: build the model and what it needs, and nothing else.
         steps: also take some steps of the job, a simulation, to estimate its seconds and bytes.
+        coding: also time the compressor.
 
     Returns:
         problems: each with key, message and remedy; warnings: those that the log of a run would have;
@@ -70,6 +73,8 @@ def trial(config: Mapping[str, Any], only_model: bool = False, steps: bool = Fal
             tried = _Trial(config, Path(folder))
             tried.has_data = steps or tried.builder._keep_to_this_machine()
             tried.run_model() if only_model else tried.run()
+            if coding and tried.algorithm and not tried.problems:
+                tried.built |= tried.attempt("compressor", partial(coding_ns, tried.algorithm)) or {}
         if steps and not tried.problems:
             tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
     finally:
@@ -97,6 +102,7 @@ class _Trial:
         self.built: dict[str, Any] = {}
         self.has_data = True
         self.steps = 0
+        self.algorithm: Algorithm | None = None
         self.meter = MemoryMeter()
 
     def run(self) -> None:
@@ -274,7 +280,7 @@ class _Trial:
         """Let the algorithm warm up, which aggregates zeros, and check that the rule returns a vector."""
         with Recorder(self.folder, "trial") as recorder:
             job = self.builder.job(adversary, learner, recorder, CheckpointManager())
-            algorithm = self.builder.algorithm(job, records=False)
+            algorithm = self.algorithm = self.builder.algorithm(job, records=False)
             self.attempt("algorithm", lambda: (algorithm.channels, algorithm.stateful))  # these build its state
             if job.rule is not None:
                 self.attempt("aggregator", algorithm.warm_up)
@@ -319,26 +325,13 @@ def tensor_kinds(model: FlatModel, private: list[str]) -> dict[str, dict[str, in
     return sizes
 
 
-def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
-    """Return the milliseconds per sample of a forward pass, as device profiles count: a third of a training step.
-
-    It is the processor's time for the fastest of some steps, since others may use the machine too.
-    """
-    steps: list[float] = []
-    while len(steps) < MIN_TIMED or sum(steps) < TIMING:
-        before = time.process_time()
-        learner._rehearse(learner.model.theta, nodes, 1 + len(steps))
-        steps.append(time.process_time() - before)
-    return 1000 * min(steps) / (3 * len(nodes) * learner.batch_size * torch.get_num_threads())
-
-
 def main() -> None:
     out = os.fdopen(os.dup(1), "w")
     if sys.argv[-1].startswith("progress="):
         terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
         logging.getLogger("kuiper.data.progress").addHandler(logging.StreamHandler(terminal))
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report
-        report = trial(json.load(sys.stdin), only_model=ONLY_MODEL in sys.argv[1:], steps=STEPS in sys.argv[1:])
+        report = trial(json.load(sys.stdin), *(part in sys.argv[1:] for part in (ONLY_MODEL, STEPS, CODING)))
     json.dump(report, out)
     out.flush()
     os._exit(0)  # threads of the user's own must not hold up the end

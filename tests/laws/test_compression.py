@@ -35,6 +35,7 @@ from kuiper.compression import (
     float16,
 )
 from kuiper.link.transport.wire import frame_bytes
+from kuiper.memory import pieces
 from kuiper.selection import Random
 from kuiper.topology import Topology
 from kuiper.topology.graphs import chain, ring
@@ -127,6 +128,33 @@ def test_any_bytes_are_decoded(compressor: Compressor, size: int, data: st.DataO
 
 
 @each
+def test_the_pieces_of_any_bytes_are_the_decoded_row(compressor: Compressor, size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    noise = torch.randint(256, (2, size), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
+    noise[1] *= torch.arange(size) % 4 == 0  # small indices, in no order and repeated
+    data = torch.cat([compressor.encode(normal(2, WIDTH), NODES[:2], 3), noise])
+    expected = compressor.decode(data, NODES, 3, WIDTH)
+    monkeypatch.setattr(pieces, "PIECE", 52)
+    found = [list(compressor._pieces(row, node, 3, WIDTH)) for row, node in zip(data, NODES.tolist(), strict=True)]
+    [lengths] = {tuple(map(len, row)) for row in found}
+    assert max(lengths) <= 56
+    torch.testing.assert_close(torch.stack([torch.cat(row) for row in found]), expected, rtol=0, atol=0, equal_nan=True)
+
+
+def test_a_subclass_with_its_own_coding_is_not_decoded_in_pieces() -> None:
+    class Doubled(TopK):
+        def decode_row(self, data: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
+            super().decode_row(data, out, node, step)
+            out *= 2
+
+    assert type("Renamed", (TopK,), {})._decodes_in_pieces and not Doubled._decodes_in_pieces
+
+
+def test_power_sgd_finds_a_matrix_behind_a_scalar_parameter() -> None:
+    row = torch.cat([torch.ones(1), torch.outer(normal(6), normal(5)).flatten()])[None]
+    torch.testing.assert_close(sent(PowerSGD(1, [(), (6, 5)]), row, np.array([0])), row)
+
+
+@each
 @pytest.mark.parametrize("bad", [torch.nan, torch.inf, -torch.inf])
 def test_what_is_not_finite_stays_so(compressor: Compressor, size: int, bad: float) -> None:
     """So that the receiver's policy finds it; the other rows have nothing of it."""
@@ -212,8 +240,10 @@ def test_nothing_is_lost_for_good(compressor: Compressor) -> None:
     assert state[ERROR].norm() < 0.9 * wanted.norm() * 10
 
 
-def test_a_row_that_is_lost_takes_no_other_with_it() -> None:
+@pytest.mark.parametrize("large", [2, pieces.LARGE])
+def test_a_row_that_is_lost_takes_no_other_with_it(large: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is not finite, or that an attack replaced: its node begins again."""
+    monkeypatch.setattr(pieces, "LARGE", large)
     state = {ERROR: torch.ones(4, 2)}
     feedback = ErrorFeedback(state, NODES)
     rows = torch.tensor([[1.0, 2.0], [torch.nan, 0.0], [1.0, 2.0], [1.0, 2.0]])

@@ -13,7 +13,7 @@ from kuiper import aggregation, attacks, registry
 from kuiper.aggregation import batched, kernels
 from kuiper.aggregation.gram import gram
 from kuiper.aggregation.kernels.inner_products import WIDE
-from kuiper.compression import QSGD, Compressor, TopK
+from kuiper.compression import QSGD, Compressor, PowerSGD, TopK
 from kuiper.link.channel import Channel
 from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws.rules import normal
@@ -145,7 +145,7 @@ def test_compressors_send_and_receive_what_they_do_on_the_cpu(compressor: Compre
         sent = compressor.encode(rows.to("cuda"), nodes, 7)
         received = [compressor.decode(one.to("cuda"), nodes, 7, WIDTH) for one in (data, noise)]
         assert sent.is_cuda and received[0].is_cuda
-    if type(compressor).__name__ == "PowerSGD":  # its products are rounded in another order
+    if isinstance(compressor, PowerSGD):  # its products are rounded in another order
         torch.testing.assert_close(compressor.decode(sent, nodes, 7, WIDTH), received[0], equal_nan=True)
     else:
         assert torch.equal(sent, data)

@@ -67,6 +67,15 @@ CASES = {
     "all_reduce with statistics": {"algorithm": "all_reduce", "buffers": "aggregate", "optimizer": "adamw"},
     "all_reduce, dropping": {"algorithm": "all_reduce", "on_nan": "drop"},
     "all_reduce, compressed": {"algorithm": "all_reduce", "compressor": "top_k"},
+    **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": name, "buffers": "aggregate"}
+       for name in ("qsgd", "random_k", "sign_norm", "bfloat16")},
+    **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": {name: {"rank": 1}}, "buffers": "aggregate"}
+       for name in ("power_sgd", "power_sgd_all_reduce")},
+    "all_reduce, compressed, under attack": {
+        "algorithm": "all_reduce", "compressor": "top_k", "num_byzantine": 2, "attack": "sign_flip",
+    },
+    "all_reduce in float16": {"algorithm": "all_reduce", "row_dtype": "float16"},
+    "average, compressed": {"compressor": "sign_norm"},
     "one local step": federated(local_steps=1),
     "two local steps": federated(local_steps=2) | {"optimizer": "adam", "server_optimizer": "fedadam"},
     "four local steps with statistics": federated(local_steps=4) | {"buffers": "aggregate", "selector": "oort"},
@@ -100,7 +109,8 @@ def test_a_run_is_bitwise_identical_on_both_paths(name, tmp_path, monkeypatch):
         assert found == expected
 
 
-@pytest.mark.parametrize("name", ["average", "all_reduce with statistics", "adapt then combine", "scaffold"])
+@pytest.mark.parametrize("name", ["average", "all_reduce with statistics", "all_reduce, compressed", "all_reduce, power_sgd_all_reduce",
+                                  "adapt then combine", "scaffold"])
 def test_a_resumed_run_is_bitwise_identical(name, tmp_path, large):
     conf = BASE | CASES[name] | {"checkpoint_interval": 1}
     whole = Simulation(tmp_path, conf)

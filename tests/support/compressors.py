@@ -6,6 +6,7 @@ import numpy as np
 
 from kuiper.compression import (
     QSGD,
+    AllReducePowerSGD,
     Compressor,
     PowerSGD,
     RandomK,
@@ -27,6 +28,7 @@ TABLE: dict[str, tuple[Compressor, int]] = {
     "qsgd 8": (QSGD(8, 1000, seed=3), 4 + 700),
     "sign_norm": (SignNorm(), 4 + 88),
     "power_sgd": (PowerSGD(2, SHAPES, seed=3), 4 * (2 * 50 + 20 + 2 * 22 + 8)),
+    "power_sgd_all_reduce": (AllReducePowerSGD(2, SHAPES, seed=3), 4 * (2 * 50 + 20 + 2 * 22 + 8)),
     "split": (SplitCompressor(QSGD(4, 512, seed=3), 692), 2 * 4 + 348 + 8 * 4),
 }
 """Compressors, and the bytes of a row of WIDTH values."""

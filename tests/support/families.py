@@ -29,6 +29,8 @@ FAMILIES = {
     "all_reduce_drop": {**STEPS, "algorithm": "all_reduce", "num_workers": 5, "num_byzantine": 1, "attack": "nan",
         "on_nan": "drop"},
     "all_reduce_top_k": {**STEPS, "algorithm": "all_reduce", "num_workers": 3, "compressor": "top_k"},
+    "all_reduce_power_sgd": {**STEPS, "algorithm": "all_reduce", "num_workers": 5, "compressor": "power_sgd_all_reduce",
+        **NORMALISED, "buffers": "aggregate"},
     "elastic_gossip_drop": {
         **STEPS, "algorithm": "elastic_gossip", "num_workers": 4, "num_byzantine": 1, "attack": "nan",
         "on_nan": "drop"},

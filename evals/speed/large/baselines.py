@@ -9,12 +9,14 @@ from __future__ import annotations
 import copy
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import gate
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
+from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 from torch.nn import functional
 
 BATCH, SAMPLES, LR, MOMENTUM = 32, 2000, 0.001, 0.9
@@ -60,15 +62,32 @@ def train_step(model: nn.Module, loss: Loss, optimizer: torch.optim.SGD) -> None
     optimizer.zero_grad()
 
 
-def ddp(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int]) -> None:
+def distributed(model: nn.Module, hook: str | None = None, rank: int = 2) -> nn.Module:
+    """Wrap a model in DistributedDataParallel, with the communication hook "fp16" or "power_sgd" of a rank."""
+    bucket_mb = 1000 if hook == "power_sgd" else None  # on gloo, this hook can deadlock with several buckets
+    wrapped = nn.parallel.DistributedDataParallel(
+        model, gradient_as_bucket_view=True, broadcast_buffers=False, bucket_cap_mb=bucket_mb
+    )
+    if hook == "fp16":
+        wrapped.register_comm_hook(None, default_hooks.fp16_compress_hook)
+    if hook == "power_sgd":
+        state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=rank, start_powerSGD_iter=2)
+        wrapped.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    return wrapped
+
+
+def ddp(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int], hook: str | None = None) -> None:
     """Train with DistributedDataParallel on gloo; this process is the rank in the last argument."""
     store = dist.FileStore(f"{sys.argv[5]}.store", nodes)
     dist.init_process_group("gloo", store=store, rank=int(sys.argv[6]), world_size=nodes)
-    model = nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True, broadcast_buffers=False)
+    model = distributed(model, hook)
     optimizer = sgd(model)
     for _ in steps:
         train_step(model, loss, optimizer)
     dist.destroy_process_group()
+
+
+ddp_fp16, ddp_power_sgd = partial(ddp, hook="fp16"), partial(ddp, hook="power_sgd")
 
 
 def accumulate(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int]) -> None:

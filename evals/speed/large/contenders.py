@@ -122,7 +122,7 @@ def programs(folder: Path, name: str, commands: Callable[[str], list[list[str]]]
 def baseline(folder: Path, method: str, model: str, nodes: int, steps: int) -> AbstractContextManager[Contender]:
     """Start a program of baselines.py."""
     command = [sys.executable, "-Wignore", str(HERE / "baselines.py"), method, model, str(nodes), str(steps)]
-    ranks = range(nodes if method == "ddp" else 1)
+    ranks = range(nodes if method.startswith("ddp") else 1)
     return programs(folder, method, lambda path: [[*command, path, str(rank)] for rank in ranks])
 
 

@@ -141,7 +141,7 @@ class AllReduce(PeerAlgorithm):
         return buffer, job.learner.stream(theta, link.nodes, step, lambda index: partial(write, index))
 
     async def _mean_to(self, sink: Sink, link: Link, step: int, buffer: torch.Tensor, errors: State) -> None:
-        """Pass the mean over all peers' buffers to a sink. With error feedback, the buffer then holds the new errors."""
+        """Pass the mean over all peers' buffers to a sink. With error feedback, the buffer becomes the errors."""
         job = self.job
         if job.compressor is None:
             await link.reduce_to(sink, step, link.nodes, buffer, job.row_dtype)
@@ -155,7 +155,14 @@ class AllReduce(PeerAlgorithm):
             mean_in_pieces(job.compressor, got.rows, got.nodes, step, channel.width, sink, own)
 
     async def _power_sgd(
-        self, power: PowerIteration, sink: Sink, link: Link, step: int, rows: torch.Tensor, q: torch.Tensor, finite: bool
+        self,
+        power: PowerIteration,
+        sink: Sink,
+        link: Link,
+        step: int,
+        rows: torch.Tensor,
+        q: torch.Tensor,
+        finite: bool,
     ) -> None:
         """Average both factors, and pass their product to a sink. The new errors and Q overwrite `rows` and `q`."""
         p = rows.new_empty(power.widths[0])

@@ -13,7 +13,7 @@ import numpy as np
 from kuiper.analysis.curves import Curve, average, mean_curve
 from kuiper.analysis.entries import is_counted
 from kuiper.analysis.grid import Panel, grid
-from kuiper.analysis.groups import fork_notes
+from kuiper.analysis.groups import compression_notes, fork_notes
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
@@ -186,7 +186,7 @@ def target_grid(runs: Runs, layout: Layout, target: float) -> Grid:
         [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"],
         rows,
         caption,
-        fork_notes(runs),
+        fork_notes(runs) + compression_notes(runs),
         keys=len(axes),
     )
 

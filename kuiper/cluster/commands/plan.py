@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from kuiper import registry
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.launchers.choice import launcher_of
@@ -36,6 +37,7 @@ RUN_ID = "<run_id>"
 _SETS_SPEED = ("model", "dataset", "task", "loss", "batch_size", "engine", "precision", "threads")
 _SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation")
 """Keys on which the time of a step and its memory depend: jobs that agree in them are measured once."""
+CODING_COSTS = ("encode_ns_per_value", "decode_ns_per_value")
 
 
 def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False) -> list[dict[str, Any]]:
@@ -55,7 +57,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
         setup_commands, cwd, env), open. Also per job: memory, see `memory_report`.
         With central_dp also privacy, see `budget`.
         With `measure` also ms_per_sample: milliseconds of a forward pass on this
-        machine's CPU.
+        machine's CPU; with a compressor also the `CODING_COSTS`.
 
     Raises:
         SpecError, ConflictError: as `submit`.
@@ -96,14 +98,20 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
             made[-1]["privacy"] = spent
         sizes = sizes_of(config["conf"])
         if measure:
-            key = json.dumps([config["conf"].get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)])
-            built[key] = built.get(key) or build_once(one, config)
+            key = _speed_key(config["conf"])
+            built[key] = built.get(key) or build_once(one, config, parts=["coding"])
             if "ms_per_sample" not in built[key]:
                 raise SpecError("nothing can be measured here: all clients are on other hosts", "add --simulate")
-            made[-1]["ms_per_sample"] = built[key]["ms_per_sample"]
+            made[-1] |= {name: built[key][name] for name in ("ms_per_sample", *CODING_COSTS) if name in built[key]}
             sizes = replace(sizes, **built[key].get("sizes", {}))
         made[-1]["memory"] = memory_report(one, config, capacities, sizes)
     return made
+
+
+def _speed_key(conf: dict[str, Any]) -> str:
+    """Return a text that is equal for jobs whose measurements are."""
+    coding = [conf["compressor"], conf["algorithm"]["_name_"]] if registry.compresses(conf) else []
+    return json.dumps([*(conf.get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)), *coding])
 
 
 def _assumed_address(spec: Spec, name: str) -> Address:

@@ -74,7 +74,8 @@ def build_once(
     Args:
         config: the resolved configuration.
         seconds: timeout.
-        parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too.
+        parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too;
+            ["coding"] to measure `encode_ns_per_value` and `decode_ns_per_value` too, if there is a compressor.
 
     Returns:
         parameters, samples, shape, classes and their unit, smallest_shard, ms_per_sample (of a forward pass on this

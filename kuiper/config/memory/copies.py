@@ -60,7 +60,7 @@ class CopyCounter:
         self.large = parameters is None or parameters >= LARGE
         counts = declared("algorithm", self.algorithm, "_copies_")
         self.assumed, self.counts = counts is None, counts or (WITH_SERVER if self.has_server else WITH_PEERS)
-        self.compressed = conf.get("compressor", {"_name_": "none"})["_name_"] != "none"
+        self.compressed = registry.compresses(conf)
         self.robust = conf.get("aggregator", {"_name_": "average"})["_name_"] != "average" or bool(
             conf["pre_aggregator"]
         )
@@ -160,6 +160,8 @@ class CopyCounter:
         for group in ("worker_momentum", "compressor"):
             kept = 0 if self.algorithm.get("_own_models_") else self._kept(group)
             temporary = (declared(group, self.conf.get(group, {}), "_copies_") or {}).get("temporary", 0)
+            if group == "compressor" and self.streams and self.algorithm["_name_"] == "all_reduce":
+                kept, temporary = 0, 0  # the errors are the node's buffer, and messages are decoded in pieces
             what = f"the vectors of the {group.replace('_', ' ')}"
             holders = at_once if self.cohort else count  # that of other clients is in `_client_state`
             yield Copies(holders * kept + at_once * temporary, what, group, f"write `{group}: none`, or {fewer}")
