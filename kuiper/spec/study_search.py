@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -66,7 +67,7 @@ def with_search(
 
 
 def propose(space: Mapping[str, Any], trials: int, seed: int) -> list[dict[str, Any]]:
-    """Draw distinct candidates with Optuna's random sampler; fewer than `trials` if the space has no more.
+    """Draw distinct candidates from a scrambled Sobol sequence; fewer than `trials` if the space has no more.
 
     No result enters a proposal, so the candidates depend only on the arguments. More trials extend the list.
     """
@@ -74,13 +75,16 @@ def propose(space: Mapping[str, Any], trials: int, seed: int) -> list[dict[str, 
 
     verbosity = optuna.logging.get_verbosity()
     optuna.logging.set_verbosity(optuna.logging.WARNING)
-    study = optuna.create_study(sampler=optuna.samplers.RandomSampler(seed=seed))
+    with warnings.catch_warnings(action="ignore", category=optuna.exceptions.ExperimentalWarning):
+        study = optuna.create_study(sampler=optuna.samplers.QMCSampler(scramble=True, seed=seed))
+    first = study.ask()  # Optuna draws it at random, and learns the space from it.
+    _candidate(first, space)
+    study.tell(first, 0)
     optuna.logging.set_verbosity(verbosity)
     wanted = int(min(trials, math.prod(map(_size, space.values()))))
     found: list[dict[str, Any]] = []
     for _ in range(DRAWS * wanted):
-        trial = study.ask()
-        candidate = {key: _draw(trial, key, space[key]) for key in sorted(space)}
+        candidate = _candidate(study.ask(), space)
         if candidate not in found:
             found.append(candidate)
         if len(found) == wanted:
@@ -92,6 +96,10 @@ def _size(values: Any) -> float:
     if isinstance(values, list):
         return len(values)
     return values["int"][1] - values["int"][0] + 1 if "int" in values else math.inf
+
+
+def _candidate(trial: Any, space: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: _draw(trial, key, space[key]) for key in sorted(space)}
 
 
 def _draw(trial: Any, key: str, values: Any) -> Any:

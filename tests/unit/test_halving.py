@@ -29,13 +29,23 @@ def spec(overrides=(), conf=(), study=(), **search):
 def reference(scores, factor, lower):
     """The candidates in each rung and the winner, from all scores (rung, candidate, seed, attack); nan: no score."""
     merit = (-scores if lower else scores).min(axis=3).mean(axis=2)
-    alive, entered = set(range(scores.shape[1])), []
-    for rung, row in enumerate(merit):
-        entered.append(alive)
-        places = 1 if rung == len(merit) - 1 else len(row) // factor ** (rung + 1)
-        beaten_by = {one: sum((row[other], -other) > (row[one], -one) for other in alive if not np.isnan(row[other])) for one in alive}
-        alive = {one for one in alive if not np.isnan(row[one]) and beaten_by[one] < places}
-    return entered, next(iter(alive), None)
+    entered = [set(range(scores.shape[1])), *(set() for _ in merit[1:])]
+
+    def scored(rung):
+        return sorted((one for one in entered[rung] if not np.isnan(merit[rung, one])), key=lambda one: (-merit[rung, one], one))
+
+    def promote(rung, count):
+        """Let up to `count` more candidates enter a rung, from further down if the rung before it has too few."""
+        while rung > 1 and (lacking := len(entered[rung]) + count - len(scored(rung - 1))) > 0 and promote(rung - 1, lacking):
+            pass
+        new = [one for one in scored(rung - 1) if one not in entered[rung]][:count]
+        entered[rung].update(new)
+        return bool(new)
+
+    for rung in range(1, len(merit)):
+        while len(scored(rung)) < scores.shape[1] // factor**rung and promote(rung, scores.shape[1] // factor**rung - len(scored(rung))):
+            pass
+    return entered, next(iter(scored(len(merit) - 1)), None)
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -57,9 +67,27 @@ def test_halving_equals_brute_force_in_whatever_order_runs_end(seed):
         assert standing.chosen is None
         reached |= set(draw.sample(list(standing.waiting.items()), (len(standing.waiting) + 1) // 2))
     entered, winner = reference(scores, factor, lower)
-    assert standing.chosen == winner
+    assert standing.chosen == winner and (winner is None) == np.isnan(scores[-1]).any(axis=(1, 2)).all()
     assert [set(ranking) for ranking in standing.rankings] == [some for some in entered if some]
     assert all(int(run.split()[0]) in entered[rungs.index(rung)] for run, rung in reached)
+
+
+@pytest.mark.parametrize(("lost_at", "entered", "chosen"), [
+    ({}, [[0, 1, 2], [0]], 0),
+    ({1: 3}, [[0, 2, 3, 1], [0]], 0),
+    ({0: 9}, [[0, 1, 2], [1, 0]], 1),
+    ({0: 9, 1: 9, 2: 9, 3: 3, 4: 1}, [[0, 1, 2, 5, 3], [5, 0, 1, 2]], 5),
+    (dict.fromkeys(range(9), 9), [list(range(9))] * 2, None),
+    (dict.fromkeys(range(9), 3), [list(range(9))], None),
+])
+@pytest.mark.parametrize("reason", [DIVERGED, FAILED])
+def test_the_best_pruned_candidate_replaces_one_that_is_lost(lost_at, entered, chosen, reason):
+    """Nine candidates, the first being the best, are compared at steps 1 and 3 and end at step 9."""
+    def outcome(run, rung):
+        return reason if lost_at.get(int(run), 10) <= (rung or 9) else -float(run)
+
+    standing = halve([{"": [str(index)]} for index in range(9)], [1, 3], 3, outcome, False)
+    assert ([list(ranking) for ranking in standing.rankings[1:]], standing.chosen) == (entered, chosen)
 
 
 @pytest.mark.parametrize(("length", "interval", "trials", "factor", "steps"), [
@@ -80,11 +108,17 @@ def test_every_method_tries_the_same_candidates_at_a_known_cost():
 def test_proposals_depend_only_on_the_seed():
     first = propose(SPACE, 16, 1)
     assert first == propose(dict(reversed(SPACE.items())), 20, 1)[:16] != propose(SPACE, 16, 2)
-    uniform = np.random.RandomState(1).uniform()
-    assert first[0]["optimizer.lr"] == pytest.approx(0.001 * 1000**uniform, rel=5e-3)
     assert sorted(map(str, propose({"a": [[8], [8, 8]], "b": {"int": [1, 2]}}, 16, 1))) == sorted(
         str({"a": a, "b": b}) for a in ([8], [8, 8]) for b in (1, 2))
     assert len(propose({"a": {"uniform": [0.999, 0.9999]}}, 16, 1)) == 16
+
+
+@pytest.mark.parametrize("seed", [0, 7, 2**32 - 1])
+def test_proposals_cover_each_range_evenly(seed):
+    found = propose({"a": {"log": [0.001, 1]}, "b": [0, 1, 2, 3], "c": [5]}, 16, seed)
+    positions = sorted(16 * (1 + np.log10(one["a"]) / 3) for one in found)
+    assert positions == pytest.approx(np.arange(16) + 0.5, abs=0.52)  # one in each sixteenth, up to rounding
+    assert sorted(one["b"] for one in found) == sorted([0, 1, 2, 3] * 4)
 
 
 def test_an_option_takes_a_key_out_of_the_search():

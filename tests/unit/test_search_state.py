@@ -57,7 +57,8 @@ def search(tmp_path, monkeypatch):
     (paused(99, diverged=8), complete(70, 80), 1, 0, "lr 2"),
     (paused(None), complete(70, 80), 1, 0, "lr 2"),
     (broken("FAILED", "ps: exit code 1: ValueError"), complete(70, 80), 1, 0, "1 of 2 candidates had a failed run"),
-    (paused(60), complete(70, 80, diverged=15), None, 100, "no values were chosen"),
+    (complete(60, 65), complete(70, 80, diverged=15), 0, 0, "lr 1: test accuracy"),
+    (complete(60, 65, diverged=12), complete(70, 80, diverged=15), None, 100, "no values were chosen"),
     (broken("FAILED", "ps: signal 9"), paused(70), None, 100, "s/lr=1 is FAILED"),
     (broken("FAILED", "ps: exit code 100: QuorumLost"), paused(70), None, 100, "s/lr=1 is FAILED"),
     (broken("FAILED", "ps: exit code 100: DifferentData: it has changed"), paused(70), None, 100, "s/lr=1 is FAILED"),
@@ -81,6 +82,12 @@ def test_the_metrics_direction_decides_who_continues(search, by, metric, kept):
     assert state.waiting == {kept: None} and not state.blocked()
     with pytest.raises(RecordError, match="has not ended"):
         state.results()
+
+
+@pytest.mark.parametrize("promoted", [complete(70, 80, diverged=15), broken("FAILED", "ps: exit code 1: ValueError", first=70)])
+def test_a_pruned_run_continues_when_the_promoted_one_is_lost(search, promoted):
+    state = search(paused(60), promoted)
+    assert state.waiting == {"lr=1": None} and not state.blocked()
 
 
 def test_status_says_that_a_search_has_ended(search, monkeypatch, capsys):

@@ -18,7 +18,7 @@ class Standing:
     """The state of one method's search.
 
     Attributes:
-        rankings: for each rung that is decided, the outcome of each candidate that entered it, best first.
+        rankings: for each rung that was reached, the outcome of each candidate that was ranked there, best first.
         waiting: the runs whose scores the next decision needs, each with the rung that it must reach.
     """
 
@@ -27,7 +27,7 @@ class Standing:
 
     @property
     def chosen(self) -> int | None:
-        """The winner; None while runs are awaited, or if all candidates of a rung diverged or failed."""
+        """The winner; None while runs are awaited, or if all candidates diverged or failed."""
         if self.waiting:
             return None
         best, outcome = next(iter(self.rankings[-1].items()))
@@ -44,33 +44,53 @@ def halve(
     """Rank the candidates of one method at each rung, and keep the best `1 / factor` of them for the next.
 
     A candidate's score is the mean over seeds of each seed's worst run. Of equal scores, the earlier candidate wins.
-    A candidate with a run that diverged or failed ranks last and is never kept. A rung is decided only when each
-    other candidate in it has all its scores, so the order in which runs end does not matter.
+    A candidate with a run that diverged or failed ranks last and is never kept. Unlike in the paper, its place at that
+    rung goes to the best candidate that was pruned before it. Candidates are ranked only when all that entered a rung
+    together have their scores, so the order in which runs end does not matter.
 
     Args:
         candidates: for each, the names of its runs by seed.
         outcome_of: returns the outcome of a run at a rung.
     """
-    alive = list(range(len(candidates)))
-    rankings: list[dict[int, Outcome]] = []
-    for cuts, rung in enumerate([*rungs, None], start=1):
-        outcomes: dict[int, Outcome] = {}
+    ends = [*rungs, None]
+    outcomes: list[dict[int, Outcome]] = [{} for _ in ends]
+    worst, sign = (max, 1) if lower_is_better else (min, -1)
+
+    def best_first(level: int) -> list[int]:
+        scores = {index: outcome for index, outcome in outcomes[level].items() if not isinstance(outcome, str)}
+        return sorted(scores, key=lambda index: (sign * scores[index], index))
+
+    def enter(level: int, entering: Sequence[int]) -> dict[str, Rung]:
+        """Record the outcomes of candidates at a rung, or else return the runs that they wait for."""
+        rung, new = ends[level], dict[int, Outcome]()
         waiting: dict[str, Rung] = {}
-        for index in alive:
+        for index in entering:
             found = {run: outcome_of(run, rung) for runs in candidates[index].values() for run in runs}
             if lost := [reason for reason in (DIVERGED, FAILED) if reason in found.values()]:
-                outcomes[index] = lost[0]
+                new[index] = lost[0]
             elif PENDING in found.values():
                 waiting |= {run: rung for run, outcome in found.items() if outcome == PENDING}
             else:
-                worst = max if lower_is_better else min
-                outcomes[index] = fmean(worst(float(found[run]) for run in runs) for runs in candidates[index].values())
-        if waiting:
-            return Standing(rankings, waiting)
-        scores = {index: outcome for index, outcome in outcomes.items() if not isinstance(outcome, str)}
-        order = sorted(scores, key=lambda index: (scores[index] if lower_is_better else -scores[index], index))
-        rankings.append({index: outcomes[index] for index in order} | outcomes)
-        alive = order[: len(candidates) // factor**cuts]
-        if not alive:
-            break
-    return Standing(rankings, {})
+                new[index] = fmean(worst(float(found[run]) for run in runs) for runs in candidates[index].values())
+        outcomes[level] |= {} if waiting else new
+        return waiting
+
+    def fill(level: int, needed: int = 0) -> dict[str, Rung]:
+        """Promote candidates to a rung until its places, and at least `needed`, have a score or none is left."""
+        places = max(needed, len(candidates) // factor**level)
+        while (missing := places - len(best_first(level))) > 0:
+            if level and (waiting := fill(level - 1, len(outcomes[level]) + missing)):
+                return waiting
+            eligible = best_first(level - 1) if level else range(len(candidates))
+            entering = [index for index in eligible if index not in outcomes[level]][:missing]
+            if not entering:
+                break
+            if waiting := enter(level, entering):
+                return waiting
+        return {}
+
+    waiting = fill(len(rungs))
+    rankings = [
+        {index: each[index] for index in best_first(level)} | each for level, each in enumerate(outcomes) if each
+    ]
+    return Standing(rankings, waiting)

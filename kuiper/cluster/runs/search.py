@@ -123,7 +123,7 @@ class SearchState:
                     tried = [candidate[key] for candidate in self.search.candidates]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
             elif not standing.waiting:
-                said.append("no values were chosen, because all remaining candidates diverged or failed.")
+                said.append("no values were chosen, because all candidates diverged or failed.")
             lines += [f"{method or self.record.name}: {line}" for line in said if line]
         if cut := sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values()):
             lines.append(f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
