@@ -6,6 +6,7 @@ import copy
 import io
 import os
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import redirect_stderr, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ import torch
 from kuiper.cluster.remote.survey import has_driver
 from kuiper.data import kept
 from kuiper.run import read_config
+from kuiper.runtime.build_data import DataBuilder
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial_run import compute_limit
 
@@ -28,24 +30,36 @@ torch.autograd.set_multithreading_enabled(False)  # a fork has none of the other
 kept.keep()
 _seen: set[str] = set()
 """Choices of the jobs that were tried."""
+_split_bytes: dict[str, int] = {}
+"""Size of the training samples without the validation set, for each dataset of which they can be kept."""
+_splits: Counter[tuple[str, float, int]] = Counter()
+"""Number of jobs so far, by dataset, validation fraction and seed."""
 
 
 def prepare(words: Sequence[str]) -> None:
     """Try the first steps of a job that chooses what none before it did: all that it imports and compiles stays here.
 
+    A validation split is made here when a second job needs it, so that later jobs do not each copy the training set.
     Nothing is tried that may use a GPU, for no fork could use it then, or that has modules of the user's own.
 
     Args:
         words: that follow `python -m kuiper.run`: run directory and rank.
     """
     config = read_config(Path(words[0]))
-    chosen = set(_choices(config["conf"]))
+    conf = config["conf"]
     on_cpu = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or not has_driver()
-    if chosen <= _seen or not on_cpu or config["job"]["allow"] or config["conf"]["pool"]:
+    if not on_cpu or config["job"]["allow"] or conf["pool"]:
         return
-    _seen.update(chosen)
+    chosen, dataset, room = set(_choices(conf)), repr(conf.get("dataset")), kept.room()
+    split = dataset, conf.get("validation"), conf["seed"]
+    _splits[split] += 1
     with suppress(Exception):  # the job itself will say what is wrong with it
-        _try(config)
+        if not chosen <= _seen:
+            _seen.update(chosen)
+            _try(config)
+        elif _splits[split] == 2 and 0 < _split_bytes.get(dataset, 0) <= room:
+            DataBuilder(config).dataset()
+    _split_bytes[dataset] = max(_split_bytes.get(dataset, 0), room - kept.room())
 
 
 def _choices(value: Any, path: str = "") -> Iterator[str]:
