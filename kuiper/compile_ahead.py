@@ -40,6 +40,7 @@ def compile_kernels() -> None:
     flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
     add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
     encoding.subtract(flat.copy(), flat)
+    encoding.mean(flat[None], flat.copy())
     node = np.arange(1)
     for compressor in (TopK(), QSGD(), RandomK(), SignNorm()):
         compressor.decode(compressor.encode(rows_nd[:1], node, 1), node, 1, D)

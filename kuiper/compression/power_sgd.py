@@ -86,7 +86,7 @@ class PowerSGD(BatchedCompressor):
             out[: len(piece)], out = piece.numpy(), out[len(piece) :]
 
     def _pieces(self, data: Tensor, node: int, step: int, width: int) -> Iterator[Tensor]:
-        floats = data.view(torch.float32)
+        floats = torch.from_numpy(data.numpy().view(np.float32))
         for n, m, rank, size in self.parts(width):
             sent, floats = floats.tensor_split((size,))
             if rank:

@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 
 from kuiper.compression.base import Compressor, piece_bounds
+from kuiper.memory.buffers import empty_like
 
 
 class Rounding(Compressor):
@@ -32,7 +33,7 @@ class Rounding(Compressor):
         return (torch.finfo(self.dtype).eps / 2) ** 2
 
     def encode(self, rows: Tensor, nodes: np.ndarray, step: int) -> Tensor:
-        return rows.to(self.dtype).contiguous().view(torch.uint8)
+        return empty_like(rows, self.dtype).copy_(rows).view(torch.uint8)
 
     def decode(self, data: Tensor, nodes: np.ndarray, step: int, width: int) -> Tensor:
         return data.contiguous().view(self.dtype).float()

@@ -41,8 +41,9 @@ class SignNorm(BatchedCompressor):
     def encode_row(self, row: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
         from kuiper.aggregation.kernels import encoding
 
-        signs = np.packbits(np.signbit(row), bitorder="little")
-        out[4 : 4 + len(signs)] = signs
+        for start, stop in piece_bounds(len(row)):
+            signs = np.packbits(np.signbit(row[start:stop]), bitorder="little")
+            out[4 + start // 8 :][: len(signs)] = signs
         out[:4].view(np.float32)[0] = encoding.sum_of_magnitudes(row) / max(len(row), 1)
 
     def decode_row(self, data: np.ndarray, out: np.ndarray, node: int, step: int) -> None:

@@ -79,6 +79,7 @@ class VirtualClock:
         self.departed: dict[tuple[int, int], np.ndarray] = {}
         self._busy_until = np.zeros(self.workers)
         self._encode_seconds = self._decode_seconds = np.zeros_like(self.times)
+        self._charges_coding = False
 
     def _set_coding_cost(self, encode_ns: float, decode_ns: float) -> None:
         """Charge so many nanoseconds per value on a server and on the median device, and on others by their speed."""
@@ -86,6 +87,7 @@ class VirtualClock:
         if (median := np.median(speeds)) > 0:
             slowness[: self.workers] = speeds / median
         self._encode_seconds, self._decode_seconds = 1e-9 * encode_ns * slowness, 1e-9 * decode_ns * slowness
+        self._charges_coding = bool(encode_ns or decode_ns)
 
     def _encoding(self, channel: Channel, nodes: np.ndarray) -> np.ndarray | float:
         """Return the seconds (k,) that each node needs to encode one row of a channel."""
@@ -176,7 +178,9 @@ class VirtualClock:
     def _seconds(self, channel: Channel, exchange: Exchange) -> np.ndarray:
         """Return the time that the row of each edge takes (e,); both ends share their bandwidth among transfers."""
         to, by = exchange.receivers, exchange.senders
-        received, sent = exchange.degrees(len(self.times))
+        if channel.compressor is not None and self._charges_coding:  # otherwise a row to oneself takes a share too
+            exchange = exchange.where(to != by)
+        received, sent = np.maximum(exchange.degrees(len(self.times)), 1)
         rate = np.minimum(self._kbit_per_s[to] / received[to], self._kbit_per_s[by] / sent[by])
         latency = np.where(by < self.workers, self._latency[by], self._latency[to])
         return np.where(to == by, 0.0, latency + transfer(frame_bytes(channel, 1), rate))

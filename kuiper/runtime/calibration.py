@@ -16,6 +16,7 @@ from kuiper.compression.feedback import Residual
 from kuiper.compression.mean import mean_in_pieces
 from kuiper.compression.power_sgd_all_reduce import PowerIteration
 from kuiper.learner import Learner
+from kuiper.optim.in_place import step_in_place
 
 _MIN_CALLS, _MIN_SECONDS = 3, 0.1
 _NODE = np.arange(1)
@@ -25,6 +26,17 @@ def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
     """Return the milliseconds per sample of a forward pass, as device profiles count: a third of a training step."""
     seconds = _fastest(lambda step: learner._rehearse(learner.model.theta, nodes, step))
     return 1000 * seconds / (3 * len(nodes) * learner.batch_size)
+
+
+def optimizer_ms(algorithm: Algorithm) -> float:
+    """Return the optimizer's step in the unit of `forward_ms`: a third of its milliseconds per sample of a batch."""
+    job = algorithm.job
+    if job.learner._updates_only:  # the user's `local_update` includes it
+        return 0.0
+    theta, state = job.theta.clone(), job.optimizer.init(job.theta)
+    gradient = job.learner._rehearse(theta, _NODE)[0]
+    seconds = _fastest(lambda step: step_in_place(job.optimizer, job.theta, gradient, state, 1.0, out=theta))
+    return 1000 * seconds / (3 * job.learner.batch_size)
 
 
 def coding_ns(algorithm: Algorithm) -> dict[str, float]:

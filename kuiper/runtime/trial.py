@@ -1,4 +1,4 @@
-"""`python -m kuiper.runtime.trial [model|steps|coding]`: build a job once, and print what fails as JSON.
+"""`python -m kuiper.runtime.trial [model|steps|costs]`: build a job once, and print what fails as JSON.
 
 The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
 once: a gradient, a score, the rule and the attack on rows of noise.
@@ -35,7 +35,7 @@ from kuiper.learner.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder
-from kuiper.runtime.calibration import coding_ns, forward_ms
+from kuiper.runtime.calibration import coding_ns, forward_ms, optimizer_ms
 from kuiper.runtime.label_counts import label_counts
 from kuiper.runtime.self_check import checked_learner
 from kuiper.runtime.torch_objects import is_torch_optimizer
@@ -44,7 +44,7 @@ from kuiper.runtime.trial_run import extrapolate
 
 SCORED = 1000  # test samples
 BATCHED = 16  # nodes that a batched engine is timed with
-ONLY_MODEL, STEPS, CODING = "model", "steps", "coding"
+ONLY_MODEL, STEPS, COSTS = "model", "steps", "costs"
 VALUES = 1 << 22  # of noise for a rule or an attack
 _KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
@@ -52,7 +52,7 @@ Problem = dict[str, str]
 
 
 def trial(
-    config: Mapping[str, Any], only_model: bool = False, steps: bool = False, coding: bool = False
+    config: Mapping[str, Any], only_model: bool = False, steps: bool = False, costs: bool = False
 ) -> dict[str, Any]:
     """Build a job and use each of its parts once.
 
@@ -60,7 +60,7 @@ def trial(
         config: the resolved configuration.
         only_model: build the model and what it needs, and nothing else.
         steps: also take some steps of the job, a simulation, to estimate its seconds and bytes.
-        coding: also time the compressor.
+        costs: also time the optimizer and the compressor.
 
     Returns:
         problems: each with key, message and remedy; warnings: those that the log of a run would have;
@@ -73,7 +73,8 @@ def trial(
             tried = _Trial(config, Path(folder))
             tried.has_data = steps or tried.builder._keep_to_this_machine()
             tried.run_model() if only_model else tried.run()
-            if coding and tried.algorithm and not tried.problems:
+            if costs and tried.algorithm and not tried.problems:
+                tried.built["ms_per_sample"] += tried.attempt("optimizer", partial(optimizer_ms, tried.algorithm)) or 0
                 tried.built |= tried.attempt("compressor", partial(coding_ns, tried.algorithm)) or {}
         if steps and not tried.problems:
             tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
@@ -331,7 +332,7 @@ def main() -> None:
         terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
         logging.getLogger("kuiper.data.progress").addHandler(logging.StreamHandler(terminal))
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report
-        report = trial(json.load(sys.stdin), *(part in sys.argv[1:] for part in (ONLY_MODEL, STEPS, CODING)))
+        report = trial(json.load(sys.stdin), *(part in sys.argv[1:] for part in (ONLY_MODEL, STEPS, COSTS)))
     json.dump(report, out)
     out.flush()
     os._exit(0)  # threads of the user's own must not hold up the end

@@ -33,10 +33,11 @@ TWO_BUCKETS = {**COMMON, "algorithm": "all_reduce", "num_workers": 3, "steps": 3
                "dataset": {"synthetic": {"features": 1001, "test_samples": 20}}, "optimizer": {"sgd": {"lr": 0.001}},
                "model": {"mlp": {"hidden": [1000, 4300], "norm": "batch"}}, "buffers": "aggregate"}
 """The bucket of the last layers leaves during the backward pass; one process has two nodes, and the other has one."""
+POWER_SGD = ALL_REDUCE | {"compressor": "power_sgd_all_reduce", "attack": "label_flip"}
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("conf", [ALL_REDUCE, TWO_BUCKETS], ids=["small", "two buckets"])
+@pytest.mark.parametrize("conf", [ALL_REDUCE, TWO_BUCKETS, POWER_SGD], ids=["small", "two buckets", "power_sgd"])
 def test_reduced_rows_are_the_meshs_to_rounding(conf: dict[str, Any], tmp_path: Path) -> None:
     mesh, collective = both(tmp_path, conf)
     for kind in ("step", "evaluation"):

@@ -48,6 +48,8 @@ def jobs() -> Iterator[tuple[str, Conf]]:
             for choice, about in registry.table(group).items():
                 if conf is GOSSIP and choice in NOT_FOR_MODELS:
                     continue
+                if about.get("_averages_factors_"):  # only all_reduce takes it; see FAMILIES
+                    continue
                 if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
                     yield f"{kind}-{group}-{choice}", conf | {group: choice}
     for model, about in registry.table("model").items():

@@ -37,10 +37,14 @@ LARGE = {"dataset": {"synthetic": {"features": 1001, "test_samples": 20}}, "mode
 """2.2 million parameters: the model is processed in pieces, and every row of a matrix has another alignment."""
 
 
-@pytest.mark.parametrize(("algorithm", "workers"), [("all_reduce", 3), ("all_reduce", 5), ("parameter_server", 3), ("elastic_gossip", 3)])
+@pytest.mark.parametrize(("algorithm", "workers", "more"), [
+    ("all_reduce", 3, {}), ("all_reduce", 5, {}), ("parameter_server", 3, {}), ("elastic_gossip", 3, {}),
+    ("all_reduce", 2, {"row_dtype": "bfloat16"}), ("all_reduce", 3, {"compressor": "top_k"}),
+    ("all_reduce", 3, {"compressor": "power_sgd_all_reduce"}),
+])
 @pytest.mark.sampled
-def test_nor_with_a_large_model(algorithm: str, workers: int, tmp_path: Path) -> None:
-    conf = {**COMMON, **LARGE, "algorithm": algorithm, "num_workers": workers}
+def test_nor_with_a_large_model(algorithm: str, workers: int, more: dict[str, str], tmp_path: Path) -> None:
+    conf = {**COMMON, **LARGE, "algorithm": algorithm, "num_workers": workers, **more}
     expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
     assert len({bits for *_, bits in expected["evaluations"]}) == 2, "nothing was learned"
     assert trajectory(forked.follow(write_spec(tmp_path, "b", conf, 2))) == expected

@@ -8,6 +8,7 @@ from typing import Any
 from tests.support.jobs import events
 
 SLOW = {"devices": {"lognormal": {"server_kbit_per_s": 5000.0, "latency": 0.01}}, "batch_size": 16}
+CODED = {"compressor": "qsgd", "encode_ns_per_value": 20_000, "decode_ns_per_value": 5000}
 STARS = {
     "fedavg": {
         **SLOW, "model": "softmax", "num_workers": 300, "num_byzantine": 30, "attack": {"ipm": {"eps": 0.5}},
@@ -37,6 +38,8 @@ QUORUMS = {
     "learn": {**ATTACKED, "algorithm": {"learn": {"asynchronous": True, "non_iid": True}}},
     "collectives": {**ATTACKED, "algorithm": {"collectives": {"asynchronous": True}}},
     "all_reduce": {**SLOW, "algorithm": "all_reduce", "model": "softmax", "num_workers": 3, "steps": 10, "checkpoint_interval": 2},
+    "byzsgd_coded": {**SERVERS, **CODED, "algorithm": {"byzsgd": {"model_rule": "median", "gather_period": 3}}},
+    "collectives_coded": {**ATTACKED, **CODED, "algorithm": {"collectives": {"asynchronous": True}}},
 }  # fmt: skip
 
 

@@ -70,6 +70,7 @@ def reduced(blocks, rows, dtype, finite):
 
 
 PLACEMENTS = {
+    "two nodes": ([[1], [0]], 2 * 1 / 2),
     "one node each": ([[0], [1], [2]], 2 * 2 / 3),
     "two nodes each": ([[0, 1], [2, 3]], 3 * 1 / 2),
     "many nodes": ([range(6), range(6, 11), range(11, 16), range(16, 21)], 3 * 3 / 4),
@@ -86,7 +87,8 @@ def test_every_process_gets_the_float64_mean_in_node_order(name, dtype, finite, 
     blocks, sent = PLACEMENTS[name]
     rng, nodes = np.random.default_rng(0), sum(map(len, blocks))
     values = rng.normal(size=(3, nodes, WIDTH)) * 10.0 ** rng.integers(-12, 12, (3, nodes, WIDTH))
-    values[:, 0] = -values[:, -1]  # with cancellation, the order of the sum shows in float32
+    if nodes > 2:
+        values[:, 0] = -values[:, -1]  # with cancellation, the order of the sum shows in float32
     rows = torch.from_numpy(values).float()
     if finite:
         rows[:, 1, 7] = torch.inf
@@ -94,5 +96,7 @@ def test_every_process_gets_the_float64_mean_in_node_order(name, dtype, finite, 
     expected = torch.from_numpy(counted.cumsum(1)[:, -1] / counted.shape[1]).float()
     means, traffic = reduced(blocks, rows, dtype, finite)
     assert all(torch.equal(mean, expected) for mean in means)
+    if name == "two nodes" and dtype is torch.bfloat16:
+        assert traffic == pytest.approx(1 / 2, rel=0.07)
     if dtype is torch.float32:
         assert traffic == pytest.approx(sent, rel=0.07)  # the last parts are padded

@@ -62,16 +62,16 @@ def train_step(model: nn.Module, loss: Loss, optimizer: torch.optim.SGD) -> None
     optimizer.zero_grad()
 
 
-def distributed(model: nn.Module, hook: str | None = None, rank: int = 2) -> nn.Module:
-    """Wrap a model in DistributedDataParallel, with the communication hook "fp16" or "power_sgd" of a rank."""
-    bucket_mb = 1000 if hook == "power_sgd" else None  # on gloo, this hook can deadlock with several buckets
+def distributed(model: nn.Module, hook: str | None = None) -> nn.Module:
+    """Wrap a model in DistributedDataParallel, with the communication hook "fp16" or "power_sgd" (rank 2)."""
+    bucket_mb = 1000 if hook == "power_sgd" else None  # on gloo, this hook fails with several buckets
     wrapped = nn.parallel.DistributedDataParallel(
         model, gradient_as_bucket_view=True, broadcast_buffers=False, bucket_cap_mb=bucket_mb
     )
     if hook == "fp16":
         wrapped.register_comm_hook(None, default_hooks.fp16_compress_hook)
     if hook == "power_sgd":
-        state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=rank, start_powerSGD_iter=2)
+        state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=2, start_powerSGD_iter=2)
         wrapped.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
     return wrapped
 

@@ -8,13 +8,11 @@ The contenders of a group take turns, one step each. The tables that it prints a
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +23,8 @@ from evals.machine import measured_with
 from evals.speed.large.__main__ import COMMON, MODELS
 from evals.speed.large.contenders import HERE, baseline, job
 from evals.speed.slow_link.network import enter_namespace, limited
+from kuiper.cluster.commands.plan import CODING_COSTS, plan
+from kuiper.config.load import load
 
 CHECKOUT, WARM_UP = HERE.parents[2], 3
 DDP = {"DDP": "ddp", "DDP, fp16 hook": "ddp_fp16", "DDP, PowerSGD hook": "ddp_power_sgd"}
@@ -82,13 +82,13 @@ def simulated_seconds(folder: Path, conf: Mapping[str, Any], rates: Sequence[int
     spec = {"job_name": "simulated", "mode": "simulate", "log_path": str(folder / "logs"), "allow": ["noise"]}
     file, conf, seconds = folder / "simulated.yml", {**conf, "steps": 1}, {}
     file.write_text(yaml.safe_dump(spec | {"job_conf": conf}))
-    command = [sys.executable, str(CHECKOUT / "manager.py"), "plan", str(file), "--measure", "--json"]
-    [plan] = json.loads(subprocess.check_output(command))
-    costs = {key: plan[key] for key in ("encode_ns_per_value", "decode_ns_per_value") if key in plan}
+    [measured] = plan(load(file), simulate=True, measure=True)
+    costs = {key: measured[key] for key in CODING_COSTS if key in measured}
     for mbit in rates:
-        devices = {"uniform": {"ms_per_sample": plan["ms_per_sample"], "kbit_per_s": 1000 * mbit}}
+        devices = {"uniform": {"ms_per_sample": measured["ms_per_sample"], "kbit_per_s": 1000 * mbit}}
         file.write_text(yaml.safe_dump(spec | {"job_conf": {**conf, **costs, "devices": devices}}))
-        seconds[mbit] = kuiper.simulate(file, in_process=True)[0].evaluations[-1]["clock"]
+        with redirect_stdout(sys.stderr):
+            seconds[mbit] = kuiper.simulate(file, in_process=True)[0].evaluations[-1]["clock"]
     return seconds
 
 

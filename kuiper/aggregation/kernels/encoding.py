@@ -14,6 +14,7 @@ _OPTIONS = {"nogil": True, "cache": True, "error_model": "numpy"}
 _LANES = 64
 _WIDE = 64
 """Values that `reached` looks at."""
+_BLOCK = 1024
 _GROUP = 4
 """Buckets whose codes fill whole bytes, whatever their size."""
 MAGNITUDE, _INFINITE = np.uint32(0x7FFFFFFF), np.uint32(0x7F800000)
@@ -120,6 +121,26 @@ def signed(magnitude, signs, out):
             out[8 * byte + bit] = magnitude ^ np.uint32((signs[byte] >> bit) & 1) << np.uint32(31)
     for i in range(len(out) // 8 * 8, len(out)):
         out[i] = magnitude ^ np.uint32((signs[i // 8] >> (i % 8)) & 1) << np.uint32(31)
+
+
+@njit(**_OPTIONS)
+def mean(rows, out):
+    """Write the mean of rows (m, d) float32 to `out` (d,), as `kuiper.aggregation.sums.ordered_mean` computes it."""
+    count, totals = len(rows), np.empty(_BLOCK)
+    is_power_of_two = count & (count - 1) == 0  # a multiplication then has the same result, and is faster
+    for start in range(0, len(out), _BLOCK):
+        means = out[start : start + _BLOCK]
+        totals[:] = 0.0
+        for row in rows:
+            values = row[start : start + _BLOCK]
+            for i in range(len(means)):
+                totals[i] += values[i]
+        if is_power_of_two:
+            for i in range(len(means)):
+                means[i] = totals[i] * (1 / count)
+        else:
+            for i in range(len(means)):
+                means[i] = totals[i] / count
 
 
 @njit(**_OPTIONS, fastmath={"reassoc"})

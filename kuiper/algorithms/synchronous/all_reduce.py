@@ -15,7 +15,7 @@ from kuiper.compression import ERROR, ErrorFeedback
 from kuiper.compression.mean import mean_in_pieces
 from kuiper.compression.power_sgd_all_reduce import WARM_START, PowerIteration
 from kuiper.link import Channel, Link
-from kuiper.memory.buffers import aligned_like, empty, empty_like
+from kuiper.memory.buffers import aligned_like, empty, empty_like, release
 from kuiper.memory.pieces import Sink, into, is_large
 from kuiper.optim import State
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise, step_in_place
@@ -115,6 +115,7 @@ class AllReduce(PeerAlgorithm):
             return empty(shape, job.theta, job.row_dtype if unseen and is_elementwise(job.optimizer) else None)
         if not self._compresses_in_place:
             return None
+        release()  # the gradient of the warm-up
         buffer = errors[ERROR] if ERROR in errors else empty(shape, job.theta)
         if self._power and nodes > 1:
             buffer = aligned_like(buffer).copy_(buffer)

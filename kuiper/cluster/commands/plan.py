@@ -99,7 +99,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
         sizes = sizes_of(config["conf"])
         if measure:
             key = _speed_key(config["conf"])
-            built[key] = built.get(key) or build_once(one, config, parts=["coding"])
+            built[key] = built.get(key) or build_once(one, config, parts=["costs"])
             if "ms_per_sample" not in built[key]:
                 raise SpecError("nothing can be measured here: all clients are on other hosts", "add --simulate")
             made[-1] |= {name: built[key][name] for name in ("ms_per_sample", *CODING_COSTS) if name in built[key]}
@@ -111,7 +111,8 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
 def _speed_key(conf: dict[str, Any]) -> str:
     """Return a text that is equal for jobs whose measurements are."""
     coding = [conf["compressor"], conf["algorithm"]["_name_"]] if registry.compresses(conf) else []
-    return json.dumps([*(conf.get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)), *coding])
+    optimizer = conf["optimizer"].get("_target_")
+    return json.dumps([*(conf.get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)), optimizer, *coding])
 
 
 def _assumed_address(spec: Spec, name: str) -> Address:

@@ -75,7 +75,7 @@ def build_once(
         config: the resolved configuration.
         seconds: timeout.
         parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too;
-            ["coding"] to measure `encode_ns_per_value` and `decode_ns_per_value` too, if there is a compressor.
+            ["costs"] to include the optimizer in `ms_per_sample`, and to measure a compressor's `*_ns_per_value`.
 
     Returns:
         parameters, samples, shape, classes and their unit, smallest_shard, ms_per_sample (of a forward pass on this

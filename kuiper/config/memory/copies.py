@@ -66,16 +66,16 @@ class CopyCounter:
         )
         self.inputs = min(self.algorithm[self.cohort], self.n) if self.cohort else self.n
 
-    def of(self, role: str, nodes: Sequence[int]) -> Iterator[Copies]:
+    def of(self, role: str, nodes: Sequence[int], on_gpu: bool = False) -> Iterator[Copies]:
         """Yield the copies of a process with a role, or of a whole simulation."""
         yield Copies(OWN, "the model", "model", SMALLER_MODEL)
         if self.simulated:
             yield from self._servers(registry.servers(self.conf))
-            yield from self._workers(range(self.n))
+            yield from self._workers(range(self.n), on_gpu)
         elif role == OBSERVER:
             yield from self._observer()
         else:
-            yield from self._servers(len(nodes)) if role == SERVER else self._workers(nodes)
+            yield from self._servers(len(nodes)) if role == SERVER else self._workers(nodes, on_gpu)
 
     def uses_kernels(self, trains: bool, evaluates: bool) -> bool:
         """Return True if a process loads the compiled kernels: to aggregate, to compress, or to mix large models."""
@@ -130,7 +130,7 @@ class CopyCounter:
         if self.conf["num_byzantine"] and self.conf["attack"].get("_acts_on_") == "gather":
             yield Copies(inputs + 4, "the attack's vectors", key, remedy)
 
-    def _workers(self, nodes: Sequence[int]) -> Iterator[Copies]:
+    def _workers(self, nodes: Sequence[int], on_gpu: bool) -> Iterator[Copies]:
         count, counts = len(nodes), self.counts
         spread = "run it as real processes on several hosts" if self.simulated else "spread them over more hosts"
         fewer = f"use fewer workers or a smaller model, or {spread}"
@@ -160,11 +160,16 @@ class CopyCounter:
         for group in ("worker_momentum", "compressor"):
             kept = 0 if self.algorithm.get("_own_models_") else self._kept(group)
             temporary = (declared(group, self.conf.get(group, {}), "_copies_") or {}).get("temporary", 0)
-            if group == "compressor" and self.streams and self.algorithm["_name_"] == "all_reduce":
+            if group == "compressor" and self._compresses_in_place(on_gpu):
                 kept, temporary = 0, 0  # the errors are the node's buffer, and messages are decoded in pieces
             what = f"the vectors of the {group.replace('_', ' ')}"
             holders = at_once if self.cohort else count  # that of other clients is in `_client_state`
             yield Copies(holders * kept + at_once * temporary, what, group, f"write `{group}: none`, or {fewer}")
+
+    def _compresses_in_place(self, on_gpu: bool) -> bool:
+        """Return what `AllReduce._compresses_in_place` does for a built-in compressor."""
+        has_pieces = not on_gpu or self.conf.get("compressor", {}).get("_averages_factors_", False)
+        return self.algorithm["_name_"] == "all_reduce" and self.streams and has_pieces
 
     def _client_state(self, count: int, each: float) -> Copies:
         """Return the state of those of some clients that can train in the job's rounds, up to the limit in memory."""

@@ -52,7 +52,7 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
     for process in config["processes"]:
         device, role = process["device"], process["role"]
         on_gpu = device.startswith("cuda") or (device == "auto" and process["host"] in gpu_hosts)
-        copies = list(counter.of(role, process["nodes"]))
+        copies = list(counter.of(role, process["nodes"], on_gpu))
         if pool:
             copies.append(_shared_with_pool(counter))
         trains, evaluates = counter.simulated or role == WORKER, role != WORKER
