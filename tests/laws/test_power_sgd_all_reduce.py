@@ -51,7 +51,7 @@ def test_a_gradient_that_is_dropped_does_not_spoil_later_steps(tmp_path):
     assert run.events("not_finite")
     assert len(run.evaluated) == STEPS + 1 and np.isfinite(run.evaluated).all()
     assert run.events("evaluation")[-1]["loss"] < run.events("evaluation")[0]["loss"]
-    with pytest.raises(JobFailed, match="NaN or Inf from all"):
+    with pytest.RaisesGroup(pytest.RaisesExc(JobFailed, match="NaN or Inf from all")):
         Simulation(tmp_path / "all", POWER_SGD | {"on_nan": "drop", "optimizer": {"sgd": {"lr": 3e38, "weight_decay": 100}}})
 
 
