@@ -11,7 +11,7 @@ sign_flip, reverse, random and drop are those servers' attacks. `labels`
 and `inputs` attacks see only the attackers' own data. A `samples` attack returns a `Poisoning`, which may
 also change their local training and their updates. A crash sends nothing and needs no function. Adding
 one is a function in a file here, a yaml in config/groups/attack, and a row in the table of
-tests/laws/test_attacks.py.
+tests/support/attacks.py.
 """
 
 from kuiper.attacks.alie import alie

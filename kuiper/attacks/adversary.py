@@ -145,13 +145,15 @@ class Adversary:
         made = [as_returned("attack", self._function(own, count, **given), own, (count, width)) for own in rows_bkd]
         return torch.stack([rows[0] for rows in made])
 
-    def at_receiver(self, receiver: int, own: torch.Tensor, senders: np.ndarray, rows: torch.Tensor) -> torch.Tensor:
+    def at_receiver(
+        self, receiver: int, own: torch.Tensor, senders: np.ndarray, rows: torch.Tensor, step: int = 0
+    ) -> torch.Tensor:
         """Rows of one peer's neighbours; the peer's own row (d,) comes first, and counts as an honest one.
 
         Nothing is kept: which receivers share a process must not matter.
         """
         own_and_rows = torch.cat([own[None], rows])
-        return self.replaced(np.concatenate([[-1], senders]), own_and_rows, {}, None, receiver=receiver)[1:]
+        return self.replaced(np.concatenate([[-1], senders]), own_and_rows, {}, None, step, receiver=receiver)[1:]
 
     def replaced(
         self,

@@ -388,4 +388,4 @@ class Link:
             return partial(adversary.arriving, step=step) if adversary.acts_on == "gather" else None
         nodes, as_received = self._own[channel.number]
         own = dict(zip(nodes.tolist(), as_received(), strict=True))
-        return lambda receiver, senders, rows: adversary.at_receiver(receiver, own[receiver], senders, rows)
+        return lambda receiver, senders, rows: adversary.at_receiver(receiver, own[receiver], senders, rows, step)

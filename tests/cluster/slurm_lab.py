@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 import uuid
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -199,8 +200,20 @@ class SlurmLab:
 
     @property
     def idle(self) -> int:
-        """Number of nodes that are up and have no job."""
-        return len(set(self.run("sinfo", "-h", "-N", "-t", "idle", "-o", "%N").split()))
+        """Number of nodes that can take a job now. `sinfo -t idle` would also count drained and silent ones."""
+        return sum(state == "idle" for state, _ in self.states().values())
+
+    def states(self) -> dict[str, tuple[str, str]]:
+        """The state of each node, and Slurm's reason for it."""
+        lines = (line.split("|", 2) for line in self.run("sinfo", "-h", "-N", "-o", "%N|%T|%E").splitlines())
+        return {node: (state, reason) for node, state, reason in lines}
+
+    def resume_drained(self) -> None:
+        """Return drained nodes to service. Slurm can drain a node that fails while a job starts or ends on it."""
+        for node, (state, reason) in self.states().items():
+            if state.startswith("drain"):
+                warnings.warn(f"Slurm has drained {node}: {reason}", stacklevel=1)
+                self.run("scontrol", "update", f"nodename={node}", "state=resume")
 
     def start(self, name: str, *words: str) -> None:
         with open(self.folder / f"{name}.out", "ab") as out:
@@ -272,7 +285,12 @@ class SlurmLab:
         for node in self.nodes:
             if node not in self.running:
                 self.heal(node)
-        self.until(lambda: self.idle == len(self.nodes), "not all nodes are idle again")
+
+        def all_idle() -> bool:
+            self.resume_drained()
+            return self.idle == len(self.nodes)
+
+        self.until(all_idle, "not all nodes are idle again")
 
     def job(self, run_id: str, *fields: str) -> str:
         """What squeue says of the job of a run: its state, or other fields."""

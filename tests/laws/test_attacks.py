@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import inspect
 import math
+from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -12,6 +14,7 @@ import pytest
 import torch
 
 from kuiper import aggregation, attacks, registry
+from kuiper.algorithms.gossip import DPSGD
 from kuiper.attacks import (
     alie,
     corrupt_inputs,
@@ -41,9 +44,10 @@ from kuiper.attacks.line import Line
 from kuiper.attacks.optimal import maximum
 from kuiper.errors import JobFailed, SpecError
 from kuiper.topology import Exchange, Topology
-from kuiper.topology.graphs import dumbbell
+from kuiper.topology.graphs import dumbbell, ring
 from kuiper.topology.spectrum import halves
 from tests.support.attacks import ATTACKS, SENDING, Row
+from tests.support.stage import Stage
 
 
 def normal(seed: int, *shape: int, dtype: torch.dtype = torch.float64) -> torch.Tensor:
@@ -363,3 +367,15 @@ def test_an_attack_of_ones_own_that_returns_another_shape_is_refused(acts_on: st
             adversary.estimated(rows[None], 1)
         else:
             (adversary.leaving if acts_on == "rows" else lambda *given: adversary.arriving(0, *given))(np.arange(3), rows, 1)
+
+
+def test_a_random_attack_on_gossip_draws_anew_at_each_step(tmp_path: Path) -> None:
+    draws = []
+
+    def noting(honest: torch.Tensor, count: int, generator: np.random.Generator) -> torch.Tensor:
+        draws.append(generator.random())
+        return honest[:1].expand(count, -1)
+
+    here = Stage(tmp_path, 4, adversary=Adversary(np.array([3]), "gather", noting), changes={"steps": 3})
+    here.play_peers(partial(DPSGD, topology=Topology(ring, 4, 1)))
+    assert len(set(draws)) == 3

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-import gate
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
@@ -144,6 +143,8 @@ def separate(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int]) -> 
 
 
 if __name__ == "__main__":
+    import gate  # from this script's folder
+
     method, name, nodes, count, path = sys.argv[1:6]
     sys.path.insert(0, str(Path(__file__).parents[3]))
     torch.manual_seed(0)

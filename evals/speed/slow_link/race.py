@@ -1,6 +1,6 @@
 """Wall time to a test accuracy on MNIST at 100 Mbit/s, for DDP and for kuiper with compression.
 
-    python -m evals.speed.slow_link.race [--seeds 2 3 4]
+    python -m evals.speed.slow_link.race [--seeds 2 3 4] [--only TEXT]
 
 README.md describes the method, and has the table that this prints.
 """
@@ -81,6 +81,7 @@ def race(contender: Contender, seeds: Sequence[int]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seeds", nargs="+", type=int, default=[2, 3, 4], help="of the timed runs; at least two")
+    parser.add_argument("--only", default="", help="run the contenders whose name contains this text")
     arguments = parser.parse_args()
     enter_namespace()
     print(f"{measured_with()}\n\n| Contender | Learning rate | Steps | Seconds | Median |\n|---|---|---|---|---|")
@@ -89,7 +90,8 @@ def main() -> None:
         contenders = {f"kuiper, `{name}`": partial(all_reduce, folder, name) for name in GRID["compressor"]}
         contenders |= {"DDP, PowerSGD hook": partial(ddp, folder, "power_sgd"), "DDP": partial(ddp, folder, None)}
         for name, contender in contenders.items():
-            print(f"| {name} | {race(contender, arguments.seeds)} |", flush=True)
+            if arguments.only in name:
+                print(f"| {name} | {race(contender, arguments.seeds)} |", flush=True)
 
 
 if __name__ == "__main__":
