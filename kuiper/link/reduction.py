@@ -28,13 +28,21 @@ from kuiper.roles import WORKER
 from kuiper.topology import Exchange
 
 
-def reduce_channels(width: int, processes: int, dtype: torch.dtype, nth: int = 0) -> tuple[Channel, Channel, Channel]:
+def reduce_channels(
+    width: int, processes: int, dtype: torch.dtype, nodes: int = 0, nth: int = 0
+) -> tuple[Channel, Channel, Channel]:
     """Return the channels of the nth all-reduce of a step: parts of rows, of the mean, and of a running sum."""
-    buckets, number = -(-width // (processes * pieces.LARGE)), 200 + 3 * nth
-    parts = Channel("reduce", number, -(-width // (buckets * processes)), WORKER, WORKER, dtype=dtype)
+    shares = 1 if _swaps(width, processes, dtype, nodes) else processes
+    buckets, number = -(-width // (shares * pieces.LARGE)), 200 + 3 * nth
+    parts = Channel("reduce", number, -(-width // (buckets * shares)), WORKER, WORKER, dtype=dtype)
     parts = replace(parts, unit="step" if buckets == 1 else "bucket")
     sums = replace(parts, name="running sum", number=number + 2, layout=SUM, columns=("count",), unit="bucket")
     return parts, replace(parts, name="reduced", number=number + 1, dtype=torch.float32), sums
+
+
+def _swaps(width: int, processes: int, dtype: torch.dtype, nodes: int) -> bool:
+    """Return True if two nodes exchange whole rows. That saves a round trip, and with 16 bits a third of the bytes."""
+    return nodes == processes == 2 and (dtype.itemsize == 2 or not pieces.is_large(width))
 
 
 class Reduction:
@@ -55,23 +63,23 @@ class Reduction:
         self._ranks = attendance.placement.ranks(WORKER)
         self._blocks = [attendance.blocks[rank] for rank in self._ranks]
         self._here = self._ranks.index(self._transport.rank)
-        self._parts, self._means, self._sums = reduce_channels(rows.shape[1], len(self._ranks), rows.dtype, nth)
+        channels = reduce_channels(rows.shape[1], len(self._ranks), rows.dtype, sum(map(len, self._blocks)), nth)
+        self._parts, self._means, self._sums = channels
         self._buckets = -(-rows.shape[1] // (self._parts.width * len(self._ranks)))
 
     async def run(self) -> None:
         """Compute the mean, with the algorithm that moves fewer bytes."""
-        nodes, large = np.concatenate(self._blocks), pieces.is_large(self._rows.shape[1])
-        if len(self._ranks) == 1:
-            self._sink(0, ordered_mean(self._rows.float(), finite_rows(self._rows) if self._finite else None))
-        elif large and len(nodes) > 2 * len(self._ranks) and (np.diff(nodes) > 0).all():
-            await self._pass_running_sum()
-        elif large and len(nodes) == 2 and self._rows.itemsize == 2 and not self._finite:
-            await self._swap()
-        else:
-            await self._scatter_and_gather()
+        nodes, count, width = np.concatenate(self._blocks), len(self._ranks), self._rows.shape[1]
+        if count == 1:
+            return self._sink(0, ordered_mean(self._rows.float(), finite_rows(self._rows) if self._finite else None))
+        if pieces.is_large(width) and len(nodes) > 2 * count and (np.diff(nodes) > 0).all():
+            return await self._pass_running_sum()
+        if self._finite and len(finite_rows(self._rows)) < len(self._rows):  # every part must leave out the same rows
+            self._rows = torch.where(self._rows.isfinite().all(1, keepdim=True), self._rows, math.nan)
+        await (self._swap() if _swaps(width, count, self._rows.dtype, len(nodes)) else self._scatter_and_gather())
 
     async def _swap(self) -> None:
-        """Let two nodes exchange their rows of 16 bits, which is less than half a row and half a float32 mean."""
+        """Let two nodes exchange their rows, and each compute the whole mean."""
         other, parts = 1 - self._here, -(-self._rows.shape[1] // self._parts.width)
         first = (self._step - 1) * parts + 1
         self._expect(self._parts, self._blocks[other], first)
@@ -80,15 +88,16 @@ class Reduction:
                 await self._send(self._parts, first + part + 1, self._nodes, self._part(part + 1).clone(), [other])
             if part >= 0:
                 theirs = await self._receive(self._parts, first + part, 1)
-                self._deliver(part, ordered_mean([theirs.rows[0], self._part(part)[0].float()]))
+                self._deliver(part, self._mean([theirs.rows[0], self._part(part)[0].float()]))
+
+    def _mean(self, rows: list[Tensor]) -> Tensor:
+        return ordered_mean(rows, finite_rows(torch.stack(rows)) if self._finite else None)
 
     async def _scatter_and_gather(self) -> None:
         """Let each process average its part of every bucket, and share it. A process sends (k + 1)(P - 1) / P rows.
 
         Processes read frames in the order in which they send them, so a frame that waits for memory blocks nothing.
         """
-        if self._finite and len(finite_rows(self._rows)) < len(self._rows):  # every part must leave out the same rows
-            self._rows = torch.where(self._rows.isfinite().all(1, keepdim=True), self._rows, math.nan)
         count, here = len(self._ranks), self._here
         others = [place for place in range(count) if place != here]
         senders = np.sort(np.concatenate([self._blocks[place] for place in others]))
@@ -105,8 +114,7 @@ class Reduction:
             if 0 <= bucket < self._buckets:
                 theirs = await self._receive(self._parts, first + bucket, len(senders))
                 rows = [*theirs.rows, *self._part(bucket * count + here).float()]
-                rows = [rows[index] for index in order]
-                mean = ordered_mean(rows, finite_rows(torch.stack(rows)) if self._finite else None)
+                mean = self._mean([rows[index] for index in order])
                 await self._send(self._means, first + bucket, self._nodes[:1], mean[None], others)
                 self._deliver(bucket * count + here, mean)
             if bucket > 0:

@@ -360,7 +360,9 @@ class Process:
             channels = announcements(channels)
         elif not self.has_server:
             for nth, width in enumerate(algorithm._reduced_widths):
-                channels += reduce_channels(width, len(self.placement.ranks(WORKER)), job.row_dtype, nth)
+                channels += reduce_channels(
+                    width, len(self.placement.ranks(WORKER)), job.row_dtype, len(job.nodes), nth
+                )
         patience, reassigns = float(conf["join_timeout"]), self.has_server and algorithm.reassigns
         attempt = 0 if self.rolls_back and self.rank else self._restarts_used  # with 0 it cannot join a mesh twice
         retry, awaits = 0 if self.rolls_back else about["retry"], conf["clock"] == "virtual"

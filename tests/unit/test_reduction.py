@@ -49,7 +49,7 @@ class Streams(NetworkTransport):
 def reduced(blocks, rows, dtype, finite):
     """Reduce rows (steps, n, d) from step 5 on. Return the means (P, steps, d), and the rows sent per process and step."""
     placement = Placement((np.array([rows.shape[1]]), *map(np.array, blocks)), (OBSERVER, *[WORKER] * len(blocks)))
-    names, channels = [str(rank) for rank in range(len(blocks) + 1)], reduce_channels(WIDTH, len(blocks), dtype)
+    names, channels = [str(rank) for rank in range(len(blocks) + 1)], reduce_channels(WIDTH, len(blocks), dtype, rows.shape[1])
     inboxes = [Inbox(rank, Attendance(placement, names), channels) for rank in range(len(names))]
     transports = [Streams(rank, inboxes) for rank in range(1, len(names))]
 
@@ -79,7 +79,7 @@ PLACEMENTS = {
 }
 
 
-@pytest.mark.parametrize(("dtype", "finite"), [(torch.float32, False), (torch.float32, True), (torch.bfloat16, False)])
+@pytest.mark.parametrize(("dtype", "finite"), [(torch.float32, False), (torch.float32, True), (torch.bfloat16, False), (torch.bfloat16, True)])
 @pytest.mark.parametrize("name", PLACEMENTS)
 @pytest.mark.sampled
 def test_every_process_gets_the_float64_mean_in_node_order(name, dtype, finite, monkeypatch):
