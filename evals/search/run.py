@@ -97,7 +97,8 @@ def main() -> None:
     arguments = parser.parse_args()
     become_subreaper()
     measure([*arguments.overrides, *WARM_UP])  # Compiled kernels and cached data benefit both arms alike.
-    results: dict[str, Any] = {"environment": environment(), "overrides": arguments.overrides, "seeds": []}
+    here = {key: value for key, value in environment().items() if key in ("python", "cpu", "cores", "packages")}
+    results: dict[str, Any] = {"environment": here, "overrides": arguments.overrides, "seeds": []}
     for seed in arguments.seeds:
         result = compare(seed, arguments.overrides)
         results["seeds"].append(result)

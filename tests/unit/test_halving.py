@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.runs.halving import DIVERGED, FAILED, PENDING, halve
+from kuiper.cluster.runs.halving import DIVERGED, FAILED, PENDING, Standing, halve, setbacks
 from kuiper.cluster.runs.search import edge_warning
 from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
@@ -175,3 +175,9 @@ def test_a_value_at_the_edge_is_named(value, tried, declared, side):
 def test_a_search_without_halving_knows_its_length():
     search = spec(halving=None).study.search
     assert (search.rungs, search.length, search.share) == ([], 160, 1)
+
+
+@pytest.mark.parametrize(("lower", "worse"), [(False, 3), (True, 2)])
+def test_setbacks_count_promoted_candidates_that_got_worse_or_diverged(lower, worse):
+    rankings = [dict.fromkeys(range(6), 50.0), {0: 60.0, 1: 40.0, 2: 50.0, 3: DIVERGED, 4: FAILED}, {0: 55.0}]
+    assert setbacks(Standing(rankings, {}), lower) == (worse, 5)

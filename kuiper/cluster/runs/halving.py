@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from statistics import fmean
 
 DIVERGED, FAILED, PENDING = "diverged", "failed", "pending"
@@ -32,6 +33,16 @@ class Standing:
             return None
         best, outcome = next(iter(self.rankings[-1].items()))
         return None if isinstance(outcome, str) else best
+
+
+def setbacks(standing: Standing, lower_is_better: bool) -> tuple[int, int]:
+    """Return how often a candidate was worse at a rung than at the one before it, and how often one went on."""
+    sign, worse = 1 if lower_is_better else -1, list[bool]()
+    for before, after in pairwise(standing.rankings):
+        for index, outcome in after.items():
+            if outcome != FAILED:
+                worse.append(isinstance(outcome, str) or sign * outcome > sign * float(before[index]))
+    return sum(worse), len(worse)
 
 
 def halve(

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from kuiper.cluster.runs import ledger, studies, watch
-from kuiper.cluster.runs.halving import DIVERGED, FAILED, PENDING, Outcome, Rung, halve
+from kuiper.cluster.runs.halving import DIVERGED, FAILED, PENDING, Outcome, Rung, halve, setbacks
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import SERVER_GONE, TOO_FEW_NODES, JobStatus, State, parse_events
 from kuiper.errors import DifferentData, RecordError
@@ -112,13 +112,19 @@ class SearchState:
         return ", ".join(f"{key} {labels[candidate]}" for key, labels in self.labels.items())
 
     def warnings(self) -> list[str]:
-        """Return a sentence for each method without a winner, with failed candidates, or with a value at an edge."""
+        """Return a sentence for each method without a winner, or with a reason to doubt its winner."""
         lines: list[str] = []
         for method, standing in self.standings.items():
             said = []
             if failed := sum(list(ranking.values()).count(FAILED) for ranking in standing.rankings):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
             if standing.chosen is not None:
+                worse, promoted = setbacks(standing, self.score.lower_is_better)
+                if 2 * worse >= promoted > 0:
+                    said.append(
+                        f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better. "
+                        "Search without halving, or with a smaller factor."
+                    )
                 for key, values in self.search.space.items():
                     tried = [candidate[key] for candidate in self.search.candidates]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
