@@ -64,6 +64,11 @@ def compresses(conf: Conf) -> bool:
     return bool(conf.get("compressor", {}).get("_name_", "none") != "none")
 
 
+def compression_cost(conf: Conf) -> Conf | None:
+    """Return `encode` and `decode` of a resolved job_conf's compressor, or None if the spec gives it no cost."""
+    return (conf["compression_cost"] or {}).get(conf["compressor"]["_name_"]) if compresses(conf) else None
+
+
 def has_server(algorithm: Conf) -> bool:
     """Return True if a node holds the model; without one nodes talk to each other, and `ps` only observes.
 

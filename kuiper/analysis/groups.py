@@ -100,14 +100,15 @@ def fork_notes(runs: Iterable[Run]) -> list[str]:
 
 def compression_notes(runs: Iterable[Run]) -> list[str]:
     """Return a sentence that names the compressors that took no time on a virtual clock, if there are any."""
-    free = dict.fromkeys(
-        conf["compressor"]["_name_"]
-        for conf in (with_defaults(run.config["conf"]) for run in runs)
-        if conf["clock"] == "virtual" and registry.compresses(conf)
-        if not (conf["encode_ns_per_value"] or conf["decode_ns_per_value"])
+    confs = (with_defaults(run.config["conf"]) for run in runs)
+    compressed = [conf for conf in confs if conf["clock"] == "virtual" and registry.compresses(conf)]
+    free = [conf["compressor"]["_name_"] for conf in compressed if not registry.compression_cost(conf)]
+    if not free:
+        return []
+    which = ", ".join(dict.fromkeys(free)) + (
+        " in runs without compression_cost" if len(free) < len(compressed) else ""
     )
-    remedy = "`plan --measure` calibrates its cost"
-    return [f"Compression took no virtual time ({', '.join(free)}); {remedy}."] if free else []
+    return [f"Compression took no virtual time ({which}). To calibrate its cost, run plan with --measure."]
 
 
 def code_notes(runs: Iterable[Run]) -> list[str]:

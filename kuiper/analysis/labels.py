@@ -77,6 +77,8 @@ def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
         conf["primary_metric"] = " ".join(*primary.items())
     if (targets := conf.get("stop_at")) and "_name_" not in targets:
         conf["stop_at"] = " or ".join(f"{name} {_target_text(value)}" for name, value in targets.items())
+    if (costs := conf.get("compression_cost")) and "_name_" not in costs:
+        conf["compression_cost"] = "calibrated"
     return conf
 
 

@@ -90,16 +90,22 @@ def plan(
         print("\nmilliseconds of a forward pass per sample on this machine's CPU, for `job_conf` on a virtual clock:")
         for job in jobs:
             print(f"  devices.ms_per_sample: {job['ms_per_sample']:.3g}  # {job['job_name']}")
-        if compressed := [job for job in jobs if planned.CODING_COSTS[0] in job]:
-            print("nanoseconds per value to compress and decompress a message:")
-            print(
-                *(
-                    f"  {key}: {job[key]:.3g}  # {job['job_name']}"
-                    for job in compressed
-                    for key in planned.CODING_COSTS
-                ),
-                sep="\n",
-            )
+        _print_compression_cost(jobs)
+
+
+def _print_compression_cost(jobs: Sequence[Mapping[str, Any]]) -> None:
+    """Print the key for the spec. Jobs whose compressors differ only in parameters share the median of their costs."""
+    from statistics import median
+
+    costs: dict[str, list[Mapping[str, float]]] = {}
+    for job in jobs:
+        for name, cost in job.get("compression_cost", {}).items():
+            costs.setdefault(name, []).append(cost)
+    if costs:
+        print("  compression_cost:  # nanoseconds per value")
+    for name, measured in costs.items():
+        encode, decode = (median(cost[key] for cost in measured) for key in ("encode", "decode"))
+        print(f"    {name}: {{encode: {encode:.2f}, decode: {decode:.2f}}}")
 
 
 def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, Any]]:

@@ -190,7 +190,7 @@ class _Composer:
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
-            elif group in ("metrics", "stop_at") and group not in known.groups:
+            elif group in ("metrics", "stop_at", "compression_cost") and group not in known.groups:
                 values[group] = metrics.with_dotted_keys(self.spec.job_conf, group)
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value

@@ -87,7 +87,7 @@ class VirtualClock:
         if (median := np.median(speeds)) > 0:
             slowness[: self.workers] = speeds / median
         self._encode_seconds, self._decode_seconds = 1e-9 * encode_ns * slowness, 1e-9 * decode_ns * slowness
-        self._charges_coding = bool(encode_ns or decode_ns)
+        self._charges_coding = True
 
     def _encoding(self, channel: Channel, nodes: np.ndarray) -> np.ndarray | float:
         """Return the seconds (k,) that each node needs to encode one row of a channel."""

@@ -19,6 +19,7 @@ from kuiper.algorithms.federated import FederatedMethod
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
+from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import factory, offer
@@ -89,7 +90,8 @@ class Builder(ModelBuilder):
             return WallClock()
         availability = self.make("availability", self.n, self.seed) if "availability" in self.conf else None
         clock = VirtualClock(self.make("devices", self.n, self.seed), max(1, len(self.servers)), availability)
-        clock._set_coding_cost(self.values.encode_ns_per_value, self.values.decode_ns_per_value)
+        if cost := registry.compression_cost(with_defaults(self.conf)):
+            clock._set_coding_cost(cost["encode"], cost["decode"])
         return clock
 
     def learner(self, adversary: Adversary, device: str, data: Dataset | None = None) -> Learner:

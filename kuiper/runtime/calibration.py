@@ -40,7 +40,7 @@ def optimizer_ms(algorithm: Algorithm) -> float:
 
 
 def coding_ns(algorithm: Algorithm) -> dict[str, float]:
-    """Return `encode_ns_per_value` and `decode_ns_per_value` for a job's compressor; {} if it has none.
+    """Return the nanoseconds per value that a job's compressor needs to `encode` and to `decode`; {} without one.
 
     Both are timed on a real gradient and in the way that the algorithm uses. Encoding includes error feedback.
     """
@@ -54,8 +54,7 @@ def coding_ns(algorithm: Algorithm) -> dict[str, float]:
         seconds = _in_pieces(job.compressor, gradient)
     else:
         seconds = _whole(job.compressor, gradient, ErrorFeedback(algorithm.errors(1), _NODE))
-    keys = ("encode_ns_per_value", "decode_ns_per_value")
-    return {key: 1e9 * each / gradient.shape[1] for key, each in zip(keys, seconds, strict=True)}
+    return {key: 1e9 * each / gradient.shape[1] for key, each in zip(("encode", "decode"), seconds, strict=True)}
 
 
 def _whole(compressor: Compressor, gradient: Tensor, feedback: ErrorFeedback) -> tuple[float, float]:

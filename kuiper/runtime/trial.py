@@ -75,7 +75,7 @@ def trial(
             tried.run_model() if only_model else tried.run()
             if costs and tried.algorithm and not tried.problems:
                 tried.built["ms_per_sample"] += tried.attempt("optimizer", partial(optimizer_ms, tried.algorithm)) or 0
-                tried.built |= tried.attempt("compressor", partial(coding_ns, tried.algorithm)) or {}
+                tried.built["compression_cost"] = tried.attempt("compressor", partial(coding_ns, tried.algorithm))
         if steps and not tried.problems:
             tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
     finally:

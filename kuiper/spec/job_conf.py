@@ -167,13 +167,9 @@ class JobConf:
     clock: Literal["auto", "virtual", "wall"] = declare(
         "time base; auto: virtual in a simulation, wall-clock time otherwise", default="auto"
     )
-    encode_ns_per_value: float = declare(
-        "virtual time to compress a message, in nanoseconds per model value; `plan --measure` calibrates it",
-        default=0.0,
-        low=0,
-    )
-    decode_ns_per_value: float = declare(
-        "virtual time to decompress a received message, in nanoseconds per model value", default=0.0, low=0
+    compression_cost: dict[str, Any] | None = declare(
+        "virtual time per message of each compressor, in nanoseconds per model value, such as "
+        "{top_k: {encode: 2, decode: 1}}; `plan --measure` calibrates it"
     )
     transport: Literal["mesh", "collective"] = declare(
         "mesh (TCP with TLS), or collective (torch.distributed; needs trusted hosts and a full quorum)", default="mesh"

@@ -8,12 +8,15 @@ import pytest
 import kuiper
 from kuiper.analysis.groups import compression_notes
 from kuiper.cluster.commands.plan import plan
+from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.errors import SpecError
 from tests.reference.simulation import BASE, BATCH, CLASSES, FEATURES, N, Simulation
 
 WIDTH = CLASSES * (FEATURES + 1)
 ENCODE, DECODE, COMPUTE = 0.3, 0.07, 3 * BATCH / 1000  # seconds
-COSTS = {"encode_ns_per_value": 1e9 * ENCODE / WIDTH, "decode_ns_per_value": 1e9 * DECODE / WIDTH}
+COST = {"encode": 1e9 * ENCODE / WIDTH, "decode": 1e9 * DECODE / WIDTH}
+COSTS = {"compression_cost": {"qsgd": COST, "power_sgd_all_reduce": COST}}
 CONF = {"compressor": "qsgd", "devices": "uniform", "steps": 3}
 ROUNDS = {"steps": None, "rounds": 3}
 
@@ -35,7 +38,7 @@ def test_a_step_takes_one_encoding_and_a_decoding_per_message(conf, decoded, tmp
     assert clocks(tmp_path, CONF | conf | COSTS) == pytest.approx((COMPUTE + ENCODE + decoded * DECODE) * np.arange(1, 4))
 
 
-@pytest.mark.parametrize("conf", [{}, COSTS | {"compressor": "none"}], ids=["no costs", "no compressor"])
+@pytest.mark.parametrize("conf", [{}, COSTS | {"compressor": "none"}, COSTS | {"compressor": "top_k"}])
 def test_otherwise_only_the_model_takes_time(conf, tmp_path):
     assert clocks(tmp_path, CONF | {"algorithm": "all_reduce"} | conf) == pytest.approx(COMPUTE * np.arange(1, 4))
 
@@ -47,7 +50,7 @@ def test_a_slow_device_encodes_slowly(tmp_path):
     assert run.events("step")[0]["clock"] == pytest.approx(expected)
 
 
-@pytest.mark.parametrize(("costs", "messages"), [({}, 2), ({"encode_ns_per_value": 1e-6}, 1)])
+@pytest.mark.parametrize(("costs", "messages"), [({}, 2), ({"compression_cost": {"qsgd": {"encode": 0, "decode": 0}}}, 1)])
 def test_with_costs_a_message_to_oneself_takes_no_bandwidth(costs, messages, tmp_path):
     conf = {"algorithm": "all_reduce", "num_workers": 2, "devices": {"uniform": {"kbit_per_s": 8.0}}}
     [step, *_] = Simulation(tmp_path, CONF | conf | costs).events("step")
@@ -59,8 +62,16 @@ def test_a_report_says_when_compression_was_free(tmp_path):
     for name, conf in {"free": {}, "charged": COSTS, "plain": {"compressor": "none"}}.items():
         Simulation(tmp_path / name, CONF | {"algorithm": "all_reduce", "steps": 1} | conf)
         runs += kuiper.load(tmp_path / name)
-    [note] = compression_notes(runs)
-    assert "no virtual time (qsgd)" in note and not compression_notes(runs[1:])
+    assert "no virtual time (qsgd)" in compression_notes(runs[::2])[0]
+    assert "(qsgd in runs without compression_cost)" in compression_notes(runs)[0]
+    assert not compression_notes(runs[1:])
+
+
+@pytest.mark.parametrize("cost", [3, {"encode": 1}, {"encode": -1, "decode": 1}, {"encode": "1ns", "decode": 1}, None])
+def test_a_malformed_cost_is_refused(cost):
+    conf = BASE | CONF | {"algorithm": "all_reduce", "compression_cost": {"qsgd": cost}}
+    with pytest.raises(SpecError, match="compression_cost .* needs encode and decode"):
+        compose(load({"job_name": "job", "mode": "simulate", "job_conf": conf}))
 
 
 @pytest.mark.slow
@@ -69,6 +80,7 @@ def test_plan_measures_the_costs_of_each_compressor(tmp_path):
     conf = BASE | {"algorithm": "all_reduce", "steps": 1, "model": {"mlp": {"hidden": [1100, 1000]}}}
     spec = load({"job_name": "job", "mode": "simulate", "log_path": str(tmp_path), "study": study, "job_conf": conf})
     plain, *compressed = plan(spec, simulate=True, measure=True)
-    assert plain["ms_per_sample"] > 0 and not plain.keys() & COSTS.keys()
-    costs = [job[key] for job in compressed for key in COSTS]
+    assert plain["ms_per_sample"] > 0 and "compression_cost" not in plain
+    names = study["grid"]["compressor"][1:]
+    costs = [job["compression_cost"][name][key] for job, name in zip(compressed, names, strict=True) for key in COST]
     assert min(costs) > 0 and len(set(costs)) == 4

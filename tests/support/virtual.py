@@ -8,7 +8,7 @@ from typing import Any
 from tests.support.jobs import events
 
 SLOW = {"devices": {"lognormal": {"server_kbit_per_s": 5000.0, "latency": 0.01}}, "batch_size": 16}
-CODED = {"compressor": "qsgd", "encode_ns_per_value": 20_000, "decode_ns_per_value": 5000}
+CODED = {"compressor": "qsgd", "compression_cost": {"qsgd": {"encode": 20_000, "decode": 5000}}}
 STARS = {
     "fedavg": {
         **SLOW, "model": "softmax", "num_workers": 300, "num_byzantine": 30, "attack": {"ipm": {"eps": 0.5}},

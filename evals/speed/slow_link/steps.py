@@ -23,7 +23,7 @@ from evals.machine import measured_with
 from evals.speed.large.__main__ import COMMON, MODELS
 from evals.speed.large.contenders import HERE, baseline, job
 from evals.speed.slow_link.network import enter_namespace, limited
-from kuiper.cluster.commands.plan import CODING_COSTS, plan
+from kuiper.cluster.commands.plan import plan
 from kuiper.config.load import load
 
 CHECKOUT, WARM_UP = HERE.parents[2], 3
@@ -83,7 +83,7 @@ def simulated_seconds(folder: Path, conf: Mapping[str, Any], rates: Sequence[int
     file, conf, seconds = folder / "simulated.yml", {**conf, "steps": 1}, {}
     file.write_text(yaml.safe_dump(spec | {"job_conf": conf}))
     [measured] = plan(load(file), simulate=True, measure=True)
-    costs = {key: measured[key] for key in CODING_COSTS if key in measured}
+    costs = {"compression_cost": measured.get("compression_cost")}
     for mbit in rates:
         devices = {"uniform": {"ms_per_sample": measured["ms_per_sample"], "kbit_per_s": 1000 * mbit}}
         file.write_text(yaml.safe_dump(spec | {"job_conf": {**conf, **costs, "devices": devices}}))

@@ -37,7 +37,6 @@ RUN_ID = "<run_id>"
 _SETS_SPEED = ("model", "dataset", "task", "loss", "batch_size", "engine", "precision", "threads")
 _SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation")
 """Keys on which the time of a step and its memory depend: jobs that agree in them are measured once."""
-CODING_COSTS = ("encode_ns_per_value", "decode_ns_per_value")
 
 
 def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False) -> list[dict[str, Any]]:
@@ -57,7 +56,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
         setup_commands, cwd, env), open. Also per job: memory, see `memory_report`.
         With central_dp also privacy, see `budget`.
         With `measure` also ms_per_sample: milliseconds of a forward pass on this
-        machine's CPU; with a compressor also the `CODING_COSTS`.
+        machine's CPU; with a compressor also compression_cost, as the spec takes it.
 
     Raises:
         SpecError, ConflictError: as `submit`.
@@ -102,7 +101,9 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
             built[key] = built.get(key) or build_once(one, config, parts=["costs"])
             if "ms_per_sample" not in built[key]:
                 raise SpecError("nothing can be measured here: all clients are on other hosts", "add --simulate")
-            made[-1] |= {name: built[key][name] for name in ("ms_per_sample", *CODING_COSTS) if name in built[key]}
+            made[-1]["ms_per_sample"] = built[key]["ms_per_sample"]
+            if cost := built[key].get("compression_cost"):
+                made[-1]["compression_cost"] = {config["conf"]["compressor"]["_name_"]: cost}
             sizes = replace(sizes, **built[key].get("sizes", {}))
         made[-1]["memory"] = memory_report(one, config, capacities, sizes)
     return made

@@ -75,7 +75,7 @@ def build_once(
         config: the resolved configuration.
         seconds: timeout.
         parts: ["model"] to build only that; ["steps"] to estimate `seconds` and `bytes` of a simulation too;
-            ["costs"] to include the optimizer in `ms_per_sample`, and to measure a compressor's `*_ns_per_value`.
+            ["costs"] to include the optimizer in `ms_per_sample`, and to measure `compression_cost`.
 
     Returns:
         parameters, samples, shape, classes and their unit, smallest_shard, ms_per_sample (of a forward pass on this

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.keys import with_defaults
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
@@ -26,7 +28,7 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
         report(
             "compressor",
             f"is {name}, and transport collective moves rows as they are",
-            "leave it out, or write `transport: mesh`",
+            "leave it out, write `transport: mesh`, or choose power_sgd_all_reduce with all_reduce",
         )
     if reason := algorithm.get("_diverges_with_", {}).get(name):
         report("compressor", f"is {name}, with which {algorithm['_name_']} diverges: {reason}", "choose top_k or qsgd")
@@ -48,6 +50,22 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
             f"is {name}, which leaves out most of a row, and {algorithm['_name_']} mixes the models that nodes send",
             f"choose {' or '.join(suits)}, or an algorithm that sends changes: {', '.join(others)}",
         )
+
+
+def cost(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check that each cost has both of its numbers. Its name may be that of a user's compressor in another job."""
+    costs = with_defaults(conf)["compression_cost"] or {}
+    for name, each in costs.items():
+        if not (isinstance(each, dict) and each.keys() == {"encode", "decode"} and all(map(_is_cost, each.values()))):
+            report(
+                "compression_cost",
+                f"is {each} for {name}, and needs encode and decode, both finite and at least 0",
+                "write {top_k: {encode: 2, decode: 1}}, with the values that `plan --measure` prints",
+            )
+
+
+def _is_cost(value: Any) -> bool:
+    return type(value) in (int, float) and 0 <= value < math.inf
 
 
 def _averaged_factors(conf: dict[str, Any], name: str, report: Report) -> None:

@@ -20,7 +20,7 @@ _OF_CLASSES = ("CrossEntropyLoss", "cross_entropy", "NLLLoss", "nll_loss")
 
 
 def with_dotted_keys(job_conf: Mapping[str, Any], name: str) -> Any:
-    """Return `metrics` or `stop_at` with keys such as `metrics.f1.average` applied. A null entry is removed."""
+    """Return a mapping of job_conf with keys such as `metrics.f1.average` applied. A null entry is removed."""
     metrics = deepcopy(job_conf.get(name) or {})
     if not isinstance(metrics, dict):
         return metrics
