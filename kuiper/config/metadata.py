@@ -85,6 +85,7 @@ METADATA: dict[str, Key] = {
     "_sends_models_": Key("bool", "true if nodes send their models, which others mix, and not changes of them"),
     "_only_changes_": Key("bool", "true if a compressor or an aggregator suits changes of parameters only, not models"),
     "_averages_factors_": Key("bool", "true if a compressor's messages are averaged on their way, by all_reduce"),
+    "_reduces_": Key("bool", "true if an algorithm only averages gradients, as `AllReduce` and its subclasses do"),
     "_diverges_with_": Key("mapping", "compressor: the reason why an algorithm diverges with it"),
     "_no_feedback_": Key("bool", "true if an algorithm's nodes cannot keep what a compressor leaves out"),
     "_central_dp_": Key(

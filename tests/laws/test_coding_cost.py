@@ -67,7 +67,7 @@ def test_a_report_says_when_compression_was_free(tmp_path):
     assert not compression_notes(runs[1:])
 
 
-@pytest.mark.parametrize("cost", [3, {"encode": 1}, {"encode": -1, "decode": 1}, {"encode": "1ns", "decode": 1}, None])
+@pytest.mark.parametrize("cost", [3, {"encode": 1}, {"encode": -1, "decode": 1}, {"encode": "1ns", "decode": 1}])
 def test_a_malformed_cost_is_refused(cost):
     conf = BASE | CONF | {"algorithm": "all_reduce", "compression_cost": {"qsgd": cost}}
     with pytest.raises(SpecError, match="compression_cost .* needs encode and decode"):

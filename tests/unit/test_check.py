@@ -286,7 +286,7 @@ def test_what_can_be_built_is_built(conf: dict[str, Any], write: Write) -> None:
 
 def test_plan_times_jobs_with_the_same_model_once(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
     timed: list[str] = []
-    monkeypatch.setattr(plan, "build_once", lambda spec, config: timed.append(spec.job_name) or {"ms_per_sample": 0.5})
+    monkeypatch.setattr(plan, "build_once", lambda spec, config, parts: timed.append(spec.job_name) or {"ms_per_sample": 0.5})
     jobs = plan.plan(load(write({"seed": [1, 2]})), measure=True)
     assert len(timed) == 1 and [job["ms_per_sample"] for job in jobs] == [0.5, 0.5]
 

@@ -70,7 +70,7 @@ def _is_cost(value: Any) -> bool:
 
 def _averaged_factors(conf: dict[str, Any], name: str, report: Report) -> None:
     """Check that nothing in the job needs the gradient of a single node."""
-    if conf["algorithm"]["_target_"] != registry.table("algorithm")["all_reduce"]["_target_"]:
+    if not conf["algorithm"].get("_reduces_"):
         report(
             "compressor",
             f"is {name}, whose factors only all_reduce can average, and the algorithm is {conf['algorithm']['_name_']}",

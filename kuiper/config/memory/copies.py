@@ -171,7 +171,7 @@ class CopyCounter:
     def _compresses_in_place(self, on_gpu: bool) -> bool:
         """Return what `AllReduce._compresses_in_place` does for a built-in compressor."""
         has_pieces = not on_gpu or self.conf.get("compressor", {}).get("_averages_factors_", False)
-        return self.algorithm["_name_"] == "all_reduce" and self.streams and has_pieces
+        return bool(self.algorithm.get("_reduces_")) and self.streams and has_pieces
 
     def _client_state(self, count: int, each: float) -> Copies:
         """Return the state of those of some clients that can train in the job's rounds, up to the limit in memory."""

@@ -4,5 +4,6 @@ _copies_: {worker: 1, node: 1}
 _uses_: [compressor]
 _refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: false
+_reduces_: true
 _transports_: [mesh, collective]
 _attacks_: [rows, labels, inputs, batches]
