@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import platform
 import signal
 import sys
 from collections import defaultdict
@@ -21,6 +22,8 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of the hundreds of pr
 sys.dont_write_bytecode = False
 signal.signal(signal.SIGINT, signal.default_int_handler)  # ignored, with all that is started here, after `make test &`
 os.environ |= {"OMP_WAIT_POLICY": "passive", "GOMP_SPINCOUNT": "0"}  # as in jobs: threads of torch that wait do not spin
+if platform.machine() in ("x86_64", "AMD64"):  # as in jobs: with AVX-512, a simulation in this process would have other bits
+    os.environ.setdefault("ATEN_CPU_CAPABILITY", "avx2")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -113,6 +113,14 @@ def test_axes_can_be_chosen_and_what_is_left_takes_a_table_each(runs: Runs) -> N
         compose(runs, "study", rows="rule")
 
 
+def test_an_axis_that_the_rows_determine_gives_no_diagonal_table(tmp_path: Path) -> None:
+    made = load(*study(tmp_path, {"aggregator": ["rule_1", "rule_2"], "seed": ["1", "2"]}, evaluations=2))
+    rates = {"rule_1": "0.1", "rule_2": "0.3"}
+    zipped = Runs(made, [{**made.cell(run), "lr": rates[made.axis(run, "aggregator")]} for run in made])
+    [scores] = grids(zipped)["Scores"]
+    assert Layout.of(zipped) == Layout("aggregator,lr", "") and scores.header[0] == "aggregator, lr" and len(scores.header) == 2
+
+
 def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> None:
     rates = ["0.1", "0.3", "1.0"]
     made = load(*study(tmp_path, {"aggregator": ["rule_1", "rule_2"], "attack": rates, "seed": ["1", "2"]}, evaluations=2))

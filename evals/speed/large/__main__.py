@@ -15,7 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from evals.speed.large.contenders import HERE, baseline, job, machine
+from evals.machine import measured_with
+from evals.speed.large.contenders import HERE, baseline, job
 
 WARM_UP = 2
 COMMON = {"batch_size": 32, "optimizer": {"sgd": {"lr": 0.001, "momentum": 0.9}}, "eval_interval": 1000, "seed": 1}
@@ -91,7 +92,7 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=9, help="timed steps; five times as many of the short ones")
     parser.add_argument("--checkout", type=Path, default=HERE.parents[2], help="of the kuiper to measure")
     arguments = parser.parse_args()
-    print(f"{machine()}, `--turns {arguments.turns}`.\n")
+    print(f"{measured_with()} `--turns {arguments.turns}`\n")
     print("| Model | Nodes | Contender | Seconds per step | Peak GB | Time ratio (quartiles) | Memory ratio |")
     print("|---|---|---|---|---|---|---|", flush=True)
     for comparison in comparisons():

@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -124,9 +123,3 @@ def baseline(folder: Path, method: str, model: str, nodes: int, steps: int) -> A
     command = [sys.executable, "-Wignore", str(HERE / "baselines.py"), method, model, str(nodes), str(steps)]
     ranks = range(nodes if method.startswith("ddp") else 1)
     return programs(folder, method, lambda path: [[*command, path, str(rank)] for rank in ranks])
-
-
-def machine() -> str:
-    """Describe the processor and the version of PyTorch."""
-    processor = Path("/proc/cpuinfo").read_text().split("model name")[1].split(":")[1].splitlines()[0].strip()
-    return f"{processor}, {os.cpu_count()} cores, PyTorch {version('torch')}"

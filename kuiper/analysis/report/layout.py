@@ -51,6 +51,9 @@ class Layout:
             rows = next(iter([*methods, *free]), "")
             free = [axis for axis in free if axis != rows]
         if columns is None:
+            # An axis that the rows determine would give a diagonal table, so its values join the rows' names.
+            while free and set(free).isdisjoint(CONDITIONS) and _is_bound(runs, free[0], _names(rows)):
+                rows += f",{free.pop(0)}"
             columns = next((axis for axis in [*CONDITIONS, *free] if axis in free), "")
             free = [axis for axis in free if axis != columns]
         bound: list[str] = []
