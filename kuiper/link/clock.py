@@ -98,6 +98,10 @@ class VirtualClock:
         if channel.compressor is not None:
             np.add.at(self.times, receivers, channel.width * self._decode_seconds[receivers])
 
+    def _encode_and_decode(self, width: int, nodes: np.ndarray) -> None:
+        """Let each node encode and decode one row of so many values."""
+        self.times[nodes] += width * (self._encode_seconds + self._decode_seconds)[nodes]
+
     @property
     def state(self) -> dict[str, torch.Tensor]:
         """For checkpoints: the time at which each worker finishes the `Channel.work_after` of its last reply."""

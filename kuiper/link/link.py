@@ -337,9 +337,8 @@ class Link:
 
     def _charge_coding(self, width: int) -> None:
         """Advance the clocks of all workers: each has encoded and decoded a row outside of any channel."""
-        if isinstance(clock := self.clock, VirtualClock):
-            workers = self._attendance.workers
-            clock.times[workers] += width * (clock._encode_seconds + clock._decode_seconds)[workers]
+        if isinstance(self.clock, VirtualClock):
+            self.clock._encode_and_decode(width, self._attendance.workers)
 
     def times(self) -> np.ndarray:
         """Return the seconds (k,) of each node of this block; of all nodes where processes copy the virtual clock."""

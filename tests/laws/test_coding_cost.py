@@ -38,7 +38,7 @@ def test_a_step_takes_one_encoding_and_a_decoding_per_message(conf, decoded, tmp
     assert clocks(tmp_path, CONF | conf | COSTS) == pytest.approx((COMPUTE + ENCODE + decoded * DECODE) * np.arange(1, 4))
 
 
-@pytest.mark.parametrize("conf", [{}, COSTS | {"compressor": "none"}, COSTS | {"compressor": "top_k"}])
+@pytest.mark.parametrize("conf", [{}, COSTS | {"compressor": "none"}])
 def test_otherwise_only_the_model_takes_time(conf, tmp_path):
     assert clocks(tmp_path, CONF | {"algorithm": "all_reduce"} | conf) == pytest.approx(COMPUTE * np.arange(1, 4))
 
@@ -71,6 +71,12 @@ def test_a_report_says_when_compression_was_free(tmp_path):
 def test_a_malformed_cost_is_refused(cost):
     conf = BASE | CONF | {"algorithm": "all_reduce", "compression_cost": {"qsgd": cost}}
     with pytest.raises(SpecError, match="compression_cost .* needs encode and decode"):
+        compose(load({"job_name": "job", "mode": "simulate", "job_conf": conf}))
+
+
+def test_a_compressor_without_a_cost_beside_others_is_refused():
+    conf = BASE | CONF | {"algorithm": "all_reduce", "compression_cost": {"qsdg": COST}}
+    with pytest.raises(SpecError, match="has qsdg, and no entry for the compressor qsgd"):
         compose(load({"job_name": "job", "mode": "simulate", "job_conf": conf}))
 
 

@@ -53,7 +53,7 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
 
 
 def cost(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that each cost has both of its numbers. Its name may be that of a user's compressor in another job."""
+    """Check that each cost has both of its numbers, and that the job's compressor has one if any other does."""
     costs = with_defaults(conf)["compression_cost"] or {}
     for name, each in costs.items():
         if not (isinstance(each, dict) and each.keys() == {"encode", "decode"} and all(map(_is_cost, each.values()))):
@@ -62,6 +62,12 @@ def cost(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> No
                 f"is {each} for {name}, and needs encode and decode, both finite and at least 0",
                 "write {top_k: {encode: 2, decode: 1}}, with the values that `plan --measure` prints",
             )
+    if costs and registry.compresses(conf) and (name := conf["compressor"]["_name_"]) not in costs:
+        report(
+            "compression_cost",
+            f"has {', '.join(costs)}, and no entry for the compressor {name}, which would take no time",
+            f"add `{name}: {{encode: 0, decode: 0}}`, and replace the zeros by what `plan --measure` prints",
+        )
 
 
 def _is_cost(value: Any) -> bool:

@@ -66,7 +66,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", "aggregator", "pre_aggregator", *SERVERS}, servers.rule),
         ({"transport", "algorithm", "attack", "quorum", "deadline", "security"}, collective.collective),
         ({"compressor", "algorithm", "row_dtype", "transport", "attack", "num_byzantine"}, compressor.compressor),
-        ({"compression_cost"}, compressor.cost),
+        ({"compression_cost", "compressor"}, compressor.cost),
         ({"algorithm", "num_servers"}, run.retry),
         ({*COUNTS, "algorithm", "topology", "seed"}, topology.graph),
         ({"algorithm", "deadline", "clock"}, topology.deadline),

@@ -162,7 +162,7 @@ class CopyCounter:
             temporary = (declared(group, self.conf.get(group, {}), "_copies_") or {}).get("temporary", 0)
             if group == "compressor" and self._compresses_in_place(on_gpu):
                 kept, temporary = 0, 0  # the errors are the node's buffer, and messages are decoded in pieces
-            elif group == "compressor" and self.large and not on_gpu:
+            elif group == "compressor" and self.has_server and self.large and not on_gpu:
                 temporary = min(temporary, 2)  # the errors are updated in place
             what = f"the vectors of the {group.replace('_', ' ')}"
             holders = at_once if self.cohort else count  # that of other clients is in `_client_state`
