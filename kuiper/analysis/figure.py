@@ -114,12 +114,16 @@ def draw_comparison(
     _check_options(runs, numbers, x, panels, view)
     shown = _at_tuned_values(runs, panels)
     cells, count = _cells(shown), len(numbers[0])
+
+    def position(curve: Curve) -> list[int]:
+        return [shown.axes[axis].index(value) for axis, value in cells[curve.runs[0].folder.resolve()].items()]
+
     numbers = [[curve for curve in curves if curve.runs[0].folder.resolve() in cells] for curves in numbers]
     notes = [note for note in shown.notes if note not in runs.notes]
     if len(numbers[0]) < count:
         notes = notes or ["Only the chosen values of tuned keys are shown."]
     if notes or panels or runs.display_names.labels:
-        numbers = [with_names(curves, shown, panels) for curves in numbers]
+        numbers = [with_names(sorted(curves, key=position), shown, panels) for curves in numbers]
     numbers = [curves for curves in numbers if curves]
     if best_so_far:
         numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
