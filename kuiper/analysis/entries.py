@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from statistics import stdev
 from typing import Any, TypeVar
 
+from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
@@ -29,7 +30,6 @@ from kuiper.files.seeds import (
     Result,
     over_seeds,
 )
-from kuiper.score import REJECTED, Score
 
 Key = TypeVar("Key", bound=Hashable)
 UNITS = {"clock": "s", "wall": "s", "bytes": "B"}

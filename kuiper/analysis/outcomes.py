@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from kuiper._base.score import Score
+from kuiper._base.score.names import lower_is_better, read_target
 from kuiper.analysis.runs import Run, X
 from kuiper.files.early_end import is_paused
 from kuiper.files.seeds import (
@@ -20,8 +22,6 @@ from kuiper.files.seeds import (
     outcome_of,
     over_seeds,
 )
-from kuiper.score import Score
-from kuiper.score.names import lower_is_better, read_target
 
 COSTS = {"steps_to_target": X.ROUND, "rounds_to_target": X.ROUND, "time_to_target": X.TIME, "bytes_to_target": X.BYTES}
 """The values of a table that need a target, each with what it counts."""

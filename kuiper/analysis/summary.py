@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from kuiper._base.score import Score
 from kuiper.analysis.curves import Curve, mean_and_half_width, seed_of, shared_score
 from kuiper.analysis.outcomes import Target, final, is_censored, is_counted, result_of, stop_value
 from kuiper.analysis.runs import X
 from kuiper.files.seeds import LOST
 from kuiper.record.plain import finite
-from kuiper.score import Score
 
 NEAR = 0.95  # of the best score: how near to it counts as there, unless a target is given
 

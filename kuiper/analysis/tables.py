@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kuiper._base.score import REJECTED, Score
 from kuiper.analysis import formats
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.curves import average
@@ -18,12 +19,11 @@ from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.analysis.units import number, scale
-from kuiper.cluster.runs.search import AT_EDGE
+from kuiper.cluster.study.search.state import AT_EDGE
 from kuiper.errors import UsageError
 from kuiper.files.caveats import counted_labels
 from kuiper.files.display_names import DisplayNames
 from kuiper.record.atomic import write_bytes
-from kuiper.score import REJECTED, Score
 
 if TYPE_CHECKING:
     import pandas

@@ -10,16 +10,16 @@ from operator import itemgetter
 from statistics import fmean
 from typing import Any
 
+from kuiper._base.score import Score
+from kuiper._base.score.names import VALIDATION, named_metric
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.outcomes import COSTS, Target, is_counted, stop_value
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load
-from kuiper.cluster.runs.search import edge_warning
+from kuiper.cluster.study.search.state import edge_warning
 from kuiper.errors import UsageError
 from kuiper.files.display_names import DisplayNames
-from kuiper.score import Score
-from kuiper.score.names import VALIDATION, named_metric
 
 LEARNED = 0.15
 """The fraction of its best gain over the initial model that a method must reach to have learned under an attack."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.cells import SEED, axis_names
 from kuiper.analysis.curves import average
 from kuiper.analysis.groups import caveat_notes
@@ -28,8 +29,7 @@ from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import target_of
 from kuiper.analysis.tuning import Choice, choose
-from kuiper.cluster.runs.search import AT_EDGE
-from kuiper.score import ATTACK_SUCCESS
+from kuiper.cluster.study.search.state import AT_EDGE
 
 
 def compose(
