@@ -79,7 +79,9 @@ def plan(
     if spec.study and search:
         print(f"search: {cost_text(spec.study)}")
     if spec.study or measure:
-        print(f"to run: {_total(jobs, search.share if search else 1.0)}\n")
+        print(
+            f"to run{', at most' if search and search.race else ''}: {_total(jobs, search.share if search else 1.0)}\n"
+        )
     print("\n".join(_text(jobs[0], quiet)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")

@@ -110,7 +110,7 @@ def submit(
             note("the submit was cancelled")
             raise
     if searches and not (follow or quiet or as_json):
-        note(f"a search moves past a rung only while it is watched: `{program()} wait {spec.job_name}`")
+        note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
 
 

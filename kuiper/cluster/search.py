@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kuiper.cluster.commands import reuse
 from kuiper.cluster.commands.reuse import Need
-from kuiper.cluster.commands.search import advance
+from kuiper.cluster.commands.search import advance, release
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_dirs import record_study
@@ -23,10 +23,11 @@ if TYPE_CHECKING:
 def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = False) -> list[Job]:
     """Start a run for each cell that has no usable one, and return the jobs of all cells.
 
-    New runs pause at the first rung. Without any, the search moves on from where it was left.
+    New runs pause at the first rung; those of a race are held until it needs them. Without any new run, the search
+    moves on from where it was left.
     """
     assert spec.study and spec.study.search
-    simulate = spec.mode == "simulate"
+    search, simulate = spec.study.search, spec.mode == "simulate"
     found = reuse.search(composed(spec, simulate), accept_code, partial=True)
     changed = sorted({name for one in found for name in (*one.files, *one.inputs)})
     if changed:
@@ -41,8 +42,10 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     )
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
-        submit(left, simulate, progress, record=record, pause_at=next(iter(spec.study.search.rungs), None))
+        submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=search.race)
     else:
         record_study(record, absolute(spec.log_path), progress)
+    if search.race or len(kept) == len(found):
+        release(spec.job_name)
         advance(spec.job_name, progress)
     return ledger.find(spec.job_name)

@@ -16,9 +16,11 @@ from kuiper.cluster.prepare.preflight import check_ports, oversubscription
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
 from kuiper.cluster.prepare.run_files import queue_files, write_files
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.runs import studies
+from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
+from kuiper.cluster.runs.states import State
+from kuiper.files.early_end import HELD
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -32,6 +34,7 @@ def submit(
     start: bool = True,
     record: studies.StudyRecord | None = None,
     pause_at: int | None = None,
+    hold: bool = False,
 ) -> list[Job]:
     """Start the jobs of a spec, and return once every process runs or is queued.
 
@@ -41,6 +44,7 @@ def submit(
         start: False returns the jobs staged, for a caller that runs them itself.
         record: of the study, in place of the one that `spec` and `reused` give.
         pause_at: the step at which the jobs pause.
+        hold: record the jobs as held instead of starting them. `resume` starts them, and sends their secrets.
 
     Raises:
         SpecError: the spec is wrong, or a secret is not in the environment. Nothing was written.
@@ -80,11 +84,13 @@ def submit(
         with run_directories(jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, hosts, snapshot, secrets)
+                files += job_files(one, config, job, hosts, snapshot, {} if hold else secrets)
             write_files(files, progress)
 
     # 5. Start the agents, directly or through the scheduler.
-    if start:
+    if hold:
+        ledger.update(jobs, submitter=None, final={"state": State.STOPPED.value, "reason": "", "early_end": HELD})
+    elif start:
         with rollback_on_failure(jobs, progress):
             start_all(jobs, configs, progress)
     return jobs

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -64,7 +66,23 @@ def load(
 
         more = compose.problems(spec.each()[0], simulate)
         raise InvalidSpec([*problems, *(problem for problem in more if problem.key not in told)])
-    return spec
+    return _with_default_metric(spec, simulate)
+
+
+def _with_default_metric(spec: Spec, simulate: bool) -> Spec:
+    """Let `tune.by` and `search.by` default to the first job's primary metric on the validation set."""
+    study = spec.study
+    if study is None or (study.search.by if study.search else not study.tune or study.tune["by"]):
+        return spec
+    from kuiper.config import compose
+    from kuiper.config.bounds.metrics import primary_name
+
+    by = "validation_top_1"
+    with suppress(InvalidSpec):  # It is reported later, with the problems of the other jobs.
+        by = f"validation_{primary_name(compose.compose(spec.each()[0], simulate)['conf'])}"
+    if study.search:
+        return replace(spec, study=replace(study, search=replace(study.search, by=by)))
+    return replace(spec, study=replace(study, tune={**(study.tune or {}), "by": by}))
 
 
 def _resolved(value: Any, depth: int = 0) -> Any:

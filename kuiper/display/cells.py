@@ -16,7 +16,7 @@ from kuiper.display.called import as_called
 from kuiper.display.devices import DeviceWarnings
 from kuiper.display.output import COLOURS, LINE_INTERVAL, marks_text, number, score_text, span
 from kuiper.errors import KuiperError
-from kuiper.files.early_end import is_paused
+from kuiper.files.early_end import is_held, is_paused
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
@@ -37,6 +37,7 @@ FAST_REFRESH, FAST_SECONDS = 0.1, 2.0
 FAILED = 100
 """The exit code of a job that has failed or is lost."""
 URGENT = ("FAILED", "LOST", "STOPPING", "STARTING", "RUNNING", "STOPPED", "QUEUED", "SUCCEEDED")
+PAUSED, NOT_STARTED = "paused", "not started"
 
 
 def is_study(jobs: Sequence[Job]) -> bool:
@@ -46,8 +47,8 @@ def is_study(jobs: Sequence[Job]) -> bool:
 
 def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return one line: `robust-mnist: 200 jobs: 12 SUCCEEDED, 4 RUNNING, 184 QUEUED; about 12 min left`."""
-    counts = Counter("paused" if is_paused(status.early_end) else status.state.value for status in statuses)
-    said = ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), "paused") if counts[state])
+    counts = Counter(map(_counted_as, statuses))
+    said = ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), PAUSED, NOT_STARTED) if counts[state])
     if degraded := sum(bool(status.degraded) for status in statuses):
         said += f" ({degraded} degraded)"
     if early := sum(bool(status.early_end) and not status.state.exit_code for status in statuses):
@@ -56,6 +57,10 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
         said += f" ({label} in {count})"
     left = _seconds_left(statuses)
     return f"{study_of(jobs)}: {len(jobs)} jobs: {said}" + (f"; about {span(left)} left" if left else "")
+
+
+def _counted_as(status: JobStatus) -> str:
+    return NOT_STARTED if is_held(status.early_end) else PAUSED if is_paused(status.early_end) else status.state.value
 
 
 def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
@@ -101,7 +106,7 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, b
     from rich.text import Text
 
     each, unit = list(zip(jobs, statuses, strict=True)), unit_of(jobs[0])
-    by_urgency = sorted(each, key=lambda pair: (URGENT.index(pair[1].state.value), not _is_doubtful(pair[1])))
+    by_urgency = sorted(each, key=lambda pair: _urgency(pair[1]))
     head, remedy = Text(headline(jobs, statuses), "bold"), _remedy(jobs, statuses)
     narrow = console.is_terminal and console.width < NARROW
 
@@ -117,8 +122,8 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, b
     return with_rows(bisect_right(tried, room, key=lambda rows: len(console.render_lines(with_rows(rows), pad=False))))
 
 
-def _is_doubtful(status: JobStatus) -> bool:
-    return bool(status.degraded or status.caveats)
+def _urgency(status: JobStatus) -> tuple[bool, int, bool]:
+    return is_held(status.early_end), URGENT.index(status.state.value), not (status.degraded or status.caveats)
 
 
 def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> Table:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
-from statistics import fmean
 
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.search import SearchState, searches_among, state_of
+from kuiper.cluster.runs.search import SearchState, result_text, searches_among, state_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.display.called import program
+from kuiper.files.seeds import Outcome, outcome_of, over_seeds
 from kuiper.score import Score
+from kuiper.score.names import named_metric
 from kuiper.spec.study import Study
 
 SHOWN = 5
@@ -21,12 +21,21 @@ def cost_text(study: Study) -> str:
     """Return the planned budget of a study's search."""
     search = study.search
     assert search
+    by, trials = f"by {(named_metric(search.by) or ('',))[0]}", len(search.candidates)
+    if search.race:
+        methods, most = (
+            len({tuple(cell.labels[key] for key in search.methods) for cell in study.cells}),
+            len(study.cells),
+        )
+        least = methods * (trials - 1) + most // trials
+        runs = f"{least:,} to {most:,} runs" if least < most else f"all {most:,} runs, as each candidate has only one"
+        return f"{trials} candidates per method, in a race {by}: {runs}"
     if not search.rungs:
-        return f"{len(search.candidates)} candidates per method, each to the end"
+        return f"{trials} candidates per method, each to the end, ranked {by}"
     stages = ", ".join(f"{count} to {end:,}" for count, end in search.stages())
     full = len(study.cells) * (search.length or 0)
     cost = f"{round(search.share * full):,} steps or rounds in all, {search.share:.0%} of {full:,} without pruning"
-    return f"candidates per method and their steps: {stages}; {cost}"
+    return f"candidates per method and their steps: {stages}; {cost}; ranked {by}"
 
 
 def search_summary(state: SearchState) -> Iterator[str]:
@@ -40,17 +49,22 @@ def search_summary(state: SearchState) -> Iterator[str]:
     yield f"{name}: the search has ended: {state.cost()}"
     for method, standing in state.standings.items():
         if standing.chosen is not None:
-            seeds = state.cells[method][standing.chosen].values()
-            last = [[state.runs[cell][1].evaluation or {} for cell in cells] for cells in seeds]
-            score = Score.of(last[0][0])
-            values = [
-                [math.nan if each.get(score.name) is None else each[score.name] for each in runs] for runs in last
-            ]
-            mean = fmean(map(score.worst, values))
-            worst = f" (worst {state.search.worst_over})" if state.search.worst_over else ""
-            yield f"  {method or name}: {state.values(standing.chosen)}: test {score.label} {score.text(mean)}{worst}"
+            yield f"  {method or name}: {state.values(standing.chosen)}: {_test_score(state, method, standing.chosen)}"
     yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {name}"
+
+
+def _test_score(state: SearchState, method: str, candidate: int) -> str:
+    """Return the primary metric of a complete candidate as text."""
+    seeds = {seed: [state.runs[cell][1] for cell in cells] for seed, cells in state.cells[method][candidate].items()}
+    score = Score.of(next(iter(seeds.values()))[0].evaluation or {})
+
+    def outcome(status: JobStatus) -> Outcome:
+        return outcome_of((status.evaluation or {}).get(score.name), status.state, diverged=status.diverged is not None)
+
+    result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
+    worst = f" (worst {state.search.worst_over})" if state.search.worst_over else ""
+    return f"test {score.label} {result_text(result, score)}{worst}"
 
 
 def search_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[str]:

@@ -15,6 +15,8 @@ TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""
 BUILT_IN = ("top_1", "top_5", "loss", "perplexity", "rmse", "r2", "mean_iou", "f1", "auc")
 """Scores of the built-in tasks."""
+_HIGHEST = {"top_1": 100.0, "top_5": 100.0, "mean_iou": 100.0, "r2": 1.0, "f1": 1.0, "auc": 1.0}
+_LOWEST = {"rmse": 0.0, "perplexity": 1.0}
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_@/.-]*")
 _PREFIXES = (VALIDATION, TRAINING, NODES, "best_")
 _RECORD_KEYS = (
@@ -68,6 +70,11 @@ def lower_is_better(name: str, primary: Score) -> bool:
     if plain == primary.name or summarizes_primary(name):
         return primary.lower_is_better or name == f"{NODES}std"
     return REJECTED[name].lower_is_better if name in REJECTED else primary._directions.get(plain, is_minimized(plain))
+
+
+def best_possible(score: Score) -> float | None:
+    """Return the best value that a metric can have; None if its name does not tell."""
+    return (_LOWEST if score.lower_is_better else _HIGHEST).get(score.name.removeprefix(VALIDATION))
 
 
 def named_metric(value: Any) -> tuple[str, bool | None] | None:

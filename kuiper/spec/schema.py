@@ -34,7 +34,9 @@ STUDY: dict[str, Key] = {
     "exclude": Key("list", "{KEY: value, KEY: value}: combinations to leave out", default=[]),
     "tune": Key("mapping", "select the best value of a hyperparameter per method: over, by, worst_over", default={}),
     "search": Key(
-        "mapping", "tune several keys per method over ranges: space, trials, seed, halving, by, worst_over", default={}
+        "mapping",
+        "tune several keys per method over ranges: space, trials, seed, race, halving, by, worst_over",
+        default={},
     ),
     "parallel": Key(
         "int",
@@ -53,8 +55,8 @@ TUNE: dict[str, Key] = {
     "by": Key(
         "choice",
         "metric of the last evaluation that decides, such as validation_f1, f1 for the test set, or "
-        "{validation_fid: min}; with a primary_metric, the default is that metric on the validation set",
-        default="validation_top_1",
+        "{validation_fid: min}; empty: the primary metric on the validation set",
+        null=True,
         shape="a metric's name, or {NAME: min}",
     ),
     "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
@@ -68,11 +70,12 @@ SEARCH: dict[str, Key] = {
     ),
     "trials": Key("int", "candidates that each method tries", default=16, low=1, high=10_000),
     "seed": Key("int", "seed from which the candidates are drawn", default=1, low=0, high=2**32 - 1),
-    "halving": Key("mapping", "prune by successive halving: factor; empty: run every candidate to the end", null=True),
+    "race": Key("bool", "give more seeds and attacks only to the candidates that can still win", default=False),
+    "halving": Key("mapping", "prune by successive halving: factor; unreliable under attack", null=True),
     "by": replace(
         TUNE["by"],
         doc="validation metric that decides, such as validation_f1 or {validation_fid: min}; "
-        "with a primary_metric, the default is that metric on the validation set",
+        "empty: the primary metric on the validation set",
     ),
     "worst_over": TUNE["worst_over"],
 }

@@ -65,6 +65,7 @@ class Search:
         methods: the keys of the grid whose values get a search of their own.
         factor, rungs: of successive halving; None and [] without it. Rungs are steps before the end.
         length: the steps or rounds of a full run; None unless the spec gives one such number.
+        race: only candidates that can still win get more than one run.
     """
 
     space: Mapping[str, Any]
@@ -76,6 +77,7 @@ class Search:
     factor: int | None
     rungs: Sequence[int]
     length: int | None
+    race: bool = False
 
     def stages(self) -> list[tuple[int, int | None]]:
         """Return how many candidates of a method run to each rung and to the end, with that step."""

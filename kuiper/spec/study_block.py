@@ -53,21 +53,10 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
             f"cut its {len(longest)} values, or make several studies",
         )
         return None
-    known = _with_default_metric(known, job_conf)
     narrowed = _narrowed(reader, study, known, fixed)
     if narrowed and known["search"]:
         narrowed = with_search(reader, narrowed, known["search"], job_conf, partial(_overridden, reader))
     return narrowed if narrowed and narrowed.axes else None
-
-
-def _with_default_metric(known: dict[str, Any], job_conf: Mapping[str, Any]) -> dict[str, Any]:
-    """Let `tune.by` and `search.by` default to the job's primary metric on the validation set."""
-    primary = named_metric(job_conf.get("primary_metric"))
-    if not primary:
-        return known
-    return known | {
-        name: {"by": f"validation_{primary[0]}", **known[name]} for name in ("tune", "search") if known[name]
-    }
 
 
 def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Mapping[str, Any]) -> Study | None:
@@ -94,7 +83,7 @@ def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Map
         else:
             exclude.append(rule)
     tune = reader.table((BLOCK, "tune"), TUNE, known["tune"]) if known["tune"] else None
-    if tune and named_metric(tune["by"]) is None:
+    if tune and tune["by"] is not None and named_metric(tune["by"]) is None:
         message = f"is {schema.shown(tune['by'])}, and must name one metric"
         reader.problem((BLOCK, "tune", "by"), message, "write validation_f1, or {validation_fid: min}")
     if tune and tune["worst_over"] in fixed:

@@ -1,9 +1,9 @@
-"""Reader of `study.search`: the ranges, the candidates that Optuna draws from them, and the steps of the rungs."""
+"""Reader of `study.search`: the ranges, the candidates that are drawn from them, and the steps of the rungs."""
 
 from __future__ import annotations
 
 import math
-import warnings
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -12,7 +12,7 @@ from kuiper.score.names import named_metric
 from kuiper.spec import schema
 from kuiper.spec.job_conf import DEFAULTS, LENGTHS
 from kuiper.spec.launcher_block import Reader
-from kuiper.spec.study import MAX_CELLS, Axis, Search, Study
+from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, short_values
 
 AT = ("study", "search")
 SCALES = ("log", "uniform", "int")
@@ -44,26 +44,37 @@ def with_search(
         worst_over = None
     _check_ranking(reader, study, known["by"], worst_over)
     halving = reader.table((*AT, "halving"), schema.HALVING, known["halving"]) if known["halving"] is not None else {}
+    if halving and known["race"]:
+        reader.problem((*AT, "race"), "and halving exclude each other", "remove halving")
     if (size := study.size * known["trials"]) > MAX_CELLS:
         message = f"makes a study of {size:,} jobs, and it may have {MAX_CELLS:,}"
         reader.problem((*AT, "trials"), message, "lower it, or make several studies")
     if not space or len(reader.document.problems) > before:
         return study
-    try:
-        candidates = propose(space, known["trials"], known["seed"])
-    except ImportError:
-        remedy = "run `pip install -e '.[search]'` in the clone, or `pip install optuna`, on this machine only"
-        reader.problem(AT, "needs Optuna, which is not installed", remedy)
-        return study
+    candidates = propose(space, known["trials"], known["seed"])
     factor = halving.get("factor")
+    if factor and _has_attack(study, space, job_conf):
+        reader.notes.append(
+            f"warning: {reader.document.location(*AT, 'halving')}: under attack, early scores say little about final "
+            "ones, so study.search.halving may choose badly; write `race: true` in its place"
+        )
+    if "trials" in given and len(candidates) < known["trials"]:
+        reader.notes.append(f"study.search.space gives {len(candidates)} distinct candidates, not {known['trials']}")
     length = _common_length(study, job_conf)
     rungs = _rungs(reader, study, job_conf, len(candidates), factor) if factor else []
     averaged = [key for axis in study.axes if {"seed", worst_over} & axis.values.keys() for key in axis.values]
     methods = [key for key in study.keys if key not in averaged]
-    search = Search(space, candidates, known["seed"], known["by"], worst_over, methods, factor, rungs, length)
+    search = Search(
+        space, candidates, known["seed"], known["by"], worst_over, methods, factor, rungs, length, known["race"]
+    )
     drawn = Axis({key: [one[key] for one in candidates] for key in space}, {key: (*AT, "space", key) for key in space})
     axes = sorted((*study.axes, replace(drawn, drawn=True)), key=lambda axis: "seed" in axis.values)
     return replace(study, axes=tuple(axes), search=search)
+
+
+def _has_attack(study: Study, space: Mapping[str, Any], job_conf: Mapping[str, Any]) -> bool:
+    attacks = study.labels().get("attack") or short_values([job_conf.get("attack")])
+    return "attack" in space or set(attacks) != {"none"}
 
 
 def propose(space: Mapping[str, Any], trials: int, seed: int) -> list[dict[str, Any]]:
@@ -71,44 +82,36 @@ def propose(space: Mapping[str, Any], trials: int, seed: int) -> list[dict[str, 
 
     No result enters a proposal, so the candidates depend only on the arguments. More trials extend the list.
     """
-    import optuna
+    from scipy.stats import qmc  # Only a search pays for this import.
 
-    verbosity = optuna.logging.get_verbosity()
-    optuna.logging.set_verbosity(optuna.logging.WARNING)
-    with warnings.catch_warnings(action="ignore", category=optuna.exceptions.ExperimentalWarning):
-        study = optuna.create_study(sampler=optuna.samplers.QMCSampler(scramble=True, seed=seed))
-    first = study.ask()  # Optuna draws it at random, and learns the space from it.
-    _candidate(first, space)
-    study.tell(first, 0)
-    optuna.logging.set_verbosity(verbosity)
-    wanted = int(min(trials, math.prod(map(_size, space.values()))))
-    found: list[dict[str, Any]] = []
-    for _ in range(DRAWS * wanted):
-        candidate = _candidate(study.ask(), space)
-        if candidate not in found:
-            found.append(candidate)
+    keys, wanted = sorted(space), int(min(trials, math.prod(map(_size, space.values()))))
+    points = qmc.Sobol(len(keys), seed=seed).random_base2(math.ceil(math.log2(DRAWS * wanted)))  # `rng=` gives others
+    found: dict[str, dict[str, Any]] = {}
+    for point in points[: DRAWS * wanted]:
+        candidate = {key: _draw(space[key], float(fraction)) for key, fraction in zip(keys, point, strict=True)}
+        found.setdefault(repr(candidate), candidate)
         if len(found) == wanted:
             break
-    return found
+    return list(found.values())
 
 
 def _size(values: Any) -> float:
     if isinstance(values, list):
         return len(values)
-    return values["int"][1] - values["int"][0] + 1 if "int" in values else math.inf
+    return values["int"][1] - values["int"][0] + 1.0 if "int" in values else math.inf
 
 
-def _candidate(trial: Any, space: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: _draw(trial, key, space[key]) for key in sorted(space)}
-
-
-def _draw(trial: Any, key: str, values: Any) -> Any:
+def _draw(values: Any, fraction: float) -> Any:
+    """Return the value at a fraction, from 0 and below 1, of a list or a range."""
     if isinstance(values, list):
-        return values[trial.suggest_int(key, 0, len(values) - 1)]
+        return values[int(fraction * len(values))]
     [(scale, (low, high))] = values.items()
     if scale == "int":
-        return trial.suggest_int(key, low, high)
-    value = trial.suggest_float(key, low, high, log=scale == "log")
+        return low + int(fraction * (high - low + 1))
+    if scale == "log":
+        value = math.exp(math.log(low) + fraction * (math.log(high) - math.log(low)))
+    else:
+        value = low + fraction * (high - low)
     digits = DIGITS + max(0, int(math.log10(max(abs(low), abs(high)) / (high - low))))  # more in a narrow range
     return float(min(high, max(low, float(f"{value:.{digits}g}"))))
 
@@ -166,16 +169,18 @@ def _check_range(reader: Reader, study: Study, key: str, values: Any) -> None:
     elif scale not in SCALES or not isinstance(ends, list) or len(ends) != 2:
         remedy = "write [a, b, c], {log: [low, high]}, {uniform: [low, high]} or {int: [low, high]}"
         reader.problem(at, f"{said}, and must be a list of values or a range", remedy)
-    elif not all(type(end) in kinds and math.isfinite(end) for end in ends) or ends[0] >= ends[1]:
+    elif not all(type(end) in kinds for end in ends) or not ends[0] < ends[1]:
         numbers = "whole numbers" if scale == "int" else "numbers"
         reader.problem(at, f"{said}, and needs two {numbers}, the lower first", f"write {{{scale}: [1, 10]}}")
+    elif max(map(abs, ends)) > sys.float_info.max or ends[1] - ends[0] > sys.float_info.max:
+        reader.problem(at, f"{said}, which is beyond the range of floating-point numbers", "narrow it")
     elif scale == "log" and ends[0] <= 0:
         reader.problem(at, f"{said}, and a log range must lie above 0", "raise the lower end, or write `uniform`")
 
 
 def _check_ranking(reader: Reader, study: Study, by: Any, worst_over: str | None) -> None:
     named = named_metric(by)
-    if named is None or not named[0].startswith("validation_"):
+    if by is not None and (named is None or not named[0].startswith("validation_")):
         message = f"is {schema.shown(by)}, and must name one validation metric: the test set must not decide"
         reader.problem((*AT, "by"), message, "write validation_top_1, or {validation_fid: min}")
     if worst_over == "seed":

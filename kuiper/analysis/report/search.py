@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from kuiper.analysis.report.document import Grid, Row
 from kuiper.analysis.report.units import duration
-from kuiper.cluster.runs.halving import Outcome
-from kuiper.cluster.runs.search import SearchState
+from kuiper.cluster.runs.search import SearchState, result_text
 from kuiper.errors import RecordError
+from kuiper.files.seeds import Result
 from kuiper.record.perf import load_perf
 
 
@@ -16,25 +16,29 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
     methods = [", ".join(search.methods)] if search.methods else []
     worst = f", the worst over {search.worst_over}" if search.worst_over else ""
 
-    def text(outcome: Outcome | None) -> str:
-        return "–" if outcome is None else outcome if isinstance(outcome, str) else score.text(outcome)
+    def text(result: Result | None) -> str:
+        return "–" if result is None else result_text(result, score)
 
-    def row(method: str, candidate: int, outcomes: list[Outcome | None], bold: bool) -> Row:
-        values = [labels[candidate] for labels in state.labels.values()]
-        return [(each, bold) for each in (*[method][: len(methods)], *values, *map(text, outcomes))]
+    def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
+        values = ["–" if candidate is None else labels[candidate] for labels in state.labels.values()]
+        return [(each, bold) for each in (*[method][: len(methods)], *values, *texts)]
 
     chosen, tried = [], []
     for method, standing in state.standings.items():
         rankings = [*standing.rankings, *[{}] * (len(search.rungs) + 1 - len(standing.rankings))]
-        if standing.chosen is not None:
-            chosen.append(row(method, standing.chosen, [rankings[-1][standing.chosen]], False))
+        winner = standing.chosen
+        chosen.append(row(method, winner, ["no winner" if winner is None else text(rankings[-1][winner])]))
         for index in dict.fromkeys(index for ranking in reversed(rankings) for index in ranking):
-            tried.append(row(method, index, [ranking.get(index) for ranking in rankings], index == standing.chosen))
+            texts = [text(ranking.get(index)) for ranking in rankings]
+            if search.race:
+                texts.append(f"{standing.counted[index]} of {sum(map(len, state.cells[method][index].values()))}")
+            tried.append(row(method, index, texts, index == winner))
     header = [*methods, *state.labels]
     how = f"{score.label}{worst}, mean over the seeds"
     best = Grid([*header, score.label], chosen, f"Chosen values: those with the best {how}.", keys=len(methods))
-    ends = [*(f"{unit} {rung}" for rung in search.rungs), "end"]
-    every = Grid([*header, *ends], tried, f"All candidates, by {how}. Bold: chosen. A dash: pruned.", keys=len(methods))
+    ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]
+    legend = "Each score covers only the runs that the race needed." if search.race else "A dash: pruned."
+    every = Grid([*header, *ends], tried, f"All candidates, by {how}. Bold: chosen. {legend}", keys=len(methods))
     budget = f"Each method tried the same {len(search.candidates)} candidates, drawn with seed {search.seed}."
     return [best, f"{budget} In all, {state.cost()}.{_time(state)}", every]
 

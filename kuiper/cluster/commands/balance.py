@@ -129,7 +129,7 @@ def loads_of(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> dict[str, Lo
             load.waiting.append(job)
         elif not status.state.final:
             load.running.append(job)
-        elif status.state is State.SUCCEEDED or status.early_end:  # the runs of a search pause
+        elif status.state is State.SUCCEEDED or (status.early_end and status.evaluation):  # the runs of a search pause
             load.succeeded.append(job)
         else:
             load.failed += status.state is State.FAILED

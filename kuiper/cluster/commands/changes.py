@@ -24,6 +24,7 @@ class Changes:
         accept_loss: continue without state that is gone, or else start from the beginning.
         is_recovery: `wait --recover` asks for the attempt, not a user.
         pause_at: the step at which the next attempt pauses; 0 for none. None keeps the stored one.
+        keep_warm: a key that later attempts share if they may be forked from the same process; "" if none follow.
     """
 
     conf: Mapping[str, Any] = field(default_factory=dict)
@@ -32,6 +33,7 @@ class Changes:
     accept_loss: bool = False
     is_recovery: bool = False
     pause_at: int | None = None
+    keep_warm: str = ""
 
 
 UNCHANGED = Changes()

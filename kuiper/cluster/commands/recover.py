@@ -31,7 +31,7 @@ from kuiper.cluster.runs.states import GIVEN_UP, INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, give_up, stop_remaining
 from kuiper.cluster.runs.watch import Seen
 from kuiper.errors import Cause, HostError, KuiperError, UsageError
-from kuiper.files.early_end import is_paused
+from kuiper.files.early_end import is_held, is_paused
 from kuiper.spec import hostfile
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
@@ -122,7 +122,7 @@ class Recovery:
 
     def _is_open(self, job: Job, status: JobStatus) -> bool:
         """Tell if a job may still need a recovery."""
-        if job.paths.stopped.exists() or status.causes & _ASKED_FOR:
+        if job.paths.stopped.exists() or status.causes & _ASKED_FOR or is_held(status.early_end):
             return False
         if status.state is State.SUCCEEDED:
             is_here = job.processes[0].host == LOCAL or not status.evaluation

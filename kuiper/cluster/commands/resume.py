@@ -104,15 +104,16 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 run.orders[process.name] |= run.overrides(process.name)
                 run.orders[process.name]["series"] = places.get((job.run_id, process.host))
             code = run.record if run.restaged or run.config != stored[job.run_id] else None
+            resumes = job.run_id not in again
             files += attempt_files(
-                job, run.config, run.orders, run.hosts, secrets, code, resumes=job.run_id not in again
+                job, run.config, run.orders, run.hosts, secrets, code, resumes=resumes, keep_warm=changes.keep_warm
             )
         write_files(files, progress)
         for beginning in beginnings[:SHOWN]:
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
-        start_all(taken, [configs[job.run_id] for job in taken], progress)
+        start_all(taken, [configs[job.run_id] for job in taken], progress, changes.pause_at is not None)
     return taken
 
 

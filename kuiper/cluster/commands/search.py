@@ -1,4 +1,4 @@
-"""Drive a search: once its runs have paused at a rung, continue those of the best candidates."""
+"""Drive a search: start the runs that a race needs next, or continue those of the best candidates from a rung."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from collections.abc import Callable, Sequence
 
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.search import searches_among, state_of
+from kuiper.cluster.runs.search import record_of, searches_among, state_of
 from kuiper.cluster.runs.watch import Seen
 from kuiper.errors import ConflictError, Unreachable, UsageError
+from kuiper.files.early_end import is_held
 
 
 def advance(name: str, progress: Progress = silent, force: bool = False) -> list[Job] | None:
@@ -20,8 +21,8 @@ def advance(name: str, progress: Progress = silent, force: bool = False) -> list
         force: also continue interrupted runs.
 
     Returns:
-        The continued runs; [] while a run of the study has not ended. None if the search has ended, or is held up by a
-        run that was interrupted or is degraded.
+        The continued runs; [] if a run has to end first. None if the search has ended, or is held up by a run that was
+        interrupted or is degraded.
     """
     from kuiper.cluster.commands.changes import Changes  # Only a search pays for these imports.
     from kuiper.cluster.commands.resume import resume
@@ -29,17 +30,35 @@ def advance(name: str, progress: Progress = silent, force: bool = False) -> list
     with names_locked({f"{name}+search"}):  # Several commands may drive one search.
         jobs = ledger.find(name)
         statuses = watch.observe(jobs)
-        if not all(status.over for status in statuses):
+        running = not all(status.over for status in statuses)
+        if running and not _is_race(name, jobs):  # The methods of a race do not wait for each other.
             return []
         state = state_of(name, jobs, statuses)
         if state is None or not state.waiting or state.blocked(force):
             return None
         rung = min(filter(None, state.waiting.values()), default=None)
-        due = [state.runs[cell][0] for cell, wanted in state.waiting.items() if wanted == rung]
+        awaited = [state.runs[cell] for cell, wanted in state.waiting.items() if wanted == rung]
+        if not (due := [job for job, status in awaited if status.over]):
+            return []
         goal = f"{ledger.unit_of(due[0])} {rung}" if rung else "the end"
-        resumed = resume(due, changes=Changes(pause_at=rung or 0))
-        progress(f"{name}: {len(resumed)} of {len(jobs)} runs continue to {goal}")
+        submitted = studies.submitted(due[0].paths.log_path / name)  # The next submit may find other data.
+        keep_warm = str(submitted) if state.search.race else ""
+        resumed = resume(due, changes=Changes(pause_at=rung or 0, keep_warm=keep_warm))
+        if not state.search.race:
+            progress(f"{name}: {len(resumed)} of {len(jobs)} runs continue to {goal}")
         return resumed
+
+
+def _is_race(name: str, jobs: Sequence[Job]) -> bool:
+    record = record_of(name, jobs)
+    return bool(record and record.search and record.search.get("race"))
+
+
+def release(name: str) -> None:
+    """Let a search start its held runs again after a `stop`."""
+    for job in ledger.find(name):
+        if is_held((job.final or {}).get("early_end")):
+            job.paths.stopped.unlink(missing_ok=True)
 
 
 def resume_search(name: str, progress: Progress, changed: bool) -> list[Job]:
@@ -51,6 +70,7 @@ def resume_search(name: str, progress: Progress, changed: bool) -> list[Job]:
     """
     if changed:
         raise UsageError(f"{name} is a search, whose runs must stay comparable", "change its spec and submit it again")
+    release(name)
     if not advance(name, progress, force=True):
         remedy = f"`kuiper wait {name}` shows its state; submit its spec again to replace missing or degraded runs"
         raise ConflictError(f"the search of {name} has no run to resume", remedy)
@@ -64,6 +84,8 @@ class SearchStep:
         found = searches_among(jobs)
         self._jobs = {name: [job for job in jobs if job.run_id in runs] for name, runs in found.items()}
         self._idle_at: dict[str, int] = {}
+        self._races = {name for name, own in self._jobs.items() if _is_race(name, own)}
+        self._running = {job.run_id for job in jobs}
 
     @property
     def busy(self) -> bool:
@@ -76,14 +98,18 @@ class SearchStep:
 
     def act(self, seen: Sequence[Seen], tell: Callable[[str], None], warn: Callable[[str], None]) -> bool:
         running = {job.run_id for job, one in seen if not one.over}
+        ended, self._running = self._running - running, running
         due = {
             name: resumes
             for name, resumes in self._open().items()
             if not any(job.run_id in running for job in self._jobs[name])
+            or (name in self._races and any(job.run_id in ended for job in self._jobs[name]))
         }
         for name, resumes in due.items():
             try:
-                if advance(name, lambda line, host="": tell(line)) is None:
+                started = advance(name, lambda line, host="": tell(line))
+                self._running |= {job.run_id for job in started or ()}
+                if started is None:
                     self._idle_at[name] = resumes
             except Unreachable as error:  # Nothing is decided without the scores and checkpoints that are there.
                 warn(f"{error.message}: the search waits for it")

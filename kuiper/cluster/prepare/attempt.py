@@ -39,6 +39,7 @@ def attempt_files(
     code: Mapping[str, Any] | None,
     written: Mapping[Path, bytes] | None = None,
     resumes: bool = False,
+    keep_warm: str = "",
 ) -> list[File]:
     """List the files that an attempt needs on any host.
 
@@ -48,8 +49,13 @@ def attempt_files(
         code: the record of its snapshot. None keeps the configuration and the record that the run directories have.
         written: files that the user wrote, by their paths in the run directory.
         resumes: the processes continue from their checkpoints.
+        keep_warm: see `Order`. An attempt never inherits it from an earlier one.
     """
     placed = {process.name: _placed(orders[process.name], job, process, resumes) for process in job.processes}
+    for order in placed.values():
+        order.pop("keep_warm", None)
+        if keep_warm and order.get("warm"):
+            order["keep_warm"] = keep_warm
     shared = [] if code is None else run_files(job, written or {}, config, code, hosts)
     return [*shared, *process_files(job, config, placed, secrets)]
 

@@ -84,7 +84,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
 def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
     """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
     from kuiper.config.bounds.ending import must_fall
-    from kuiper.config.bounds.metrics import unknown_metric
+    from kuiper.config.bounds.metrics import task_metrics, unknown_metric
 
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
     if not (named := named_metric(search.by if search else tune and tune["by"])):
@@ -93,7 +93,7 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
     by, location, key = named[0], spec.location(*path), ".".join(path)
     for config in configs:
         conf, plain = with_defaults(config["conf"]), by.removeprefix("validation_")
-        if remedy := unknown_metric(conf, plain, by.removesuffix(plain)):
+        if remedy := unknown_metric(conf, plain, by.removesuffix(plain), task_metrics(conf)):
             message = f"is {by!r}, which neither the task nor `metrics` produces"
             raise InvalidSpec([Problem(location, key, message, remedy)])
         if search and named[1] is None and must_fall(conf, by) is None:

@@ -160,6 +160,7 @@ class Order(TypedDict, total=False):
     series: SeriesPlace | None  # set if the run waits in the queue
     gpu: GpuOrder  # the run waits in the queue until it has its cards
     warm: str | None  # the process may be forked from a parent that has imported this module
+    keep_warm: str  # more runs with this key may follow soon, so the queue keeps their parent for a while
     listen: Listen | None
     server: str | None  # the path of endpoint.json of a server on another host
     join_timeout: float  # seconds that a task of a batch scheduler waits for the server's agent

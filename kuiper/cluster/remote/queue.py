@@ -4,7 +4,7 @@ It starts the agent of each entry, in the order of submission, once the entry's 
 (see admission.py). Until then, the entry's agent.lock names the queue. So if the queue is killed or the host reboots,
 its entries count as lost, like a process whose agent died, and nothing starts them a second time.
 
-SIGTERM only makes the queue look for entries with a `stop` file. It exits when it is empty.
+SIGTERM only makes the queue look for entries with a `stop` file. It exits when it is empty and keeps no parent warm.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ TICK, FAST_TICK, FAST_SECONDS = 0.5, 0.002, 0.1
 STOP_TICK, STOP_TICK_PER_ENTRY = 2.0, 0.02
 """Seconds between searches for `stop` files without a signal: the minimum, and the time per entry."""
 REQUEST_SECONDS = 5.0
+WARM_SECONDS = 20.0
+"""Seconds for which the queue stays after starting a run with `keep_warm`. Longer runs gain little from a fork."""
 
 
 class Entry:
@@ -71,6 +73,7 @@ class Entry:
         # A single job waits here for its GPUs, or runs in an allocation. It is a series of its own.
         place = order.get("series") or {"file": os.path.join(os.path.dirname(folder), "series.json"), "position": 0}
         self.series, self.position = sys.intern(place["file"]), place["position"]
+        self.keeps_warm = bool(order.get("keep_warm")) and can_fork(order)
 
     def end(self, reason: str, code: int | None = None, error: str | None = None) -> None:
         """Write exit.json of a process that never ran, and give up its folder."""
@@ -114,6 +117,7 @@ class Queue:
         self.children: list[subprocess.Popen[bytes]] = []
         self.env: dict[str, str] = {}
         self.served = self.got_sigterm = False
+        self.warm_until = 0.0
         self.last_stop_search, self.last_end = time.monotonic(), -FAST_SECONDS
         self.file_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
         allow_more_files()  # entries may hold sockets
@@ -133,8 +137,8 @@ class Queue:
             self.children = [child for child in self.children if child.poll() is None]
 
     def _has_work(self) -> bool:
-        """Tell if more processes are to be started."""
-        return bool(self.waiting)
+        """Tell if more processes are to be started, or may soon be."""
+        return bool(self.waiting) or time.monotonic() < self.warm_until
 
     def _serve_request(self) -> None:
         connection, _ = self.server.accept()
@@ -207,6 +211,8 @@ class Queue:
     def _start(self, entry: Entry, cold: bool = False) -> None:
         """Fork or start the agent of an entry. `_read_reply` takes over from there."""
         parent = output = None
+        if entry.keeps_warm:
+            self.warm_until = time.monotonic() + WARM_SECONDS
         if not cold and (self._has_work() or self.parents):  # a parent would not pay off for a single process
             with suppress(OSError):
                 parent = self._parent_for(entry)
@@ -224,7 +230,8 @@ class Queue:
         order = read_order(entry.folder)
         if not can_fork(order):
             return None
-        key = json.dumps([order["warm"], order["argv"][0], order["cwd"], order.get("env"), entry.env], sort_keys=True)
+        inherited = [order["warm"], order.get("keep_warm"), order["argv"][0], order["cwd"], order.get("env"), entry.env]
+        key = json.dumps(inherited, sort_keys=True)
         parent = self.parents.get(key)
         if parent and parent.process.poll() is None:
             return parent

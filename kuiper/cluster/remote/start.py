@@ -25,7 +25,7 @@ def start_command(words: list[str]) -> int:
         from .ports import reach  # socket is slow to import
 
         reach(server["host"], server["port"])
-    queued = [folder for folder, order in orders.items() if order.get("series") or order.get("gpu")]
+    queued = [folder for folder, order in orders.items() if any(map(order.get, ("series", "gpu", "keep_warm")))]
     agents = {folder: spawn_agent(folder, dict(os.environ)) for folder in orders if folder not in queued}
     replies: dict[str, Reply] = {}
     if queued:

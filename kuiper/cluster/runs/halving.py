@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
-from statistics import fmean
 
-DIVERGED, FAILED, PENDING = "diverged", "failed", "pending"
-Outcome = float | str
-"""A score, or the reason why there is none. A PENDING run may still get one."""
+from kuiper.files.seeds import DIVERGED, FAILED, MISSING, Outcome, Result, over_seeds
+
+PENDING = MISSING
+"""The outcome of a run that may still get a score."""
 Rung = int | None
 """The step at which candidates are compared; None for the end of the run."""
 
@@ -19,29 +19,32 @@ class Standing:
     """The state of one method's search.
 
     Attributes:
-        rankings: for each rung that was reached, the outcome of each candidate that was ranked there, best first.
+        rankings: for each rung that was reached, the result of each candidate that was ranked there, best first.
         waiting: the runs whose scores the next decision needs, each with the rung that it must reach.
+        counted: in a race, the number of runs that each candidate's result rests on.
     """
 
-    rankings: list[dict[int, Outcome]]
+    rankings: list[dict[int, Result]]
     waiting: dict[str, Rung]
+    counted: dict[int, int] = field(default_factory=dict)
 
     @property
     def chosen(self) -> int | None:
-        """The winner; None while runs are awaited, or if all candidates diverged or failed."""
+        """The winner; None while runs are awaited, or if every candidate has a run that diverged or failed."""
         if self.waiting:
             return None
-        best, outcome = next(iter(self.rankings[-1].items()))
-        return None if isinstance(outcome, str) else best
+        best, result = next(iter(self.rankings[-1].items()))
+        return None if result.lost else best
 
 
 def setbacks(standing: Standing, lower_is_better: bool) -> tuple[int, int]:
     """Return how often a candidate was worse at a rung than at the one before it, and how often one went on."""
-    sign, worse = 1 if lower_is_better else -1, list[bool]()
-    for before, after in pairwise(standing.rankings):
-        for index, outcome in after.items():
-            if outcome != FAILED:
-                worse.append(isinstance(outcome, str) or sign * outcome > sign * float(before[index]))
+    worse = [
+        result.rank(lower_is_better) > before[index].rank(lower_is_better)
+        for before, after in pairwise(standing.rankings)
+        for index, result in after.items()
+        if DIVERGED in result.lacking or FAILED not in result.lacking
+    ]
     return sum(worse), len(worse)
 
 
@@ -64,25 +67,24 @@ def halve(
         outcome_of: returns the outcome of a run at a rung.
     """
     ends = [*rungs, None]
-    outcomes: list[dict[int, Outcome]] = [{} for _ in ends]
-    worst, sign = (max, 1) if lower_is_better else (min, -1)
+    outcomes: list[dict[int, Result]] = [{} for _ in ends]
+
+    def ranking(level: int) -> dict[int, Result]:
+        return dict(sorted(outcomes[level].items(), key=lambda pair: (pair[1].rank(lower_is_better), pair[0])))
 
     def best_first(level: int) -> list[int]:
-        scores = {index: outcome for index, outcome in outcomes[level].items() if not isinstance(outcome, str)}
-        return sorted(scores, key=lambda index: (sign * scores[index], index))
+        return [index for index, result in ranking(level).items() if not result.lost]
 
     def enter(level: int, entering: Sequence[int]) -> dict[str, Rung]:
-        """Record the outcomes of candidates at a rung, or else return the runs that they wait for."""
-        rung, new = ends[level], dict[int, Outcome]()
+        """Record the results of candidates at a rung, or else return the runs that they wait for."""
+        rung, new = ends[level], dict[int, Result]()
         waiting: dict[str, Rung] = {}
         for index in entering:
             found = {run: outcome_of(run, rung) for runs in candidates[index].values() for run in runs}
-            if lost := [reason for reason in (DIVERGED, FAILED) if reason in found.values()]:
-                new[index] = lost[0]
-            elif PENDING in found.values():
+            seeds = {seed: [found[run] for run in runs] for seed, runs in candidates[index].items()}
+            new[index] = over_seeds(seeds, lower_is_better)
+            if not new[index].lost:
                 waiting |= {run: rung for run, outcome in found.items() if outcome == PENDING}
-            else:
-                new[index] = fmean(worst(float(found[run]) for run in runs) for runs in candidates[index].values())
         outcomes[level] |= {} if waiting else new
         return waiting
 
@@ -101,7 +103,4 @@ def halve(
         return {}
 
     waiting = fill(len(rungs))
-    rankings = [
-        {index: each[index] for index in best_first(level)} | each for level, each in enumerate(outcomes) if each
-    ]
-    return Standing(rankings, waiting)
+    return Standing([ranking(level) for level, each in enumerate(outcomes) if each], waiting)

@@ -7,13 +7,15 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from kuiper.cluster.runs import ledger, studies, watch
-from kuiper.cluster.runs.halving import DIVERGED, FAILED, PENDING, Outcome, Rung, halve, setbacks
+from kuiper.cluster.runs.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.race import race
 from kuiper.cluster.runs.states import JobStatus, State, parse_events
 from kuiper.errors import Cause, RecordError
-from kuiper.files.early_end import is_paused
+from kuiper.files.early_end import is_held, is_paused
+from kuiper.files.seeds import DIVERGED, FAILED, LOST, Outcome, Result
 from kuiper.score import Score
-from kuiper.score.names import VALIDATION, label_of, lower_is_better, named_metric
+from kuiper.score.names import VALIDATION, best_possible, label_of, lower_is_better, named_metric
 from kuiper.spec.study import Search, short_values
 
 EDGE = 0.1
@@ -67,11 +69,18 @@ class SearchState:
             candidates = self.cells.setdefault(method, [{} for _ in self.search.candidates])
             candidate = candidates[index[tuple(labels[key] for key in self.labels)]]
             candidate.setdefault(labels.get("seed", ""), []).append(cell)
-        rungs, factor = self.search.rungs, self.search.factor or 1
-        self.standings = {
-            method: halve(candidates, rungs, factor, self._outcome, self.score.lower_is_better)
-            for method, candidates in self.cells.items()
-        }
+        self.standings = {method: self._standing(candidates) for method, candidates in self.cells.items()}
+
+    def _standing(self, candidates: Sequence[Mapping[str, Sequence[str]]]) -> Standing:
+        search, lower = self.search, self.score.lower_is_better
+        if not search.race:
+            return halve(candidates, search.rungs, search.factor or 1, self._outcome, lower)
+
+        def by_attack(cells: Sequence[str]) -> dict[str, str]:
+            return {self.record.cells[cell].get(search.worst_over or "", cell): cell for cell in cells}
+
+        runs = [{seed: by_attack(cells) for seed, cells in seeds.items()} for seeds in candidates]
+        return race(runs, lambda cell: self._outcome(cell, None), lower, best_possible(self.score))
 
     @property
     def waiting(self) -> dict[str, Rung]:
@@ -91,6 +100,8 @@ class SearchState:
                 continue
             job, status = self.runs[cell]
             allowed = force or is_paused(status.early_end) or self.record.continued.get(job.run_id) == job.resumes
+            if is_held(status.early_end):  # `stop` may come between two runs of a race.
+                allowed = not job.paths.stopped.exists()
             if status.degraded:
                 reasons[cell] = "is degraded"
             elif status.state.final and not allowed:
@@ -123,20 +134,22 @@ class SearchState:
         lines: list[str] = []
         for method, standing in self.standings.items():
             said = []
-            if failed := sum(list(ranking.values()).count(FAILED) for ranking in standing.rankings):
+            if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
             if standing.chosen is not None:
                 worse, promoted = setbacks(standing, self.score.lower_is_better)
                 if 2 * worse >= promoted > 0:
                     said.append(
                         f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better. "
-                        "Search without halving, or with a smaller factor."
+                        "Search with `race: true` in place of halving."
                     )
                 for key, values in self.search.space.items():
                     tried = [candidate[key] for candidate in self.search.candidates]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
             elif not standing.waiting:
-                said.append("no values were chosen, because all candidates diverged or failed.")
+                results = [result for ranking in standing.rankings for result in ranking.values()]
+                reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
+                said.append(f"no values were chosen, because every candidate has a run marked {' or '.join(reasons)}.")
             lines += [f"{method or self.record.name}: {line}" for line in said if line]
         if cut := sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values()):
             lines.append(f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
@@ -146,7 +159,9 @@ class SearchState:
         """Return a sentence about the steps that the runs have trained for."""
         steps = sum(_last_step(status) for _, status in self.runs.values())
         unit = ledger.unit_of(next(iter(self.runs.values()))[0])
-        said = f"{len(self.runs)} runs trained for {steps:,} {unit}s"
+        started = sum(not is_held(status.early_end) for _, status in self.runs.values())
+        of_all = f" of {len(self.record.cells)}" if self.search.race else ""
+        said = f"{started}{of_all} runs trained for {steps:,} {unit}s"
         if not (self.search.rungs and self.search.length):
             return said
         return f"{said}, {steps / (len(self.record.cells) * self.search.length):.0%} of the {unit}s without pruning"
@@ -172,6 +187,13 @@ class SearchState:
             raise RecordError(message, "set study.search.by to a metric that every job records")
         value = evaluation[self.score.name]
         return DIVERGED if value is None or not math.isfinite(value) else float(value)
+
+
+def result_text(result: Result, score: Score) -> str:
+    """Return a result with its mark, such as `90.00% (1 of 3 diverged)`."""
+    if result.mean is None:
+        return result.mark
+    return score.text(result.mean) + (f" ({result.mark})" if result.mark else "")
 
 
 def _last_step(status: JobStatus) -> int:

@@ -66,13 +66,16 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
     ledger.update(jobs, submitter=None)
 
 
-def start_all(jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress) -> None:
+def start_all(
+    jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress, of_search: bool = False
+) -> None:
     """Start the processes of jobs; returns when each of them runs or is queued.
 
     Rank 0 of every job starts first. The other processes start once it listens, unless the launcher starts whole runs.
 
     Args:
         configs: their configurations, in the same order.
+        of_search: a job that ends at once is no error even if it is the only one, because its search judges it.
 
     Raises:
         HostError, JobFailed: a process did not start.
@@ -92,7 +95,7 @@ def start_all(jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progres
 
         in_parallel(put, away)
         _start([(job, process) for job in several for process in job.processes[1:]], progress)
-    statuses = _await_heartbeats(jobs)
+    statuses = _await_heartbeats(jobs, of_search=of_search)
     for name in dict.fromkeys(process.host for status in statuses for process in status.processes):
         processes = [process for status in statuses for process in status.processes if process.host == name]
         states = Counter(process.state.value for process in processes)
@@ -171,7 +174,7 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
             pause = min(POLL, 1.25 * pause)
 
 
-def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> list[JobStatus]:
+def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT, of_search: bool = False) -> list[JobStatus]:
     """Wait until every process has a heartbeat or is queued; return the state of each job.
 
     A job that ends meanwhile, or is slow to start, is an error only where it is the only one.
@@ -181,13 +184,13 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT) -> li
     while True:
         for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
             statuses[job.run_id] = status
-            if len(jobs) == 1:
+            if len(jobs) == 1 and not of_search:
                 _check_none_ended(job, status.processes)
         silent = {job.run_id: _silent(statuses[job.run_id]) for job in left}
         left = [job for job in left if silent[job.run_id]]
         if not left:
             return [statuses[job.run_id] for job in jobs]
-        if time.monotonic() > deadline and len(jobs) > 1:
+        if time.monotonic() > deadline and (len(jobs) > 1 or of_search):
             return [statuses[job.run_id] for job in jobs]  # their queue still imports what all of them need
         if time.monotonic() > deadline:
             message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeout:g} s"

@@ -56,6 +56,8 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
         return None
     cells = {cell.name: cell.labels for cell in study.cells}
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
+    if search and not search["race"]:  # Release 0.4.0 cannot read this key.
+        del search["race"]
     return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from typing import Any
@@ -14,6 +14,16 @@ from kuiper.spec.problems import Report
 from kuiper.spec.schema import nearest, shown
 
 _BINARY = "kuiper.tasks.binary.Binary"
+TASK_METRICS = {
+    _BINARY: ("top_1", "f1", "auc", "loss"),
+    "kuiper.tasks.classification.Classification": ("top_1", "top_5", "loss"),
+    "kuiper.tasks.custom.Custom": ("loss",),
+    "kuiper.tasks.language.Language": ("perplexity", "top_1", "loss"),
+    "kuiper.tasks.regression.Regression": ("rmse", "r2", "loss"),
+    "kuiper.tasks.segmentation.Segmentation": ("mean_iou", "top_1", "loss"),
+    "kuiper.tasks.tagging.Tagging": ("top_1", "top_5", "loss"),
+}
+"""The metrics of each built-in task, the primary one first. The control plane cannot import the tasks."""
 _OF_LOGITS = ("BCEWithLogitsLoss", "binary_cross_entropy_with_logits")
 _OF_PROBABILITIES = ("BCELoss", "binary_cross_entropy")
 _OF_CLASSES = ("CrossEntropyLoss", "cross_entropy", "NLLLoss", "nll_loss")
@@ -41,14 +51,25 @@ def default_task(job_conf: Mapping[str, Any], otherwise: str) -> str:
     return "binary" if _torch_loss(job_conf.get("loss")) in (*_OF_LOGITS, *_OF_PROBABILITIES) else otherwise
 
 
-def unknown_metric(conf: Mapping[str, Any], name: str, prefix: str = "") -> str:
+def task_metrics(conf: Mapping[str, Any]) -> Sequence[str]:
+    """Return the metrics of a job's task, the primary one first; all built-in ones for a task of the user's."""
+    return TASK_METRICS.get(conf["task"]["_target_"], BUILT_IN)
+
+
+def primary_name(conf: Mapping[str, Any]) -> str:
+    """Return the name of a job's primary metric."""
+    return (named_metric(conf.get("primary_metric")) or task_metrics(conf))[0]
+
+
+def unknown_metric(conf: Mapping[str, Any], name: str, prefix: str = "", built_in: Sequence[str] = BUILT_IN) -> str:
     """Return a remedy if a job certainly records no such metric, otherwise an empty string."""
     entries = conf.get("metrics") or {}
     is_open = conf.get("evaluate") or conf.get("train_step") or not conf["task"]["_target_"].startswith("kuiper.")
-    if is_open or name in BUILT_IN or any(is_from(name, entry) for entry in entries):
+    if is_open or name in built_in or any(is_from(name, entry) for entry in entries):
         return ""
-    known = dict.fromkeys([*entries, *BUILT_IN])
-    return f"write {prefix}top_1" if name in ("accuracy", "acc") else nearest(name, known, prefix=prefix)
+    known = dict.fromkeys([*entries, *built_in])
+    means_top_1 = name in ("accuracy", "acc") and "top_1" in known
+    return f"write {prefix}top_1" if means_top_1 else nearest(name, known, prefix=prefix)
 
 
 def entries(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
