@@ -5,6 +5,7 @@ from __future__ import annotations
 from kuiper.analysis.report.document import Grid, Row
 from kuiper.analysis.report.units import duration
 from kuiper.cluster.runs.search import SearchState, result_text
+from kuiper.cluster.study.search.state import SearchState
 from kuiper.errors import RecordError
 from kuiper.files.seeds import Result
 from kuiper.record.perf import load_perf
