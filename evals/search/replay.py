@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from kuiper.cluster.runs.race import race
+from kuiper.cluster.study.search.race import race
 from kuiper.files.seeds import DIVERGED, Outcome
 
 SCORES = Path(__file__).with_name("scores.npz")
@@ -60,7 +60,8 @@ def main() -> None:
     for task, attacks in ((task, attacks) for attacks in (2, 1) for task in TASKS):
         shares, losses = replay(task, attacks)
         points = f"{losses.mean():.3f} | {np.quantile(losses, 0.9):.2f} | {losses.max():.2f}"
-        print(f"| `{task}` | {attacks} | {shares.mean():.1%} | {shares.max():.0%} | {points} | {(losses > 0.3).mean():.1%} |")
+        runs = f"{shares.mean():.1%} | {shares.max():.0%}"
+        print(f"| `{task}` | {attacks} | {runs} | {points} | {(losses > 0.3).mean():.1%} |")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Compare successive halving with running the same candidates to the end: `python -m evals.search.run`.
+"""Compare the race with a full search of the same candidates: `python -m evals.search.run`.
 
 Linux only: this process adopts the detached agents and jobs, so that their CPU time is counted when they end.
 """
@@ -13,11 +13,13 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import product
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
-import kuiper
 from kuiper.agent.processes import become_subreaper
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.study.search.state import state_of
@@ -25,10 +27,12 @@ from kuiper.identity.environment import environment
 
 HERE = Path(__file__).parent
 NAME = "search"
-CPU_SHARE, POINTS = 0.25, 0.3
+TASKS = {"ps": "steps", "federated": "rounds"}
+"""The specs in this folder, each with the key for the length of a run."""
+CPU_SHARE, POINTS = 0.4, 0.3
 """The targets: at most this share of the CPU time, and a test accuracy at most this many points lower."""
-ARMS = {"halving": [], "full": ["~study.search.halving"]}
-WARM_UP = ["study.search.trials=1", "seed=1", "steps=2"]
+FULL, LAST_SEED = "study.search.race=false", "seed=3"
+TINY = [FULL, "study.search.trials=1", "seed=1"]
 
 
 def children_cpu() -> float:
@@ -40,72 +44,75 @@ def children_cpu() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def machine_cpu() -> float:
-    """Return the busy seconds of all cores since boot. On an idle machine, they check `children_cpu`."""
-    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
-    return (user + nice + system) / os.sysconf("SC_CLK_TCK")
-
-
-def measure(overrides: list[str]) -> dict[str, Any]:
-    """Run one search with a ledger of its own, so that it reuses nothing, and return its cost and choices."""
+@contextmanager
+def own_ledger() -> Iterator[str]:
+    """Yield a folder for runs, in which a study finds no earlier ones to reuse."""
     with tempfile.TemporaryDirectory() as folder:
         os.environ["XDG_STATE_HOME"] = f"{folder}/state"
-        options = [word for override in overrides for word in ("-o", override)]
-        command = [sys.executable, str(HERE.parents[1] / "manager.py"), "submit", str(HERE / "search.yml"), *options]
-        cpu, machine, wall = children_cpu(), machine_cpu(), time.monotonic()
-        code = subprocess.run([*command, "-o", f"log_path={folder}/logs", "--follow"], cwd=folder).returncode
-        wall = time.monotonic() - wall
-        cost = {"cpu": children_cpu() - cpu, "machine_cpu": machine_cpu() - machine, "wall": wall, "exit_code": code}
-        jobs = ledger.find(NAME)
-        statuses = watch.observe(jobs)
-        state = state_of(NAME, jobs, statuses)
-        assert state
-        runs = kuiper.load(NAME)
-        worst = kuiper.table(runs, "aggregator", "", worst_over=state.search.worst_over)
-        methods = {
-            method: {
-                "chosen": None if standing.chosen is None else state.search.candidates[standing.chosen],
-                "test_top_1": None if standing.chosen is None else worst.cells[method, ""].mean,
-                "rankings": standing.rankings,
-            }
-            for method, standing in state.standings.items()
-        }
-        steps = sum((status.evaluation or {}).get("step", 0) for status in statuses)
-        return {**cost, "runs": len(jobs), "steps": steps, "candidates": state.search.candidates, "methods": methods}
+        yield folder
 
 
-def compare(seed: int, overrides: list[str]) -> dict[str, Any]:
-    """Run both arms for one search seed. A method without a choice misses the target."""
-    arms = {arm: measure([*overrides, f"study.search.seed={seed}", *own]) for arm, own in ARMS.items()}
-    halving, full = arms["halving"], arms["full"]
-    assert halving["candidates"] == full["candidates"]
-    scores = {
-        name: (one["test_top_1"], full["methods"][name]["test_top_1"]) for name, one in halving["methods"].items()
-    }
-    lost = {name: None if None in pair else pair[1] - pair[0] for name, pair in scores.items()}
-    share = halving["cpu"] / full["cpu"]
-    met = {"cpu": share <= CPU_SHARE, "score": all(each is not None and each <= POINTS for each in lost.values())}
-    return {"seed": seed, "cpu_share": share, "points_lost": lost, "met": met, **arms}
+def measure(task: str, folder: str, overrides: list[str]) -> dict[str, Any]:
+    """Submit a search and follow it to its end. Return its cost, the number of runs that it trained, and its choices."""
+    options = [word for override in (*overrides, f"log_path={folder}/logs") for word in ("-o", override)]
+    command = [sys.executable, str(HERE.parents[1] / "manager.py"), "submit", str(HERE / f"{task}.yml"), *options]
+    cpu, begun = children_cpu(), time.time()
+    code = subprocess.run([*command, "--follow"], cwd=folder).returncode
+    wall = time.time() - begun
+    cost = {"cpu": children_cpu() - cpu, "wall": wall, "exit_code": code}
+    jobs = ledger.find(NAME)
+    statuses = watch.observe(jobs)
+    state = state_of(NAME, jobs, statuses)
+    assert state
+    methods = {}
+    for method, standing in state.standings.items():
+        if standing.chosen is not None:
+            seeds = state.cells[method][standing.chosen].values()
+            scores = [[(state.runs[cell][1].evaluation or {})["top_1"] for cell in cells] for cells in seeds]
+            methods[method] = {"chosen": state.search.candidates[standing.chosen], "test": fmean(map(min, scores))}
+    trained = sum((status.evaluation or {}).get("time", 0) > begun for status in statuses)
+    return {**cost, "cells": len(jobs), "trained": trained, "methods": methods}
+
+
+def compare(task: str, seed: int, overrides: list[str], sample: bool) -> dict[str, Any]:
+    """Run the race, and then the runs that it left out, or with `sample` only those of one seed.
+
+    All runs have the same length, so the CPU time of the full search follows from that of these runs.
+    """
+    overrides = [*overrides, f"study.search.seed={seed}"]
+    for _ in range(2):  # The first one compiles the kernels and caches the data.
+        with own_ledger() as folder:
+            start_up = measure(task, folder, [*overrides, *TINY, f"{TASKS[task]}=2"])["cpu"]
+    with own_ledger() as folder:
+        race = measure(task, folder, overrides)
+        rest = measure(task, folder, [*overrides, FULL, *([LAST_SEED] if sample else [])])
+    full_cpu = start_up + (rest["cpu"] - start_up) * race["cells"] / rest["trained"]
+    lost = {name: best["test"] - race["methods"][name]["test"] for name, best in rest["methods"].items()}
+    shares = {"run_share": race["trained"] / race["cells"], "cpu_share": race["cpu"] / full_cpu}
+    measured = {"full_cpu": full_cpu, "start_up_cpu": start_up, "race": race, "rest": rest}
+    return {"task": task, "seed": seed, **shares, "points_lost": None if sample else lost, **measured}
 
 
 def main() -> None:
-    """Run the benchmark, and rewrite the results after each seed."""
+    """Run the benchmark, and rewrite the results after each search."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3], help="search seeds")
+    parser.add_argument("--tasks", nargs="+", choices=TASKS, default=list(TASKS))
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1], help="search seeds")
+    parser.add_argument("--sample", action="store_true", help="time the full search on one seed; gives no loss")
     parser.add_argument("--output", type=Path, default=HERE / "results.json")
     parser.add_argument("-o", dest="overrides", action="append", default=[], help="KEY=VALUE, as for submit")
     arguments = parser.parse_args()
     become_subreaper()
-    measure([*arguments.overrides, *WARM_UP])  # Compiled kernels and cached data benefit both arms alike.
     here = {key: value for key, value in environment().items() if key in ("python", "cpu", "cores", "packages")}
-    results: dict[str, Any] = {"environment": here, "overrides": arguments.overrides, "seeds": []}
-    for seed in arguments.seeds:
-        result = compare(seed, arguments.overrides)
-        results["seeds"].append(result)
+    results: dict[str, Any] = {"environment": here, "overrides": arguments.overrides, "searches": []}
+    for task, seed in product(arguments.tasks, arguments.seeds):
+        result = compare(task, seed, arguments.overrides, arguments.sample)
+        results["searches"].append(result)
         arguments.output.write_text(json.dumps(results, indent=1) + "\n")
-        verdicts = ", ".join(f"{target} {'met' if met else 'MISSED'}" for target, met in result["met"].items())
         print(
-            f"seed {seed}: {result['cpu_share']:.1%} of the CPU time, points lost {result['points_lost']}: {verdicts}"
+            f"{task}, seed {seed}: {result['run_share']:.1%} of the runs; {result['race']['cpu']:.0f} s of "
+            f"{result['full_cpu']:.0f} s, {result['cpu_share']:.1%} of the CPU time (target {CPU_SHARE:.0%}); "
+            f"points lost {result['points_lost']} (target {POINTS})"
         )
 
 

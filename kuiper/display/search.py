@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import named_metric
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.search import SearchState, result_text, searches_among, state_of
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.study.search.state import SearchState, searches_among, state_of
+from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
 from kuiper.files.seeds import Outcome, outcome_of, over_seeds
-from kuiper.score import Score
-from kuiper.score.names import named_metric
 from kuiper.spec.study import Study
 
 SHOWN = 5

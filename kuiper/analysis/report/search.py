@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from kuiper.analysis.report.document import Grid, Row
 from kuiper.analysis.report.units import duration
-from kuiper.cluster.runs.search import SearchState, result_text
-from kuiper.cluster.study.search.state import SearchState
+from kuiper.cluster.study.search.state import SearchState, result_text
 from kuiper.errors import RecordError
 from kuiper.files.seeds import Result
 from kuiper.record.perf import load_perf
@@ -17,8 +16,8 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
     methods = [", ".join(search.methods)] if search.methods else []
     worst = f", the worst over {search.worst_over}" if search.worst_over else ""
 
-    def text(result: Result | None) -> str:
-        return "–" if result is None else result_text(result, score)
+    def text(method: str, result: Result | None) -> str:
+        return "–" if result is None else result_text(result, state.scores[method])
 
     def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
         values = ["–" if candidate is None else labels[candidate] for labels in state.labels.values()]
@@ -28,9 +27,9 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
     for method, standing in state.standings.items():
         rankings = [*standing.rankings, *[{}] * (len(search.rungs) + 1 - len(standing.rankings))]
         winner = standing.chosen
-        chosen.append(row(method, winner, ["no winner" if winner is None else text(rankings[-1][winner])]))
+        chosen.append(row(method, winner, ["no winner" if winner is None else text(method, rankings[-1][winner])]))
         for index in dict.fromkeys(index for ranking in reversed(rankings) for index in ranking):
-            texts = [text(ranking.get(index)) for ranking in rankings]
+            texts = [text(method, ranking.get(index)) for ranking in rankings]
             if search.race:
                 texts.append(f"{standing.counted[index]} of {sum(map(len, state.cells[method][index].values()))}")
             tried.append(row(method, index, texts, index == winner))

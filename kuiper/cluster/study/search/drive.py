@@ -8,9 +8,8 @@ from kuiper.cluster.files import names_locked
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.search import record_of, searches_among, state_of
 from kuiper.cluster.runs.watch import Seen
-from kuiper.cluster.study.search.state import searches_among, state_of
+from kuiper.cluster.study.search.state import record_of, searches_among, state_of
 from kuiper.errors import ConflictError, Unreachable, UsageError
 from kuiper.files.early_end import is_held
 

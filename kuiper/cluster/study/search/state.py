@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, label_of, lower_is_better, named_metric
+from kuiper._base.score.names import VALIDATION, best_possible, label_of, lower_is_better, named_metric, read_target
 from kuiper.cluster.runs import ledger, studies, watch
-from kuiper.cluster.runs.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.race import race
 from kuiper.cluster.runs.states import JobStatus, State, parse_events
-from kuiper.errors import RecordError
+from kuiper.cluster.study.search.halving import PENDING, Rung, Standing, halve, setbacks
+from kuiper.cluster.study.search.race import race
+from kuiper.errors import RecordError, SpecError
 from kuiper.files.early_end import is_held, is_paused
-from kuiper.files.seeds import DIVERGED, FAILED, LOST, Outcome, Result
-from kuiper.score import Score
-from kuiper.score.names import VALIDATION, best_possible, label_of, lower_is_better, named_metric
-from kuiper.errors import RecordError
-from kuiper.files.early_end import is_paused
+from kuiper.files.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result
 from kuiper.spec.study import Search, short_values
 
 EDGE = 0.1
@@ -36,7 +33,8 @@ class SearchState:
 
     Attributes:
         runs: job and status by cell.
-        score: the metric that decides.
+        score: the value that decides: the metric `by`, or the steps to the target if `stop_at` sets one.
+        scores: the same by method. It is the metric where no candidate reached the target.
         cells: for each method and each of its candidates, the cells by seed.
         standings: by method. A method is named by its values, such as "median"; "" if the grid has only one.
 
@@ -55,7 +53,10 @@ class SearchState:
         }
         length = self.search.length or math.inf  # A reused run may have been trained longer since.
         self.runs = {cell: run for cell, run in found.items() if run and _last_step(run[1]) <= length}
-        self.score = _score(self.search.by, next((status.evaluation for _, status in seen if status.evaluation), {}))
+        self._evaluation = next((status.evaluation for _, status in seen if status.evaluation), {})
+        self.score = self._metric = _score(self.search.by, self._evaluation)
+        self.scores: dict[str, Score] = {}
+        self._targets: dict[str, tuple[Score, float]] = {}
         self.labels = {key: record.axes[key] for key in self.search.space}
         index = {values: at for at, values in enumerate(zip(*self.labels.values(), strict=True))}
         self.cells: dict[str, list[dict[str, list[str]]]] = {}
@@ -64,18 +65,32 @@ class SearchState:
             candidates = self.cells.setdefault(method, [{} for _ in self.search.candidates])
             candidate = candidates[index[tuple(labels[key] for key in self.labels)]]
             candidate.setdefault(labels.get("seed", ""), []).append(cell)
-        self.standings = {method: self._standing(candidates) for method, candidates in self.cells.items()}
+        self.standings = {method: self._standing(method) for method in self.cells}
 
-    def _standing(self, candidates: Sequence[Mapping[str, Sequence[str]]]) -> Standing:
-        search, lower = self.search, self.score.lower_is_better
+    def _standing(self, method: str) -> Standing:
+        """Rank the candidates of a method. Runs that end at a target have similar scores, so their speed counts."""
+        cells = (cell for seeds in self.cells[method] for cells in seeds.values() for cell in cells)
+        job = next((self.runs[cell][0] for cell in cells if cell in self.runs), None)
+        if job and not self.search.rungs and (target := _target(job, self._metric, Score.of(self._evaluation))):
+            self._targets[method], units = target, f"{ledger.unit_of(job)}s"
+            cost = Score(units, f"{units} to the target", f" {units}", lower_is_better=True)
+            standing = self._ranked(method, cost, partial(self._steps_to, *target))
+            if standing.waiting or standing.chosen is not None:
+                self.score = cost
+                return standing
+        return self._ranked(method, self._metric, self._outcome)
+
+    def _ranked(self, method: str, score: Score, outcome_of: Callable[[str, Rung], Outcome]) -> Standing:
+        search, candidates = self.search, self.cells[method]
+        self.scores[method] = score
         if not search.race:
-            return halve(candidates, search.rungs, search.factor or 1, self._outcome, lower)
+            return halve(candidates, search.rungs, search.factor or 1, outcome_of, score.lower_is_better)
 
         def by_attack(cells: Sequence[str]) -> dict[str, str]:
             return {self.record.cells[cell].get(search.worst_over or "", cell): cell for cell in cells}
 
         runs = [{seed: by_attack(cells) for seed, cells in seeds.items()} for seeds in candidates]
-        return race(runs, lambda cell: self._outcome(cell, None), lower, best_possible(self.score))
+        return race(runs, lambda cell: outcome_of(cell, None), score.lower_is_better, best_possible(score))
 
     @property
     def waiting(self) -> dict[str, Rung]:
@@ -131,6 +146,11 @@ class SearchState:
             said = []
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
+            if standing.chosen is not None and method in self._targets:
+                if self.scores[method] is self._metric:
+                    said.append(f"no candidate reached the target in every run, so its {self._metric.label} decided.")
+                elif not self._targets[method][0].name.startswith(VALIDATION):
+                    said.append("the target of stop_at is on the test set, so the results are optimistic.")
             if standing.chosen is not None:
                 worse, promoted = setbacks(standing, self.score.lower_is_better)
                 if 2 * worse >= promoted > 0:
@@ -146,7 +166,8 @@ class SearchState:
                 reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
                 said.append(f"no values were chosen, because every candidate has a run marked {' or '.join(reasons)}.")
             lines += [f"{method or self.record.name}: {line}" for line in said if line]
-        if cut := sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values()):
+        cut = sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values())
+        if cut and not self._targets:
             lines.append(f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
         return lines
 
@@ -177,11 +198,31 @@ class SearchState:
             return DIVERGED
         if not (reached or complete):  # A run that ended on a result keeps its last score at later rungs.
             return FAILED if watch.has_failed(job, status) else PENDING
-        if self.score.name not in evaluation:
-            message = f"{job.job_name} has no {self.score.name} at {'its end' if rung is None else f'step {rung}'}"
+        if self._metric.name not in evaluation:
+            message = f"{job.job_name} has no {self._metric.name} at {'its end' if rung is None else f'step {rung}'}"
             raise RecordError(message, "set study.search.by to a metric that every job records")
-        value = evaluation[self.score.name]
+        value = evaluation[self._metric.name]
         return DIVERGED if value is None or not math.isfinite(value) else float(value)
+
+    def _steps_to(self, metric: Score, target: float, cell: str, rung: Rung) -> Outcome:
+        if isinstance(outcome := self._outcome(cell, rung), str):
+            return outcome
+        last = self.runs[cell][1].evaluation or {}
+        value = last.get(metric.name)
+        return float(last["step"]) if value is not None and metric.reaches(value, target) else UNREACHED
+
+
+def _target(job: Job, by: Score, primary: Score) -> tuple[Score, float] | None:
+    """Return the metric and the value of a job's `stop_at`, if that is a measure of quality and not a budget."""
+    try:
+        stop_at = ledger.config_of(job)["conf"].get("stop_at") or {}
+    except SpecError:  # Its files were removed.
+        return None
+    for plain in (by.name.removeprefix(VALIDATION), primary.name, "loss"):
+        for name in (name for name in (VALIDATION + plain, plain) if name in stop_at):
+            value, falls = read_target(stop_at[name])
+            return Score(name, name, lower_is_better=lower_is_better(name, primary) if falls is None else falls), value
+    return None
 
 
 def result_text(result: Result, score: Score) -> str:

@@ -5,9 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.commands import reuse
-from kuiper.cluster.commands.reuse import Need
-from kuiper.cluster.commands.search import advance, release
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_dirs import record_study
@@ -16,7 +13,7 @@ from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.study import reuse
 from kuiper.cluster.study.reuse import Need
-from kuiper.cluster.study.search.drive import advance
+from kuiper.cluster.study.search.drive import advance, release
 from kuiper.cluster.submit import submit
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from statistics import fmean
 
-from kuiper.cluster.runs.halving import PENDING, Standing
+from kuiper.cluster.study.search.halving import PENDING, Standing
 from kuiper.files.seeds import Outcome, over_seeds
 
 Runs = Mapping[str, Mapping[str, str]]

@@ -6,7 +6,7 @@ study:
   search:
     space: {optimizer.lr: {log: [0.001, 1]}, optimizer.momentum: [0, 0.9, 0.99]}
     trials: 16
-    halving: {factor: 4}
+    race: true
     by: validation_top_1
     worst_over: attack
 job_conf:
