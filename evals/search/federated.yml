@@ -11,7 +11,7 @@ study:
     worst_over: attack
 job_conf:
   algorithm: {fedavg: {clients_per_round: 20, local_steps: 5, overcommit: 1}}
-  server_optimizer: adam
+  server_optimizer: fedadam
   aggregator: trimmed_mean
   num_workers: 20
   num_byzantine: 3

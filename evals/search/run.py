@@ -53,7 +53,7 @@ def own_ledger() -> Iterator[str]:
 
 
 def measure(task: str, folder: str, overrides: list[str]) -> dict[str, Any]:
-    """Submit a search and follow it to its end. Return its cost, the number of runs that it trained, and its choices."""
+    """Submit a search and follow it. Return its cost, the number of runs that it trained, and its choices."""
     options = [word for override in (*overrides, f"log_path={folder}/logs") for word in ("-o", override)]
     command = [sys.executable, str(HERE.parents[1] / "manager.py"), "submit", str(HERE / f"{task}.yml"), *options]
     cpu, begun = children_cpu(), time.time()
