@@ -14,6 +14,7 @@ from torch import nn
 from kuiper import random, registry
 from kuiper._base.score import PERPLEXITY, Score
 from kuiper.attacks.adversary import Adversary
+from kuiper.config.bounds.metrics import TASK_METRICS
 from kuiper.config.instantiate import factory, offer
 from kuiper.data import IGNORED, Dataset, hold_out
 from kuiper.data.datasets.synthetic import synthetic, synthetic_regression, synthetic_tags, synthetic_text, transitions
@@ -72,6 +73,8 @@ def test_the_laws_of_tasks(name: str) -> None:
     parts = [task.sums(outputs[part], y[part]) for part in (slice(0, 7), slice(7, 40))]
     scores = task.scores({key: parts[0][key] + parts[1][key] for key in whole})
     assert scores == pytest.approx(task.scores(whole)) and {task.leading.name, "loss"} <= set(scores)
+    declared = TASK_METRICS[registry.table("task")[name]["_target_"]]
+    assert declared[0] == task.leading.name and set(declared) == set(scores)
     assert scores["loss"] == pytest.approx(task.loss(outputs, y).item(), rel=1e-5)
     for kind, wrong in DATA.items():
         if wrong is not data and name != "custom" and (name, kind) != ("regression", "tags"):

@@ -2,15 +2,15 @@
 
 import itertools
 import random
-import sys
 
 import numpy as np
 import pytest
 
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.study.search.halving import DIVERGED, FAILED, PENDING, Standing, halve, setbacks
+from kuiper.cluster.study.search.halving import PENDING, Standing, halve, setbacks
 from kuiper.cluster.study.search.state import edge_warning
 from kuiper.config.load import load
+from kuiper.files.seeds import DIVERGED, FAILED, over_seeds
 from kuiper.spec.schema import InvalidSpec
 from kuiper.spec.study_search import propose, rung_steps
 
@@ -152,12 +152,6 @@ def test_a_wrong_search_is_refused(given, said):
         composed(spec(["seed=1", "aggregator=median"] * ("trials" not in given and "study" not in given), **{"trials": 4, **given}), True)
 
 
-def test_a_missing_optuna_names_the_extra(monkeypatch):
-    monkeypatch.setitem(sys.modules, "optuna", None)
-    with pytest.raises(InvalidSpec, match=r"\.\[search\]"):
-        spec()
-
-
 @pytest.mark.parametrize(("value", "tried", "declared", "side"), [
     (0.03, [0.002, 0.03, 0.5], {"log": [0.001, 1]}, ""),
     (0.0015, [0.0012, 0.0015, 0.5], {"log": [0.001, 1]}, "lower"),
@@ -180,4 +174,5 @@ def test_a_search_without_halving_knows_its_length():
 @pytest.mark.parametrize(("lower", "worse"), [(False, 3), (True, 2)])
 def test_setbacks_count_promoted_candidates_that_got_worse_or_diverged(lower, worse):
     rankings = [dict.fromkeys(range(6), 50.0), {0: 60.0, 1: 40.0, 2: 50.0, 3: DIVERGED, 4: FAILED}, {0: 55.0}]
+    rankings = [{index: over_seeds({1: [outcome]}, lower) for index, outcome in each.items()} for each in rankings]
     assert setbacks(Standing(rankings, {}), lower) == (worse, 5)

@@ -37,13 +37,14 @@ def search(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.chdir(tmp_path)
 
-    def record(*finals, by="validation_top_1", metric="validation_top_1"):
+    def record(*finals, by="validation_top_1", metric="validation_top_1", stop_at=None):
         for rate, final in zip(RATES, finals, strict=True):
             job = ended(tmp_path, f"s/lr={rate}", series="s")
             events = [{"event": "evaluation", "step": step, metric: score, "top_1": 50.0} for step, score in final["scores"].items()]
             (job.run_dir / "ps" / "metrics.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
+            (job.run_dir / "config.yaml").write_text(json.dumps({"conf": {"stop_at": stop_at}}))
             ledger.update([job], final={"reason": "", **final, "evaluation": events[-1] if events else None})
-        plan = Search({"lr": [1, 2]}, [{"lr": 1}, {"lr": 2}], 1, by, None, [], 2, [10], 20)
+        plan = Search({"lr": [1, 2]}, [{"lr": 1}, {"lr": 2}], 1, by, None, [], 2, [] if stop_at else [10], 20)
         cells = {f"lr={rate}": {"lr": rate} for rate in RATES}
         StudyRecord("s", {"lr": RATES}, None, cells, search=asdict(plan)).save(tmp_path / "logs" / "s")
         jobs = ledger.find("s")
@@ -116,3 +117,16 @@ def test_a_run_without_the_metric_is_an_error(search):
 def test_a_reused_run_that_was_trained_longer_decides_nothing(search):
     state = search(paused(60), {"state": "SUCCEEDED", "scores": {10: 70, 20: 80, 40: 99}})
     assert state.standings[""].chosen is None and state.blocked() == {"lr=2": "has no run"}
+
+
+@pytest.mark.parametrize(("stop_at", "chosen", "said"), [
+    ({"validation_top_1": 90}, 0, ""),
+    ({"validation_top_1": 95}, 1, ""),
+    ({"validation_top_1": 99}, 1, "no candidate reached the target"),
+    ({"top_1": 50}, 0, "on the test set"),
+    ({"epsilon": 8}, 1, "ranked by their last score"),
+])
+def test_with_a_target_the_fastest_candidate_wins_and_not_the_one_that_overshoots(search, stop_at, chosen, said):
+    state = search({"state": "SUCCEEDED", "scores": {10: 90.5}, "early_end": AT_TARGET}, complete(89, 97), stop_at=stop_at)
+    doubts = [line for line in state.warnings() if "edge" not in line and (said or "target" in line)]
+    assert state.standings[""].chosen == chosen and [said in line for line in doubts] == [True] * bool(said)

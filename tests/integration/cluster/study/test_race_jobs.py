@@ -1,0 +1,48 @@
+"""A race with real runs."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import kuiper
+from kuiper.cluster.runs import ledger
+from tests.support.jobs import manager, trajectory, write_spec
+
+pytestmark = pytest.mark.slow
+CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 5, "num_byzantine": 1, "dataset": "digits",
+        "model": "softmax", "validation": 0.2, "steps": 8, "eval_interval": 4}
+STUDY = {"grid": {"attack": ["none", "alie"], "seed": [1, 2]},
+         "search": {"space": {"optimizer.lr": [1e-6, 0.3]}, "race": True, "by": "validation_loss", "worst_over": "attack"}}
+
+
+def trained() -> list[str]:
+    return sorted(job.job_name for job in ledger.find("s") if (job.run_dir / "ps" / "training_perf").exists())
+
+
+def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("TOKEN", "secret")
+    spec = str(write_spec(tmp_path, "s", CONF, 0, mode="simulate", study=STUDY, secrets=["TOKEN"]))
+    assert manager("submit", spec).returncode == 0
+    first = ["s/attack=alie,lr=0.3,seed=1", "s/attack=alie,lr=1e-06,seed=1"]
+    assert manager("wait", *first).returncode == 0 and trained() == first
+    run_ids = [job.run_id for job in ledger.find("s")]
+
+    assert manager("stop", "s").returncode == 0  # No run is alive now, and the race must not go on.
+    stopped = manager("wait", "s")
+    assert stopped.returncode == 103 and "is STOPPED" in stopped.stdout and "fail" not in stopped.stdout and trained() == first
+
+    assert manager("submit", spec).returncode == 0
+    done = manager("wait", "s", "--recover")
+    assert done.returncode == 0 and "5 of 8 runs trained for 40 steps" in done.stdout, done.stdout + done.stderr
+    assert [job.run_id for job in ledger.find("s")] == run_ids and not list(tmp_path.rglob("secrets.json"))
+    assert [name for name in trained() if "1e-06" in name] == first[1:]
+    runs = kuiper.load("s")
+    alone = kuiper.simulate({"job_name": "alone", "log_path": str(tmp_path / "logs"),
+                             "job_conf": {**CONF, "attack": "alie", "optimizer.lr": 0.3, "seed": 2}})
+    assert len(runs) == 4 and trajectory(runs.where({"attack": "alie", "seed": "2"})[0].folder) == trajectory(alone.folder)
+
+    assert manager("report", "s", "-o", str(tmp_path / "report.md")).returncode == 0
+    assert "| 1 of 4 |" in (tmp_path / "report.md").read_text()
+    needs = [job["need"] for job in json.loads(manager("plan", spec, "--json", "-o", "study.search.race=false").stdout)]
+    assert sorted(needs) == ["done"] * 5 + ["paused"] * 3
