@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -67,10 +67,13 @@ class SearchState:
             candidate.setdefault(labels.get("seed", ""), []).append(cell)
         self.standings = {method: self._standing(method) for method in self.cells}
 
+    def _runs_of(self, method: str) -> Iterator[tuple[Job, JobStatus]]:
+        cells = (cell for seeds in self.cells[method] for cells in seeds.values() for cell in cells)
+        return (self.runs[cell] for cell in cells if cell in self.runs)
+
     def _standing(self, method: str) -> Standing:
         """Rank the candidates of a method. Runs that end at a target have similar scores, so their speed counts."""
-        cells = (cell for seeds in self.cells[method] for cells in seeds.values() for cell in cells)
-        job = next((self.runs[cell][0] for cell in cells if cell in self.runs), None)
+        job = next((job for job, _ in self._runs_of(method)), None)
         if job and not self.search.rungs and (target := _target(job, self._metric, Score.of(self._evaluation))):
             self._targets[method], units = target, f"{ledger.unit_of(job)}s"
             cost = Score(units, f"{units} to the target", f" {units}", lower_is_better=True)
@@ -146,6 +149,8 @@ class SearchState:
             said = []
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
+                job = next(run[0] for run in self._runs_of(method) if has_failed(*run))
+                said[-1] += f" See why: `kuiper logs {job.run_id} --errors`."
             if standing.chosen is not None and method in self._targets:
                 if self.scores[method] is self._metric:
                     said.append(f"no candidate reached the target in every run, so its {self._metric.label} decided.")

@@ -43,7 +43,7 @@ def reference(scores, first_attack, top):
             return runs, leader
         seed = next(seed for seed in range(seeds) if len(seen[leader][seed]) < attacks)
         left = [attack for attack in range(attacks) if (leader, seed, attack) not in runs]
-        runs.append((leader, seed, min(left, key=lambda attack: scores[leader, 0, attack]) if seed else left[0]))
+        runs.append((leader, seed, min(left, key=lambda attack: scores[leader, 0, attack] if seed else attack < first_attack)))
 
 
 @pytest.mark.parametrize("seed", range(40))
