@@ -149,7 +149,7 @@ class SearchState:
             said = []
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
-                job = next(run[0] for run in self._runs_of(method) if has_failed(*run))
+                job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))
                 said[-1] += f" See why: `kuiper logs {job.run_id} --errors`."
             if standing.chosen is not None and method in self._targets:
                 if self.scores[method] is self._metric:

@@ -12,7 +12,7 @@ from tests.support.jobs import manager, trajectory, write_spec
 pytestmark = pytest.mark.slow
 CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 5, "num_byzantine": 1, "dataset": "digits",
         "model": "softmax", "validation": 0.2, "steps": 8, "eval_interval": 4}
-STUDY = {"grid": {"attack": ["none", "alie"], "seed": [1, 2]},
+STUDY = {"grid": {"attack": ["none", "sign_flip"], "seed": [1, 2]},
          "search": {"space": {"optimizer.lr": [1e-6, 0.3]}, "race": True, "by": "validation_loss", "worst_over": "attack"}}
 
 
@@ -24,7 +24,7 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     monkeypatch.setenv("TOKEN", "secret")
     spec = str(write_spec(tmp_path, "s", CONF, 0, mode="simulate", study=STUDY, secrets=["TOKEN"]))
     assert manager("submit", spec).returncode == 0
-    first = ["s/attack=alie,lr=0.3,seed=1", "s/attack=alie,lr=1e-06,seed=1"]
+    first = ["s/attack=sign_flip,lr=0.3,seed=1", "s/attack=sign_flip,lr=1e-06,seed=1"]
     assert manager("wait", *first).returncode == 0 and trained() == first
     run_ids = [job.run_id for job in ledger.find("s")]
 
@@ -39,8 +39,8 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     assert [name for name in trained() if "1e-06" in name] == first[1:]
     runs = kuiper.load("s")
     alone = kuiper.simulate({"job_name": "alone", "log_path": str(tmp_path / "logs"),
-                             "job_conf": {**CONF, "attack": "alie", "optimizer.lr": 0.3, "seed": 2}})
-    assert len(runs) == 4 and trajectory(runs.where({"attack": "alie", "seed": "2"})[0].folder) == trajectory(alone.folder)
+                             "job_conf": {**CONF, "attack": "sign_flip", "optimizer.lr": 0.3, "seed": 2}})
+    assert len(runs) == 4 and trajectory(runs.where({"attack": "sign_flip", "seed": "2"})[0].folder) == trajectory(alone[0].folder)
 
     assert manager("report", "s", "-o", str(tmp_path / "report.md")).returncode == 0
     assert "| 1 of 4 |" in (tmp_path / "report.md").read_text()
