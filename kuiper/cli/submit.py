@@ -112,7 +112,7 @@ def submit(
             raise
     save_labels(spec)
     if searches and not (follow or quiet or as_json):
-        note(f"a search moves past a rung only while it is watched: `{program()} wait {spec.job_name}`")
+        note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
 
 
