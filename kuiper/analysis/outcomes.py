@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import lower_is_better, read_target
 from kuiper.analysis.runs import Run, X
 from kuiper.files.early_end import is_paused
 from kuiper.files.seeds import (
@@ -84,15 +83,3 @@ class Target:
 def is_censored(costs: Result) -> bool:
     """Return True if a seed may yet reach the target later than the others, whose mean cost would be too low."""
     return any(costs.lacking.get(reason) for reason in (UNREACHED, MISSING, STOPPED))
-
-
-def stop_value(runs: Iterable[Run], name: str) -> float | None:
-    """Return the target that `stop_at` gives all runs for a metric; None unless they share one.
-
-    A bound in the other direction, such as `loss: {at_least: 100}`, is no target.
-    """
-    values = set()
-    for run in runs:
-        value, falls = read_target((run.config["conf"].get("stop_at") or {}).get(name))
-        values.add(value if falls in (None, lower_is_better(name, run.score)) else None)
-    return values.pop() if len(values) == 1 else None

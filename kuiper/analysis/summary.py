@@ -8,8 +8,9 @@ from dataclasses import replace
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import stop_target
 from kuiper.analysis.curves import Curve, mean_and_half_width, seed_of, shared_score
-from kuiper.analysis.outcomes import Target, final, is_censored, is_counted, result_of, stop_value
+from kuiper.analysis.outcomes import Target, final, is_censored, is_counted, result_of
 from kuiper.analysis.runs import X
 from kuiper.files.seeds import LOST
 from kuiper.record.plain import finite
@@ -26,12 +27,11 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
     Returns:
         Dicts with label, seeds, left_out (run directories), run_dirs, mark, unit, virtual; means over the seeds:
         the leading score under its name, such as top_1 (the last), best_top_1 (of each run), score (name, label,
-        unit and direction of it), clock (of the last evaluation,
-        seconds), bytes (moved by the algorithm); rounds (the last); target, reached (how many
-        runs did, those that are behind included), time_to_target (seconds; None if one has not yet), target_mark;
-        states and diverged (the step or round, None
-        where it did not), of each run and then of each lost seed; degraded (absences by run directory); early_end and caveats, of each run;
-        curve, with lists rounds, clock, the score and its `_ci`. `..._ci` is the
+        unit and direction of it), clock (of the last evaluation, seconds), bytes (moved by the algorithm); rounds
+        (the last); target, reached (how many runs did, those that are behind included), time_to_target (seconds;
+        None if a seed fell short of it), target_mark; states, diverged (the step or round, None where it did not),
+        early_end and caveats, of each run and then of each seed that diverged, failed or was stopped; degraded
+        (absences by run directory); curve, with lists rounds, clock, the score and its `_ci`. `..._ci` is the
         half-width of a mean's 95 % confidence interval, None for a single run. What a run scored once it had
         diverged is never its best, and reaches no target. What is not finite is None.
     """
@@ -43,7 +43,8 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
 def default_target(curves: Sequence[Curve]) -> float:
     """Return the runs' own `stop_at`, or else a value near the best final mean of the curves that have not diverged."""
     score, runs = curves[0].score, [run for curve in curves for run in curve.runs]
-    if (value := stop_value(runs, score.name)) is not None:
+    value, *others = {stop_target(run.config["conf"].get("stop_at"), score.name, score) for run in runs}
+    if value is not None and not others:
         return value
     complete = [curve for curve in curves if is_counted(curve.runs[0])]
     ends = [curve.last[0] for curve in complete or curves if curve.runs[0].diverged is None]

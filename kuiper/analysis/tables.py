@@ -230,7 +230,8 @@ def table(
         mark_best(list(there.values()), score)
         most = len({value for entry in there.values() for value in entry.worst_of})
         notes += [
-            f"{' '.join([', '.join(made._row_text(row)), *made._column_text(column)])} was run with {names.key(worst_over or '')} "
+            f"{' '.join([', '.join(made._row_text(row)), *made._column_text(column)])} was run with "
+            f"{names.key(worst_over or '')} "
             f"{' and '.join(names.value(worst_over or '', each) for each in entry.worst_of)} only, "
             "and is not compared in that column."
             for row, entry in there.items()

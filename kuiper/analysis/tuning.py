@@ -11,14 +11,13 @@ from statistics import fmean
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, named_metric
+from kuiper._base.score.names import VALIDATION, deciding_target, named_metric
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
-from kuiper.analysis.outcomes import COSTS, Target, is_counted, stop_value
+from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load
 from kuiper.cluster.study.search.state import edge_warning
-from kuiper.errors import UsageError
 from kuiper.files.display_names import DisplayNames
 
 LEARNED = 0.15
@@ -82,7 +81,9 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     over, worst_over = tune["over"], tune.get("worst_over")
     for axis in filter(None, (over, worst_over)):
         runs.check_axis(axis)
-    score, by, target = _criterion(runs, tune.get("by"))
+    name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score.name, None)
+    score = score_named(name, runs.score)
+    score = score if lower is None else replace(score, lower_is_better=lower)
     others = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
 
     def method(cell: Cell) -> tuple[str, ...]:
@@ -91,11 +92,15 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     def without(cell: Cell) -> Cell:
         return {axis: value for axis, value in cell.items() if axis != over}
 
-    choices, kept, gaps = [], set(), list[Cell]()
+    per = [axis for axis in others if len(runs.axes[axis]) > 1]
+    choices, kept, gaps, notes = [], set(), list[Cell](), []
     for one in dict.fromkeys(map(method, [*map(runs.cell, runs), *runs.gaps])):
         own = runs.having(
             [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]
         )
+        by, target = _criterion(own, score, runs.score)
+        on_validation = (target.score if target else score).name.startswith(VALIDATION)
+        notes += [choice_note(runs.display_names, over, by, per, on_validation)] if len(own) else []
         ignored = _hopeless(own, over, worst_over, score) if worst_over else ()
         judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if ignored else own
         scores = entries(judged, itemgetter(over), score, worst_over)
@@ -114,37 +119,23 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         else:  # these scores would be of a value that nothing has chosen
             gaps += (Untuned(without(cell)) for cell in (*map(runs.cell, best), *best.gaps))
     left = [run for run in runs if run.folder in kept]
-    remarks = [line for choice in choices for line in _remarks(choice, score, runs.display_names)]
-    per = [axis for axis in others if len(runs.axes[axis]) > 1]
-    note = choice_note(
-        runs.display_names, over, by, per, on_validation=(target.score if target else by).name.startswith(VALIDATION)
-    )
-    found = Runs(left, [without(runs.cell(run)) for run in left], None, gaps, [*runs.notes, note, *remarks], runs.axes)
+    notes += [line for choice in choices for line in _remarks(choice, score, runs.display_names)]
+    cells = [without(runs.cell(run)) for run in left]
+    found = Runs(left, cells, None, gaps, [*runs.notes, *dict.fromkeys(notes)], runs.axes)
     found._tuned_per = per
     return found, choices
 
 
-def _criterion(runs: Runs, named: Any) -> tuple[Score, Score, Target | None]:
-    """Return the last score that `by` names, the value that ranks, and the target if that value is a cost.
+def _criterion(runs: Runs, score: Score, primary: Score) -> tuple[Score, Target | None]:
+    """Return what ranks the values of one method, and the target if that is a cost.
 
     Runs that `stop_at` ends all finish just past their target, so their last scores do not tell them apart.
     """
-    primary = runs.score.name
-    name, lower = named_metric(named) or (VALIDATION + primary, None)
-    cost, plain = name if name in COSTS else "steps_to_target", name.removeprefix(VALIDATION)
-    for metric in (prefix + each for each in (plain, primary, "loss") for prefix in (VALIDATION, "")):
-        if (value := stop_value(runs, metric)) is not None:
-            target = Target(score_named(metric, runs.score), value)
-            break
-    else:
-        target = None
-    if name in COSTS and target is None:
-        raise UsageError(
-            f"tune.by is {name}, and the runs share no target", f"give all one `stop_at: {{{primary}: ...}}`"
-        )
-    score = target.score if target and name in COSTS else score_named(name, runs.score)
-    score = score if lower is None else replace(score, lower_is_better=lower)
-    return score, cost_named(cost, target, runs[0].unit) if target else score, target
+    targets = {deciding_target(run.config["conf"].get("stop_at"), score.name, primary) for run in runs}
+    if len(targets) != 1 or not (shared := targets.pop()):
+        return score, None
+    target = Target(score_named(shared[0], primary), shared[1])
+    return cost_named("steps_to_target", target, runs[0].unit), target
 
 
 def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str, ...]:

@@ -123,7 +123,9 @@ def plot(
         load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded)
         for name in measures
     ]
-    numbers = [average([run for run in runs if run.folder not in lacking]) for runs in loaded]
+    empty = {folder: one.state.value for folder, one in seen.items() if folder not in states and not one.evaluation}
+    other_seeds = load_runs(list(empty), empty, without_evaluation=True) if empty else []  # for the marks of means
+    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
         raise next(iter(lacking.values()))
     for folder, error in lacking.items():
@@ -147,7 +149,7 @@ def plot(
                 note(f"{run.folder} is {degraded_text(run.degraded, run.unit)}{left_out}")
             for line in caveat_lines(run.caveats):
                 note(f"{run.folder}: {line}")
-            if run in curve.left_out and not run._excluded:
+            if run in curve.left_out and run.rounds and not run._excluded:
                 state = f" ({run.state})" if run.state else ""
                 why = "is behind" if run.diverged is None else "has diverged, unlike"
                 note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
@@ -288,7 +290,8 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
             _with_interval(row, f"best_{score.name}", score.form, score.unit),
-            _with_interval(row, "time_to_target", ".3g", unit, "target_mark") or _reached(row['reached'], all_seeds - excluded),
+            _with_interval(row, "time_to_target", ".3g", unit, "target_mark")
+            or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])
     console().print(table)

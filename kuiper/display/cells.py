@@ -49,6 +49,8 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return one line: `robust-mnist: 200 jobs: 12 SUCCEEDED, 4 RUNNING, 184 QUEUED; about 12 min left`."""
     counts = Counter(map(_counted_as, statuses))
     said = ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), PAUSED, NOT_STARTED) if counts[state])
+    if diverged := sum(status.diverged is not None for status in statuses):
+        said += f" ({diverged} diverged)"
     if degraded := sum(bool(status.degraded) for status in statuses):
         said += f" ({degraded} degraded)"
     if early := sum(bool(status.early_end) and not status.state.exit_code for status in statuses):

@@ -68,10 +68,10 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
 
 
 def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:
-    """Yield one line with the lowest and highest final primary metric and attack success of the jobs that succeeded."""
+    """Yield one line with the lowest and highest final primary metric and attack success of the complete jobs."""
     values: dict[Score, list[float]] = {}
     for status in statuses:
-        if status.state is State.SUCCEEDED and status.evaluation and not status.degraded:
+        if status.state is State.SUCCEEDED and status.evaluation and not status.degraded and status.diverged is None:
             for score in (Score.of(status.evaluation), ATTACK_SUCCESS):
                 if (value := status.evaluation.get(score.name)) is not None:
                     values.setdefault(score, []).append(value)

@@ -96,6 +96,20 @@ def read_target(target: Any) -> tuple[Any, bool | None]:
     return target, None
 
 
+def stop_target(stop_at: Mapping[str, Any] | None, name: str, primary: Score) -> float | None:
+    """Return the target that `stop_at` gives a metric. A bound such as `loss: {at_least: 100}` is no target."""
+    value, falls = read_target((stop_at or {}).get(name))
+    return value if falls in (None, lower_is_better(name, primary)) else None
+
+
+def deciding_target(stop_at: Mapping[str, Any] | None, by: str, primary: Score) -> tuple[str, float] | None:
+    """Return the metric and value of `stop_at` whose cost ranks runs in place of `by`; None for a mere budget."""
+    names = (
+        prefix + name for name in (by.removeprefix(VALIDATION), primary.name, "loss") for prefix in (VALIDATION, "")
+    )
+    return next(((name, value) for name in names if (value := stop_target(stop_at, name, primary)) is not None), None)
+
+
 def is_from(name: str, entry: str) -> bool:
     """Return True if an entry of `metrics` may produce this name. An entry that returns a dict gives `entry_key`."""
     return name == entry or name.startswith(f"{entry}_")

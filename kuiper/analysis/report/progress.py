@@ -63,18 +63,14 @@ def curve_parts(runs: Runs, layout: Layout) -> list[Picture | str]:
     """Return figures of the leading score: a panel for each column, a line for each row."""
     parts: list[Picture | str] = []
     for index, (shared, part) in enumerate(layout.parts(runs), start=1):
-        facets = _facets(part, layout)
+        facets, before = _facets(part, layout), sentence(shared, runs.display_names)
         names = list(dict.fromkeys(name for facet in facets for name in facet.curves))
         for kind, count, most in (("lines", len(names), MOST_LINES), ("panels", len(facets), MOST_PANELS)):
             if count > most:
-                parts.append(
-                    f"{sentence(shared, runs.display_names)}{count} {kind} are too many for a figure: it has the first {most}."
-                )
+                parts.append(f"{before}{count} {kind} are too many for a figure: it has the first {most}.")
         if not facets:
             continue
-        parts += _pictures(
-            f"curves-{index}", sentence(shared, runs.display_names), facets[:MOST_PANELS], names[:MOST_LINES], layout
-        )
+        parts += _pictures(f"curves-{index}", before, facets[:MOST_PANELS], names[:MOST_LINES], layout)
     return parts
 
 

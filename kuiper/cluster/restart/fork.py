@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper._base.score.names import VALIDATION
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.restart.held_out import refuse_leaks, split_warnings
 from kuiper.cluster.restart.stored_spec import whole_spec
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
@@ -62,7 +64,7 @@ def fork(
         parent = parent_record(state, old, new, step, folder)
         changed = ", ".join(parent["changed"]) or "nothing"
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
-        for line in privacy.inherited_warnings(new["conf"], parent):
+        for line in (*privacy.inherited_warnings(new["conf"], parent), *split_warnings(new["conf"], parent["changed"])):
             progress(f"warning: {line}")
         [forked] = submit(replace(spec, parent=parent), spec.mode == "simulate", progress)
         shutil.move(folder, forked.run_dir / PARENT)  # for a replay
@@ -81,6 +83,8 @@ def parent_record(
         raise ConflictError(f"{' '.join(names.values())} has no intact checkpoint{which}", f"its checkpoints: {kept}")
     changed = [key for key in differing(old, new) if key != "hosts"]
     _refuse_changes(old, new, changed, found)
+    validated = any(name.startswith(VALIDATION) for each in state.events("evaluation") for name in each)
+    refuse_leaks(old["conf"], new["conf"], changed, validated)
     return {
         **names,
         "step": found,

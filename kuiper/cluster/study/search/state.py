@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, best_possible, label_of, lower_is_better, named_metric, read_target
+from kuiper._base.score.names import VALIDATION, best_possible, deciding_target, label_of, lower_is_better, named_metric
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State, parse_events
@@ -124,7 +124,7 @@ class SearchState:
     def results(self) -> dict[str, tuple[Job, JobStatus] | None]:
         """Return the run of each cell at the chosen values; None in place of a run that was pruned.
 
-        A method without a winner is represented by the candidate that came first in its last ranking.
+        Of a method without a winner, only the diverged or failed runs of its first candidate remain.
 
         Raises:
             RecordError: the search has not ended.
@@ -136,6 +136,10 @@ class SearchState:
         best = [self.cells[method][next(iter(one.rankings[-1]))] for method, one in self.standings.items()]
         runs = {cell: self.runs.get(cell) for seeds in best for cells in seeds.values() for cell in cells}
         pruned = {cell for cell, (_, one) in self.runs.items() if is_paused(one.early_end) and one.diverged is None}
+        for seeds, standing in zip(best, self.standings.values(), strict=True):
+            if standing.chosen is None:
+                cells = (cell for cells in seeds.values() for cell in cells)
+                pruned |= {cell for cell in cells if self._outcome(cell, None) not in (DIVERGED, FAILED)}
         return {cell: None if cell in pruned else run for cell, run in runs.items()}
 
     def values(self, candidate: int) -> str:
@@ -223,11 +227,9 @@ def _target(job: Job, by: Score, primary: Score) -> tuple[Score, float] | None:
         stop_at = ledger.config_of(job)["conf"].get("stop_at") or {}
     except SpecError:  # Its files were removed.
         return None
-    for plain in (by.name.removeprefix(VALIDATION), primary.name, "loss"):
-        for name in (name for name in (VALIDATION + plain, plain) if name in stop_at):
-            value, falls = read_target(stop_at[name])
-            return Score(name, name, lower_is_better=lower_is_better(name, primary) if falls is None else falls), value
-    return None
+    if not (target := deciding_target(stop_at, by.name, primary)):
+        return None
+    return Score(target[0], target[0], lower_is_better=lower_is_better(target[0], primary)), target[1]
 
 
 def result_text(result: Result, score: Score) -> str:
