@@ -71,9 +71,10 @@ def plot(
             raise UsageError(f"{name} is {value!r}", f"choose one of {', '.join(known)}")
     if not any(run.rounds for run in runs):
         raise UsageError("no run has an evaluation to plot", "wait for the first one")
+    view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), target)
     numbers = [average(_measured(runs, name)) for name in ([y] if isinstance(y, str) else y)] or [average(runs)]
     return draw_comparison(
-        runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=View(as_limits("xlim", xlim), as_limits("ylim", ylim), target),
+        runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=view,
         best_so_far=best_so_far, width=Width(width) if width else None, output=Path(output) if output else None,
     ).figure  # fmt: skip
 

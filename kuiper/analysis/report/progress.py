@@ -135,7 +135,7 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
         curves: dict[str, Curve] = {}
         for row, parts in combinations(runs, layout.rows).items():
             if curve := _line([run for run in part if layout.row_of(runs, run) == row]):
-                name = ", ".join(map(names.value, axis_names(layout.rows), parts))
+                name = ", ".join(map(names.setting if names.labels else names.value, axis_names(layout.rows), parts))
                 curves[f"{name} ({row})" if name in curves else name] = _thinned(curve)
         if curves:
             title = sentence(dict(zip(axis_names(layout.columns), values, strict=True)), names).removesuffix(". ")
