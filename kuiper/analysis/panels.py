@@ -222,9 +222,9 @@ def _target_line(axes: Axes, target: float, unit: str, size: Size) -> None:
     axes.axhline(target, color=GREY, linewidth=0.5 * size.line, linestyle=(0, (4, 2)), zorder=2.8)
     usual = axes.yaxis.get_major_formatter()
 
-    def unless_near(value: float, index: int) -> str:
+    def unless_near(value: float, index: float) -> str:
         pixels = abs(axes.transData.transform((1, value))[1] - axes.transData.transform((1, target))[1])
-        return "" if pixels < 1.1 * size.font / 72 * axes.figure.dpi else usual(value, index)
+        return "" if pixels < 1.1 * size.font / 72 * axes.figure.dpi else usual(value)
 
     axes.yaxis.remove_overlapping_locs = False
     axes.yaxis.set_major_formatter(unless_near)
