@@ -18,7 +18,7 @@ BAND = 0.13  # how opaque a band is
 MARGIN = 1.02  # of the horizontal axis, as a multiple of where the longest line ends
 HALF = 50.0  # percent; where percentages are wider apart, the whole axis is drawn
 CLOSE = 0.1  # later scores whose range is a smaller part of that with the start would be one flat line beside it
-CLOSE_OF_SEVERAL = 0.5  # the same for several curves, which are drawn to be told apart
+CLOSE_OF_SEVERAL = 0.75  # the same for several curves, which are drawn to be told apart
 START = 0.1  # the share of a curve's evaluations that are its start
 DECADES = 1000.0  # the largest value over the smallest from which on an axis is logarithmic
 APART = 20.0  # the most bytes of a step over the fewest from which on their axis is logarithmic
@@ -222,9 +222,9 @@ def _target_line(axes: Axes, target: float, unit: str, size: Size) -> None:
     axes.axhline(target, color=GREY, linewidth=0.5 * size.line, linestyle=(0, (4, 2)), zorder=2.8)
     usual = axes.yaxis.get_major_formatter()
 
-    def unless_near(value: float, index: int) -> str:
+    def unless_near(value: float, index: float) -> str:
         pixels = abs(axes.transData.transform((1, value))[1] - axes.transData.transform((1, target))[1])
-        return "" if pixels < 1.1 * size.font / 72 * axes.figure.dpi else usual(value, index)
+        return "" if pixels < 1.1 * size.font / 72 * axes.figure.dpi else usual(value)
 
     axes.yaxis.remove_overlapping_locs = False
     axes.yaxis.set_major_formatter(unless_near)
