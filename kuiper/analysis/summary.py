@@ -47,7 +47,8 @@ def default_target(curves: Sequence[Curve]) -> float:
     if value is not None and not others:
         return value
     complete = [curve for curve in curves if is_counted(curve.runs[0])]
-    ends = [curve.last[0] for curve in complete or curves if curve.runs[0].diverged is None]
+    sound = [curve for curve in complete if all(run.diverged is None for run in curve.left_out)]
+    ends = [curve.last[0] for curve in sound or complete or curves if curve.runs[0].diverged is None]
     best = score.best(ends or [run._best for run in runs])
     return near(score, best) if math.isfinite(best) else 0.0
 

@@ -124,7 +124,9 @@ def plot(
         for name in measures
     ]
     empty = {folder: one.state.value for folder, one in seen.items() if folder not in states and not one.evaluation}
-    other_seeds = load_runs(list(empty), empty, without_evaluation=True) if empty else []  # for the marks of means
+    other_seeds: list[Run] = []  # for the marks of means
+    with suppress(RecordError):  # there are none, or they were never staged
+        other_seeds = load_runs(list(empty), empty, without_evaluation=True)
     numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
         raise next(iter(lacking.values()))
@@ -290,7 +292,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
             _with_interval(row, f"best_{score.name}", score.form, score.unit),
-            _with_interval(row, "time_to_target", ".3g", unit, "target_mark")
+            _with_interval(row, "time_to_target", ",.0f" if (row["time_to_target"] or 0) >= 100 else ".3g", unit, "target_mark")
             or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])

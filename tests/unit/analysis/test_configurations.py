@@ -128,5 +128,5 @@ def test_every_figure_shows_the_runs_and_the_final_value_of_its_table(seed: int,
         group = expected[made[curve.runs[0].folder][0]]
         assert set(map(Path, row["run_dirs"] + row["left_out"])) == group
         assert curve.values[-1] == pytest.approx(row["top_1"])
-        if counted(group) and all(made[folder][1] != "diverged" for folder in group):
+        if counted(group):
             assert row["top_1"] == pytest.approx(mean(made[folder][2] for folder in counted(group)))

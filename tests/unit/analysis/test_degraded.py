@@ -93,7 +93,7 @@ def test_a_degraded_seed_is_left_out_of_means_unless_included(seeds: list[Path])
     assert runs[2].state == "SUCCEEDED" and runs[2].degraded[0]["nodes"] == [2, 3]
     [entry], [curve] = kuiper.table(runs, rows="").cells.values(), load_curves(seeds)
     assert (entry.mean, entry.remark) == (93, "1 of 3 degraded")
-    assert (curve.values[-1], curve.title) == (93, "job (2 of 3 seeds, without 1 degraded)")
+    assert (curve.values[-1], curve.title) == (93, "job (1 of 3 degraded)")
     [entry] = kuiper.table(kuiper.load(*seeds, include_degraded=True), rows="").cells.values()
     [curve] = load_curves(seeds, include_degraded=True)
     assert (entry.mean, entry.remark) == (75, "includes 1 degraded")

@@ -42,7 +42,7 @@ def picture(*labels: str) -> Picture:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_markdown_renders_names_literally(name: str) -> None:
-    table = formats.markdown([name, name], {name: [(name, True)]}, name, [name])
+    table = formats.markdown(Grid([name, name], [[(name, False), (name, True)]], name, [name]))
     assert shown(MARKDOWN.render(table)) == [name] * 6
     report = Report(name, [name], [name], [Section(name, [name, Grid([name], [[(name, False)]], name, [name])])])
     assert shown(MARKDOWN.render(markdown(report, {}))) == [name] * 9

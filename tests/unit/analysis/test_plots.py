@@ -91,7 +91,7 @@ def test_seeds_say_how_many_of_them(tmp_path: Path) -> None:
     diverged(folders[2], 20)
     states = dict(zip(folders, ["SUCCEEDED", "FAILED", "SUCCEEDED", "RUNNING"], strict=True))
     [curve] = load_curves(folders, states)
-    assert curve.remarks == ("1 of 3 failed", "1 of 3 diverged, the first at step 20", "3 of 4 seeds")
+    assert curve.remarks == ("1 of 4 diverged, 1 of 4 failed, 1 of 4 missing",) and curve.runs[0].folder == folders[0]
 
 
 def test_wall_and_virtual_time_share_an_axis_only_when_asked(tmp_path: Path) -> None:

@@ -118,7 +118,7 @@ def test_an_axis_that_the_rows_determine_gives_no_diagonal_table(tmp_path: Path)
     rates = {"rule_1": "0.1", "rule_2": "0.3"}
     zipped = Runs(made, [{**made.cell(run), "lr": rates[made.axis(run, "aggregator")]} for run in made])
     [scores] = grids(zipped)["Scores"]
-    assert Layout.of(zipped) == Layout("aggregator,lr", "") and scores.header[0] == "aggregator, lr" and len(scores.header) == 2
+    assert Layout.of(zipped) == Layout("aggregator,lr", "") and scores.header == ["aggregator", "lr", "accuracy"]
 
 
 def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> None:
