@@ -182,7 +182,7 @@ def entries(
 def _outcomes(runs: Runs, score: Score, target: Target | None) -> Iterable[tuple[Cell, Any, Outcome]]:
     """Yield cell, seed and score of each run, or the reason why it has none."""
     for gap in runs.gaps:
-        seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else None
+        seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else next(map(seed_of, runs), None)
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
     absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
     for run, row in zip(runs, runs.rows(), strict=True):

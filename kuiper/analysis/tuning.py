@@ -18,6 +18,7 @@ from kuiper.analysis.labels import labels
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load
 from kuiper.cluster.study.search.state import edge_warning
+from kuiper.errors import UsageError
 from kuiper.files.display_names import DisplayNames
 
 LEARNED = 0.15
@@ -113,11 +114,13 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
             Choice(dict(zip(others, one, strict=True)), over, chosen, by, worst_over, tried, ignored, decided)
         )
         best = own.where({over: chosen})
-        if decided or not any(map(is_counted, best)):
-            kept |= {run.folder for run in best}
-            gaps += map(without, best.gaps)
-        else:  # these scores would be of a value that nothing has chosen
-            gaps += (Untuned(without(cell)) for cell in (*map(runs.cell, best), *best.gaps))
+        unchosen = [] if decided else [run for run in best if is_counted(run)]  # their scores are of an arbitrary value
+        kept |= {run.folder for run in best} - {run.folder for run in unchosen}
+        gaps += [*map(without, best.gaps), *(Untuned(without(runs.cell(run))) for run in unchosen)]
+    if not kept:
+        raise UsageError(
+            f"no value of {over} has a complete seed yet", f"run the missing jobs, or add {over} to the rows"
+        )
     left = [run for run in runs if run.folder in kept]
     notes += [line for choice in choices for line in _remarks(choice, score, runs.display_names)]
     cells = [without(runs.cell(run)) for run in left]

@@ -288,11 +288,12 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
         count, all_seeds = len(row["seeds"]), len(row["seeds"]) + len(row["left_out"])
         excluded = len(row.get("degraded", {}).keys() & set(row["left_out"]))
         unit = "s simulated" if row["virtual"] else "s"
+        form = ",.0f" if (row["time_to_target"] or 0) >= 100 else ".3g"
         cells = [
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
             _with_interval(row, f"best_{score.name}", score.form, score.unit),
-            _with_interval(row, "time_to_target", ",.0f" if (row["time_to_target"] or 0) >= 100 else ".3g", unit, "target_mark")
+            _with_interval(row, "time_to_target", form, unit, "target_mark")
             or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])

@@ -96,6 +96,6 @@ def test_a_fork_has_its_own_numbers(tmp_path: Path) -> None:
     parent, fork = kuiper.load("parent", "parent-fork").rows()
     own = [each["top_1"] for each in events(fork["run_dir"], "evaluation") if each["step"] > 12]
     assert parent["attackers_rejected"] == 100 and fork.get("attackers_rejected", 0) == 0
-    assert fork["best_top_1"] == max(own) == answer("show", "parent-fork")[0]["result"]["best_top_1"] < parent["top_1"]
+    assert fork["best_top_1"] == max(own) == answer("show", "parent-fork")["runs"][0]["result"]["best_top_1"] < parent["top_1"]
     refused = manager("fork", "parent", "-o", "validation=0.3", "-o", "steps=16")
     assert refused.returncode == 3 and "cannot change validation" in refused.stderr

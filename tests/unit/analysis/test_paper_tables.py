@@ -90,7 +90,7 @@ def test_an_attack_that_defeats_every_value_does_not_choose(tmp_path: Path, atta
 
 def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None:
     runs = study(tmp_path, ATTACKS, lambda attack, lr, seed: [90 * ((attack == "ipm") == (lr == "0.3"))], {"over": "lr", "worst_over": "attack"})
-    assert [entry.remark for entry in table(runs).cells.values()] == ["not tuned"] * 2
+    assert sorted((entry.remark for entry in table(runs).cells.values()), reverse=True) == ["not tuned", "diverged"]
 
 
 def test_tuning_per_attack_is_told_and_has_no_worst(tmp_path: Path) -> None:
