@@ -103,7 +103,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
         notes += [choice_note(runs.display_names, over, by, per, on_validation)] if len(own) else []
         ignored = _hopeless(own, over, worst_over, score) if worst_over else ()
-        judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if ignored else own
+        judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own
         scores = entries(judged, itemgetter(over), score, worst_over)
         tried = entries(judged, itemgetter(over), by, worst_over, target)
         tried = {value: tried[value] for value in runs.axes[over] if value in tried}
@@ -146,7 +146,7 @@ def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str
 
     Its scores under these are noise, which must not decide the value that its other scores are measured at.
     """
-    starts = [run.evaluations[0].get(score.name) for run in runs if run.rounds[:1] == (0,)]
+    starts: list[Any] = [run.evaluations[0].get(score.name) for run in runs if run.rounds[:1] == (0,)]
     if not starts or None in starts:
         return ()
     start, sign = fmean(starts), -1 if score.lower_is_better else 1

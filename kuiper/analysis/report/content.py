@@ -75,7 +75,7 @@ def compose(
         axes = [*differing(whole), *(search.labels if search else ())]
         return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
 
-    provenance = [
+    provenance: list[str | Grid | Listing] = [
         *filter(None, [environments]),
         Listing("Commands", "\n".join(commands)),
         *spec_listings(whole),
