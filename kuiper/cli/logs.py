@@ -53,6 +53,7 @@ def logs(
     from kuiper.display.notices import HostNotices, leave
     from kuiper.display.output import fail, note
     from kuiper.errors import PartlyDone, UsageError
+    from kuiper.files.early_end import is_held
 
     found = find(job)
     if rank is not None and rank >= len(found[0].processes):
@@ -101,7 +102,7 @@ def logs(
     except KeyboardInterrupt:
         leave(len(found) if going else 0)
     for source in sources:
-        if not source.tail and not source.trouble:
+        if not source.tail and not source.trouble and not is_held((source.job.final or {}).get("early_end")):
             note(f"{source.job.job_name} {source.process} has logged nothing: its log is empty or missing")
     if errors and not any(excerpt.found for excerpt in excerpts):
         note("no errors in the logs")

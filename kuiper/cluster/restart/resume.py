@@ -85,7 +85,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 job.run_id: prepare_again(job, configs[job.run_id], orders[job.run_id], lease, progress)
                 for job in unfinished
             }
-            if not earlier[unfinished[0].run_id].restaged:
+            if not earlier[unfinished[0].run_id].restaged and progress is not silent:  # It reads all the code.
                 report_changes(unfinished[0], configs[unfinished[0].run_id]["job"]["allow"], progress)
             check_ports(configs[unfinished[0].run_id], len(unfinished))
             _renew(unfinished)
