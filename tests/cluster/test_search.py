@@ -30,9 +30,8 @@ def test_a_search_ends_with_the_bits_of_an_ordinary_run(site: Site, launcher: st
 def test_a_race_starts_only_the_runs_that_it_needs(site: Site, launcher: str, tmp_path: Path) -> None:
     search = {"space": {"optimizer.lr": [1e-6, 0.1]}, "race": True, "by": "validation_loss"}
     conf = {**SHORT, "steps": 4, "validation": 0.2, "seed": [1, 2]}
-    where = {"workers": 1, "mode": "simulate"} if launcher == "slurm" else {"mode": "simulate"}
-    study = {"search": search, "on_workers": launcher == "ssh"}
-    done = manager("submit", str(site.spec(tmp_path, "s", conf, study=study, **where)), "--follow")
+    study, more = {"search": search, "on_workers": True}, {"workers": 1} if launcher == "slurm" else {}
+    done = manager("submit", str(site.spec(tmp_path, "s", conf, mode="simulate", study=study, **more)), "--follow")
     assert done.returncode == 0 and "optimizer.lr 0.1: test accuracy" in done.stdout, done.stdout + done.stderr
     assert "3 SUCCEEDED, 1 not started" in done.stdout and "3 of 4 runs trained for 12 steps" in done.stdout
     if launcher == "slurm":
