@@ -35,6 +35,6 @@ def test_a_race_starts_only_the_runs_that_it_needs(site: Site, launcher: str, tm
     assert done.returncode == 0 and "optimizer.lr 0.1: test accuracy" in done.stdout, done.stdout + done.stderr
     assert "3 SUCCEEDED, 1 not started" in done.stdout and "3 of 4 runs trained for 12 steps" in done.stdout
     if launcher == "slurm":
-        assert len(list(tmp_path.glob("logs/s/*/*/scheduler.log"))) == 3
+        assert len(list(tmp_path.glob("logs/s/*/*/slurm.log"))) == 3
     else:
         assert "localhost" not in {process.host for job in ledger.find("s") for process in job.processes}
