@@ -18,6 +18,7 @@ SECTIONS: dict[str, dict[str, str]] = {
     "Results": {
         "kuiper:load": "",
         "kuiper:table": "",
+        "kuiper:plot": "",
         "kuiper.analysis.study:Runs": "__getitem__ __iter__ __len__ axes evaluations model preprocessing rows score "
         "steps summary tune where",
         "kuiper.analysis.runs:Run": "bytes caveats clock config degraded diverged early_end epochs evaluations folder "

@@ -26,6 +26,7 @@ from kuiper.compat.names import keeps_old_names
 from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import Caveats, caveats_in
 from kuiper.files.degraded import Absence, absences_in
+from kuiper.files.display_names import FILE, DisplayNames
 from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
 from kuiper.record.metrics import read_metrics
@@ -81,6 +82,7 @@ class Run:
         degraded: absences of nodes that the spec did not ask for; empty for a complete run.
         early_end: cause, reason, step and steps of an end before the last step; None otherwise.
         caveats: reasons to doubt the result, by labels such as "attack missed". The run still counts in means.
+        display_names: the `labels` of its spec.
     """
 
     label: str
@@ -110,6 +112,7 @@ class Run:
     _included: bool = field(default=False, repr=False)
     _rejections: dict[str, float] = field(default_factory=dict, repr=False, compare=False)
     caveats: Caveats = field(default_factory=dict)
+    display_names: DisplayNames = field(default=DisplayNames(), repr=False, compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -134,6 +137,16 @@ class Run:
         """Indices of the evaluations before it diverged."""
         return tuple(index for index, step in enumerate(self.rounds) if self.diverged is None or step < self.diverged)
 
+    @property
+    def _own(self) -> tuple[int, ...]:
+        """Indices of the evaluations before it diverged, without those that a fork has from its parent."""
+        return tuple(index for index in self.before_divergence if self.rounds[index] > forked_at(self.config))
+
+    @property
+    def _best(self) -> float:
+        """The best of its own scores; nan without any."""
+        return self.score.best(self.values[index] for index in self._own)
+
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
         """Build the model that the run has saved, with its weights, in evaluation mode; see `saved_model.load`.
 
@@ -153,6 +166,11 @@ class Run:
         from kuiper.analysis.saved_model import load_preprocessing  # which brings torch
 
         return load_preprocessing(self.folder if self.folder.is_dir() else self.folder.parent)
+
+
+def forked_at(config: Mapping[str, Any]) -> int:
+    """Return the last step that a fork's record has from its parent; -1 for any other run."""
+    return int((config["job"].get("parent") or {}).get("step", -1))
 
 
 def load_runs(
@@ -212,7 +230,16 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     early_end, state = early_end_in(events), _state(folder) if state is None else state
     state = "STOPPED" if is_paused(early_end) and state in ("SUCCEEDED", "") else state
     run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
+    job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
+    names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
+    run = replace(run, display_names=names)
     return replace(run, degraded=tuple(absences_in(folder)), early_end=early_end, caveats=caveats_in(folder))
+
+
+def recorded_names(job_folder: Path) -> DisplayNames | None:
+    """Return the `labels` with which a job or study was last submitted; None if it never had any."""
+    labels = read_json(job_folder / FILE).get("labels")
+    return DisplayNames(labels) if isinstance(labels, dict) else None
 
 
 def _load_file(path: Path, measure: str | None) -> Run:
@@ -281,7 +308,7 @@ def _run(
         evaluations=tuple(each | privacy.get(each["round"], {}) for each in evaluations),
         next_clock=tuple(clock.get(following.get(step, -1), math.nan) for step in found.rounds),
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
-        _rejections=mean_rejections(events),
+        _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
     )
 

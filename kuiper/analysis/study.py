@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import warnings
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
-from kuiper.analysis.cells import cells, without_seed
+from kuiper.analysis.cells import CONDITIONS, cells, without_seed
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import (
     by_configuration,
@@ -23,9 +23,10 @@ from kuiper.analysis.groups import (
     length_axes,
 )
 from kuiper.analysis.privacy import privacy_notes
-from kuiper.analysis.runs import Run, load_runs, read_json
+from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import CaveatWarning, counted_labels
+from kuiper.files.display_names import DisplayNames
 from kuiper.record.metrics import read_metrics
 
 if TYPE_CHECKING:
@@ -37,7 +38,12 @@ if TYPE_CHECKING:
 
 Cell = Mapping[str, str]
 """axis -> short value."""
+_SAME_SEEDS = "The reported seeds also made the choice."
 _NOT_SCORES = {"round", "clock", "wall", "phases", "bytes_in", "bytes_out"}
+
+
+class Untuned(dict[str, str]):
+    """A cell without a run because no value could be chosen for its method."""
 
 
 class Runs(Sequence[Run]):
@@ -66,6 +72,7 @@ class Runs(Sequence[Run]):
         self._runs, self._cells = tuple(runs), {run.folder: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps, self.notes = tune, tuple(gaps), tuple(notes)
         self._search: SearchState | None = None
+        self._tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
         given = {name: list(values) for name, values in (axes or {}).items()}
         present: dict[str, dict[str, None]] = {name: {} for name in given}
         for cell in (*cells, *gaps):
@@ -109,6 +116,11 @@ class Runs(Sequence[Run]):
             raise UsageError(f"the runs have different leading scores: {names}", "load the jobs of each task alone")
         return next(iter(found), self[0].score)
 
+    @property
+    def display_names(self) -> DisplayNames:
+        """The `labels` of the runs' specs. Where these disagree, the earlier run decides."""
+        return DisplayNames({key: text for run in self._runs[::-1] for key, text in run.display_names.labels.items()})
+
     def cell(self, run: Run) -> Cell:
         """Return the run's value on every axis."""
         return self._cells[run.folder]
@@ -148,7 +160,9 @@ class Runs(Sequence[Run]):
 
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
-        return Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self.notes, *notes], self.axes)
+        some = Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self.notes, *notes], self.axes)
+        some._tuned_per = self._tuned_per
+        return some
 
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
         """Build the trained model of the only run, see `Run.model`.
@@ -218,6 +232,7 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
     found: dict[Path, str | None] = {}
     study: dict[str, Any] = {}
     searches: list[SearchState] = []
+    renamed: dict[Path, DisplayNames] = {}
     for key in names_or_paths:
         if not isinstance(key, str | Path):
             raise UsageError(f"{key!r} is no name or path", "give names one by one: load('first', 'second')")
@@ -228,16 +243,18 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         jobs, states, search = _observed(str(key))
         searches += [search] if search else []
         found |= {job.run_dir: state for job, state in zip(jobs, states, strict=True)}
+        renamed |= _study_names(str(key), jobs)
         if len(names_or_paths) == 1:
             study = _study(str(key), jobs)
     known = {path: state for path, state in found.items() if state}
     runs = load_runs(list(found), known, without_evaluation=True, include_degraded=include_degraded)
+    runs = [replace(run, display_names=renamed.get(run.folder, run.display_names)) for run in runs]
     for caveat in caveat_notes(runs):
         warnings.warn(caveat, CaveatWarning, stacklevel=2)
     if searches and study:
         return _at_chosen_values(runs, study, searches[0])
     loaded = compared(runs, study)
-    notes = [note for search in searches for note in _search_notes(search)]
+    notes = [note for search in searches for note in _search_notes(search, loaded.display_names)]
     return loaded.having(loaded, loaded.gaps, notes) if notes else loaded
 
 
@@ -248,22 +265,44 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
     def without(cell: Cell) -> Cell:
         return {axis: value for axis, value in cell.items() if axis not in search.labels}
 
-    cells, gaps = [without(whole.cell(run)) for run in whole], [*map(without, whole.gaps)]
-    notes = [*whole.notes, *_search_notes(search)]
+    def has_winner(cell: Cell) -> bool:
+        return search.standings[", ".join(cell[key] for key in search.search.methods)].chosen is not None
+
+    cells = [without(whole.cell(run)) for run in whole]
+    gaps = [without(gap) if has_winner(gap) else Untuned(without(gap)) for gap in whole.gaps]
+    notes = [*whole.notes, *_search_notes(search, whole.display_names)]
     if any(run.epsilons for run in whole):
         notes.append("Epsilon is that of one run. It covers neither the other candidates nor the scores that chose it.")
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
-    chosen._search = search
+    chosen._search, chosen._tuned_per = search, search.search.methods
     return chosen
 
 
-def _search_notes(search: SearchState) -> list[str]:
+def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     chosen = [
-        f"{method or search.record.name} with {search.values(standing.chosen)}"
+        f"{method or search.record.name} with "
+        + ", ".join(
+            f"{names.key(key)} {names.value(key, texts[standing.chosen])}" for key, texts in search.labels.items()
+        )
         for method, standing in search.standings.items()
         if standing.chosen is not None
     ]
-    return [f"Chosen by {search.score.label}: {'; '.join(chosen) or 'nothing'}.", *search.warnings()]
+    how = f"Chosen for each {_each(names, search.search.methods)} by {search.score.label}"
+    return [f"{how}: {'; '.join(chosen) or 'nothing'}. {_SAME_SEEDS}", *search.warnings()]
+
+
+def choice_note(names: DisplayNames, key: str, by: Score, per: Collection[str], on_validation: bool) -> str:
+    """Return the sentences of a caption that say how a key was tuned.
+
+    Args:
+        per: the axes whose values each got a choice of their own.
+    """
+    how = f"by {by.label}" if on_validation else f"on the test set, by {by.label}: these scores are optimistic"
+    return f"{names.key(key)} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
+
+
+def _each(names: DisplayNames, axes: Collection[str]) -> str:
+    return " and each ".join(["method", *(names.key(axis) for axis in axes if axis in CONDITIONS)])
 
 
 def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({})) -> Runs:
@@ -316,6 +355,12 @@ def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
     own = [job.paths.log_path for job in jobs if job.series == name]
     folders = own[:1] or log_paths()
     return next(filter(None, (read_json(folder / name / "study.json") for folder in folders)), {})
+
+
+def _study_names(name: str, jobs: Sequence[Job]) -> dict[Path, DisplayNames]:
+    """Return the `labels` of a study by run directory. They also hold for the runs that it reuses from other jobs."""
+    names = next(filter(None, (recorded_names(job.paths.log_path / name) for job in jobs)), None)
+    return {job.run_dir: names for job in jobs if names}
 
 
 def _recorded(runs: Sequence[Run], study: Mapping[str, Any]) -> list[Cell]:
@@ -379,7 +424,7 @@ def _summary(run: Run) -> dict[str, Any]:
         "job_name": job["job_name"], "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
         "diverged": run.diverged, "degraded": bool(run.degraded), "early_end": (run.early_end or {}).get("cause"),
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
-        f"best_{run.score.name}": run.score.best(run.values[index] for index in run.before_divergence),
+        f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
     }  # fmt: skip
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -12,11 +14,13 @@ import typer
 
 from kuiper._base.score import Score
 from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
-from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, UsageError
-from kuiper.files.caveats import caveat_lines, counted_labels
+from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
+from kuiper.files.caveats import CaveatWarning, caveat_lines, counted_labels
 from kuiper.files.early_end import early_end_text
 
 if TYPE_CHECKING:
+    from kuiper.analysis.runs import Run
+    from kuiper.analysis.study import Runs
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.runs.states import JobStatus
 
@@ -34,7 +38,10 @@ def plot(
     ] = None,
     target: Annotated[
         str | None,
-        typer.Option(metavar="SCORE", help="Show the time to reach this accuracy (in percent) or metric value."),
+        typer.Option(
+            metavar="SCORE",
+            help="Draw a line at this accuracy (in percent) or metric value, and show the time to reach it.",
+        ),
     ] = None,
     x: Annotated[
         Literal["clock", "time", "step", "round", "wall", "bytes", "epoch", "epsilon"] | None,
@@ -61,21 +68,36 @@ def plot(
     quiet: Quiet = False,
     verbose: Verbose = False,
     include_degraded: IncludeDegraded = False,
+    panels: Annotated[
+        str | None, typer.Option(metavar="AXIS", help="Draw one panel per value of this setting, such as partition.")
+    ] = None,
+    best_so_far: Annotated[
+        bool, typer.Option("--best-so-far", help="Plot each run's best value up to each evaluation.")
+    ] = False,
+    xlim: Annotated[
+        str | None,
+        typer.Option(metavar="LOW,HIGH", help="Limits of the axis that --x names; time in seconds, traffic in bytes."),
+    ] = None,
+    ylim: Annotated[
+        str | None,
+        typer.Option(metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty, as in 90, for 90 and above."),
+    ] = None,
 ) -> None:
     """Plot learning curves and print a table of results.
 
     The plot shows the task's primary metric, such as test accuracy or perplexity. Jobs that differ only in their seed
     share one curve: their mean, with its 95% confidence interval.
 
-    Unfinished, stopped, failed, diverged and degraded jobs are marked, and degraded seeds are left out of means. A job
+    Unfinished, stopped, failed, diverged and degraded jobs are marked, and means are over the complete seeds. A job
     without an evaluation is omitted, and the exit code is then 104. JOB can also be the path of a training_perf file,
     including one written by Oort or FedScale.
     """
     from kuiper.analysis.curves import average, shared_score
-    from kuiper.analysis.grid import Panel
-    from kuiper.analysis.headline import caption, cautions
-    from kuiper.analysis.plot import check_clocks, check_output, plot_curves, plot_panels
-    from kuiper.analysis.runs import X, load_runs
+    from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, with_names
+    from kuiper.analysis.headline import cautions
+    from kuiper.analysis.panels import View
+    from kuiper.analysis.plot import check_output
+    from kuiper.analysis.runs import load_runs
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
     from kuiper.cluster.runs.ledger import find
@@ -86,7 +108,7 @@ def plot(
 
     if output is not None:
         check_output(output)
-    axis = None if x is None else X({"clock": "time", "step": "round"}.get(x, x))
+    x_limits, y_limits = as_limits("--xlim", xlim), as_limits("--ylim", ylim)
     files = [Path(key) for key in jobs if Path(key).is_file()]
     found = [without_pruned(key, find(key)) for key in jobs if Path(key) not in files]
     statuses = observe([job for same in found for job in same])
@@ -101,7 +123,11 @@ def plot(
         load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded)
         for name in measures
     ]
-    numbers = [average([run for run in runs if run.folder not in lacking]) for runs in loaded]
+    empty = {folder: one.state.value for folder, one in seen.items() if folder not in states and not one.evaluation}
+    other_seeds: list[Run] = []  # for the marks of means
+    with suppress(RecordError):  # there are none, or they were never staged
+        other_seeds = load_runs(list(empty), empty, without_evaluation=True)
+    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
         raise next(iter(lacking.values()))
     for folder, error in lacking.items():
@@ -109,12 +135,13 @@ def plot(
     curves = numbers[0]
     score = shared_score(curves)
     output = output or Path(f"{score.label.lower().replace(' ', '_').replace('/', '_')}.png")
-    check_clocks(curves, axis)
-    rows = compare(curves, None if target is None else parse_target(target, score))
-    if len(numbers) == 1:
-        plot_curves(curves, output, axis, width and Width(width))
-    else:
-        plot_panels([Panel(each, axis or X.ROUND) for each in numbers], output, width and Width(width))
+    goal = None if target is None else parse_target(target, score)
+    with_axes = _with_axes(jobs, loaded[0], include_degraded)
+    drawing = draw_comparison(
+        with_axes, numbers, x=X_AXES[x] if x else None, panels=panels, view=View(x_limits, y_limits, goal),
+        best_so_far=best_so_far, width=Width(width) if width else None, output=output,
+    )  # fmt: skip
+    rows = compare(with_names(curves, with_axes) if with_axes.display_names.labels else curves, goal)
     for curve in curves:
         for run in (*curve.runs, *curve.left_out):
             if run.degraded:
@@ -124,13 +151,14 @@ def plot(
                 note(f"{run.folder} is {degraded_text(run.degraded, run.unit)}{left_out}")
             for line in caveat_lines(run.caveats):
                 note(f"{run.folder}: {line}")
-            if run in curve.left_out and not run._excluded:
+            if run in curve.left_out and run.rounds and not run._excluded:
                 state = f" ({run.state})" if run.state else ""
-                note(f"{run.folder}{state} is behind the other seeds of {curve.label}: left out")
+                why = "is behind" if run.diverged is None else "has diverged, unlike"
+                note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
     warned = cautions(curves)
-    for caution in warned:
+    for caution in (*warned, *drawing.notes):
         note(f"note: {caution}")
-    below = caption(curves, ", ".join(each[0].measured for each in numbers))
+    below = drawing.caption
     if as_json:
         print_json({"output": str(output.absolute()), "configurations": rows, "caption": below, "cautions": warned})
     elif not quiet:
@@ -140,6 +168,20 @@ def plot(
             print(f"caption: {below}")
     if missing:
         fail(PartlyDone("left out: " + "; ".join(each.message for each in missing), missing[0].remedy), as_json)
+
+
+def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
+    """Load the runs as a report does. If that would hide curves before anything is decided, keep all of `loaded`."""
+    from kuiper.analysis.study import compared
+    from kuiper.analysis.tuning import load_chosen
+
+    with suppress(RecordError), warnings.catch_warnings(action="ignore", category=CaveatWarning):
+        chosen = load_chosen(keys, include_degraded)
+        folders = {run.folder.resolve() for run in chosen}
+        kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
+        if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
+            return chosen
+    return compared(loaded)
 
 
 def parse_target(text: str, score: Score) -> float:
@@ -246,10 +288,13 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
         count, all_seeds = len(row["seeds"]), len(row["seeds"]) + len(row["left_out"])
         excluded = len(row.get("degraded", {}).keys() & set(row["left_out"]))
         unit = "s simulated" if row["virtual"] else "s"
+        form = ",.0f" if (row["time_to_target"] or 0) >= 100 else ".3g"
         cells = [
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
-            *(_with_interval(row, name, score.form, score.unit) for name in (score.name, f"best_{score.name}")),
-            _with_interval(row, "time_to_target", ".3g", unit) or _reached(row['reached'], all_seeds - excluded),
+            _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
+            _with_interval(row, f"best_{score.name}", score.form, score.unit),
+            _with_interval(row, "time_to_target", form, unit, "target_mark")
+            or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])
     console().print(table)
@@ -280,9 +325,9 @@ def _state(row: Mapping[str, Any]) -> str:
     return ", ".join([*said, *counted_labels(row.get("caveats", ()), count)])
 
 
-def _with_interval(row: Mapping[str, Any], key: str, form: str, unit: str) -> str:
-    """A mean and its half-width, '' without one."""
+def _with_interval(row: Mapping[str, Any], key: str, form: str, unit: str, mark: str = "") -> str:
+    """A mean, its half-width and the row's entry `mark`; '' without a mean."""
     if row[key] is None:
         return ""
     half = "" if row[f"{key}_ci"] is None else f" ± {row[f'{key}_ci']:{form}}"
-    return f"{row[key]:{form}}{half} {unit}".rstrip()
+    return f"{row[key]:{form}}{half} {unit}".rstrip() + (f" ({row[mark]})" if row.get(mark) else "")

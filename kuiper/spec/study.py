@@ -17,6 +17,8 @@ from kuiper.spec.source import KeyPath
 MAX_CELLS = 10_000
 MAX_NAME = 150
 """Characters of the name of a cell, which is also that of its folder."""
+_PATH = re.compile(r"^(~|\.\.?|\$\w+|\$\{.*\}|\w+:/)?/|/$|\.[A-Za-z]\w*$")
+"""A text that begins or ends like a path. `km/h` and `google/bert` do not."""
 
 
 @dataclass(frozen=True)
@@ -65,6 +67,7 @@ class Search:
         methods: the keys of the grid whose values get a search of their own.
         factor, rungs: of successive halving; None and [] without it. Rungs are steps before the end.
         length: the steps or rounds of a full run; None unless the spec gives one such number.
+        race: only candidates that can still win get more than one run.
     """
 
     space: Mapping[str, Any]
@@ -76,6 +79,7 @@ class Search:
     factor: int | None
     rungs: Sequence[int]
     length: int | None
+    race: bool = False
 
     def stages(self) -> list[tuple[int, int | None]]:
         """Return how many candidates of a method run to each rung and to the end, with that step."""
@@ -260,7 +264,8 @@ def _short(value: Any, named: bool) -> str:
             for key, text in texts.items()
         ]
         return ".".join([*(value if is_choice else ()), *said])
-    return str(value) if named else str(value).rstrip("/").rpartition("/")[2] or str(value)
+    text = str(value)
+    return text.rstrip("/").rpartition("/")[2] or text if _PATH.search(text) and not named else text
 
 
 def folder_name(text: str) -> str:

@@ -15,6 +15,8 @@ TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""
 BUILT_IN = ("top_1", "top_5", "loss", "perplexity", "rmse", "r2", "mean_iou", "f1", "auc")
 """Scores of the built-in tasks."""
+_HIGHEST = {"top_1": 100.0, "top_5": 100.0, "mean_iou": 100.0, "r2": 1.0, "f1": 1.0, "auc": 1.0}
+_LOWEST = {"rmse": 0.0, "perplexity": 1.0}
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_@/.-]*")
 _PREFIXES = (VALIDATION, TRAINING, NODES, "best_")
 _RECORD_KEYS = (
@@ -70,6 +72,11 @@ def lower_is_better(name: str, primary: Score) -> bool:
     return REJECTED[name].lower_is_better if name in REJECTED else primary._directions.get(plain, is_minimized(plain))
 
 
+def best_possible(score: Score) -> float | None:
+    """Return the best value that a metric can have; None if its name does not tell."""
+    return (_LOWEST if score.lower_is_better else _HIGHEST).get(score.name.removeprefix(VALIDATION))
+
+
 def named_metric(value: Any) -> tuple[str, bool | None] | None:
     """Read `f1` or `{fid: min}`.
 
@@ -87,6 +94,20 @@ def read_target(target: Any) -> tuple[Any, bool | None]:
     if isinstance(target, Mapping) and list(target) in (["at_most"], ["at_least"]):
         return next(iter(target.values())), "at_most" in target
     return target, None
+
+
+def stop_target(stop_at: Mapping[str, Any] | None, name: str, primary: Score) -> float | None:
+    """Return the target that `stop_at` gives a metric. A bound such as `loss: {at_least: 100}` is no target."""
+    value, falls = read_target((stop_at or {}).get(name))
+    return value if falls in (None, lower_is_better(name, primary)) else None
+
+
+def deciding_target(stop_at: Mapping[str, Any] | None, by: str, primary: Score) -> tuple[str, float] | None:
+    """Return the metric and value of `stop_at` whose cost ranks runs in place of `by`; None for a mere budget."""
+    names = (
+        prefix + name for name in (by.removeprefix(VALIDATION), primary.name, "loss") for prefix in (VALIDATION, "")
+    )
+    return next(((name, value) for name in names if (value := stop_target(stop_at, name, primary)) is not None), None)
 
 
 def is_from(name: str, entry: str) -> bool:

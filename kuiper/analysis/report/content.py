@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from kuiper._base.score import ATTACK_SUCCESS
-from kuiper.analysis.cells import SEED
+from kuiper.analysis.cells import SEED, axis_names
 from kuiper.analysis.curves import average
 from kuiper.analysis.groups import caveat_notes
 from kuiper.analysis.headline import SEPARATOR, headline
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
-from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section
+from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.partitions import partition_parts
-from kuiper.analysis.report.progress import curve_parts, target_grid, target_of
+from kuiper.analysis.report.progress import curve_parts, target_grid
 from kuiper.analysis.report.provenance import (
     environment_grid,
     fallback_warnings,
@@ -26,6 +27,7 @@ from kuiper.analysis.report.provenance import (
 from kuiper.analysis.report.scores import choice_grid, score_parts
 from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs
+from kuiper.analysis.tables import target_of
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.cluster.study.search.state import AT_EDGE
 
@@ -38,6 +40,7 @@ def compose(
     value: str | None = None,
     target: float | None = None,
     commands: Sequence[str] = (),
+    **options: Any,
 ) -> Report:
     """Return the report on some runs.
 
@@ -47,6 +50,7 @@ def compose(
         value: the score to tabulate, a column of `Runs.summary`; None: the leading score.
         target: of the leading score, whose time is told; None: nearly the best.
         commands: that made the report.
+        options: `baseline` and `std` of `table`.
 
     Raises:
         UsageError: there is no such axis or score, or the runs have different leading scores.
@@ -54,7 +58,7 @@ def compose(
     whole = runs
     runs, choices, layout = arrange(whole, rows, columns)
     begun = runs.having([run for run in runs if run.rounds])
-    target = target_of(runs) if target is None else target
+    has_target = target is not None or any(run.diverged is None and not run._excluded for run in begun)
     environments, warnings = environment_grid(whole)
     warnings += fallback_warnings(whole) + caveat_notes(whole)
     warnings += [note for note in runs.notes if "optimistic" in note or AT_EDGE in note]
@@ -66,24 +70,34 @@ def compose(
         warnings.append(f"Degraded runs, which lost nodes: {len(degraded)} of {len(whole)}.{left_out}")
     if early := sum(run._ended_early for run in whole):
         warnings.append(f"Runs that stop_at or patience ended before their last step: {early} of {len(whole)}.")
-    provenance = [
-        *_present(environments),
+
+    def named(*parts: str | Grid | None) -> list[str | Grid]:
+        axes = [*differing(whole), *(search.labels if search else ())]
+        return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
+
+    provenance: list[str | Grid | Listing] = [
+        *filter(None, [environments]),
         Listing("Commands", "\n".join(commands)),
         *spec_listings(whole),
         shared_settings(whole),
     ]
     sections = [
-        Section("Scores", score_parts(runs, layout, value)),
-        Section("Attack success", _attack_parts(runs, layout, value)),
-        Section("Choice of " + choices[0].over if choices else "", [choice_grid(whole, choices)] if choices else []),
-        Section("Search", [*search_parts(search, whole[0].unit)] if search else []),
-        Section("Scores at equal steps, time and data", budget_grids(runs, layout)),
+        Section("Scores", score_parts(runs, layout, value, target=target, **options)),
+        Section("Attack success", _attack_parts(runs, layout, value, options.get("std", False))),
+        Section(
+            "Choice of " + whole.display_names.key(choices[0].over) if choices else "",
+            [choice_grid(whole, choices)] if choices else [],
+        ),
+        Section("Search", named(*search_parts(search, whole[0].unit)) if search else []),
+        Section("Scores at equal steps, time and data", budget_grids(runs, layout, options.get("std", False))),
         Section("Progress", curve_parts(begun, layout) if len(begun) else []),
-        Section("Time and data to a target", [target_grid(runs, layout, target)] if target is not None else []),
-        Section("Nodes", _present(participation_grid(begun), spread_grid(begun))),
+        Section(
+            "Time and data to a target", named(target_grid(runs, layout, target_of(runs, target))) if has_target else []
+        ),
+        Section("Nodes", named(participation_grid(begun), spread_grid(begun))),
         Section("Labels per node", partition_parts(runs)),
-        Section("Failures and gaps", _present(gap_grid(whole)) or ["Every run ended with a result."]),
-        Section("Provenance", [*provenance, runs_grid(whole)]),
+        Section("Failures and gaps", named(gap_grid(whole)) or ["Every run ended with a result."]),
+        Section("Provenance", [*provenance, *named(runs_grid(whole))]),
     ]
     return Report(name, _facts(whole), warnings, [section for section in sections if section.parts])
 
@@ -96,29 +110,27 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
     Raises:
         UsageError: there is no such axis.
     """
-    asked = {axis.strip() for axis in f"{rows or ''},{columns or ''}".split(",") if axis.strip()}
+    asked = {*axis_names(rows), *axis_names(columns)}
     for axis in asked:
         runs.check_axis(axis)
     chosen, choices = choose(runs) if runs.tune and runs.tune["over"] not in asked else (runs, [])
     return chosen, choices, Layout.of(chosen, rows, columns)
 
 
-def _attack_parts(runs: Runs, layout: Layout, value: str | None) -> list[Grid | Picture]:
+def _attack_parts(runs: Runs, layout: Layout, value: str | None, std: bool) -> list[Grid | Picture]:
     """Return the tables of a backdoor's success, of the runs that measure it, unless these are the main tables."""
     measured = [run for run in runs if run.evaluations and ATTACK_SUCCESS.name in run.evaluations[-1]]
     if not measured or value == ATTACK_SUCCESS.name:
         return []
     failed = [run for run in runs if not run.evaluations]
-    return score_parts(runs.having([*measured, *failed], runs.gaps), layout, ATTACK_SUCCESS.name, "attack-success")
-
-
-def _present(*grids: Grid | None) -> list[str | Grid | Picture | Listing]:
-    return [grid for grid in grids if grid is not None]
+    return score_parts(
+        runs.having([*measured, *failed], runs.gaps), layout, ATTACK_SUCCESS.name, "attack-success", std=std
+    )
 
 
 def _facts(runs: Runs) -> list[str]:
     """Return what all runs share, and the extent of the comparison."""
-    axes = [f"{len(runs.axes[axis])} × {axis}" for axis in differing(runs)]
+    axes = [f"{len(runs.axes[axis])} × {runs.display_names.key(axis)}" for axis in differing(runs)]
     seeds = len(runs.axes.get(SEED, ())) or 1
     extent = f"{len(runs)} run{'s' if len(runs) != 1 else ''}"
     extent += f": {', '.join([*axes, f'{seeds} seeds' if seeds > 1 else 'one seed'])}"

@@ -2,36 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from kuiper.analysis.formats import Grid, Row
 from kuiper.analysis.style import Width
+from kuiper.files.display_names import DisplayNames
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-Row = Sequence[tuple[str, bool]]
-"""Text of each entry, and True where it is marked as the best."""
+__all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed"]
 
 
-@dataclass(frozen=True)
-class Grid:
-    """A table of texts.
-
-    Attributes:
-        header: of every column; those of the first `keys` columns name a row.
-        rows: an entry for each column.
-        caption: sentences that say what is compared, and over how many seeds.
-        notes: sentences that belong to the numbers.
-        keys: number of leading columns that name a row.
-    """
-
-    header: Sequence[str]
-    rows: Sequence[Row]
-    caption: str
-    notes: Sequence[str] = ()
-    keys: int = 1
+def renamed(grid: Grid, names: DisplayNames, axes: Collection[str]) -> Grid:
+    """Return a grid with the labels of some axes and their values, in the first column that each of them heads."""
+    own = {grid.header.index(axis): axis for axis in axes if axis in grid.header}
+    header = [names.key(name) if at in own else name for at, name in enumerate(grid.header)]
+    rows = [
+        [(names.value(own[at], text) if at in own else text, bold) for at, (text, bold) in enumerate(row)]
+        for row in grid.rows
+    ]
+    return replace(grid, header=header, rows=rows)
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import read_json, write_json
-from kuiper.cluster.paths import PACK, log_path_of
+from kuiper.cluster.paths import PACK, absolute, log_path_of
+from kuiper.files import display_names
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -56,7 +57,16 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
         return None
     cells = {cell.name: cell.labels for cell in study.cells}
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
+    if search and not search["race"]:  # Release 0.4.0 cannot read this key.
+        del search["race"]
     return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
+
+
+def save_labels(spec: Spec) -> None:
+    """Record the `labels` of a spec that was submitted. They replace those of all earlier runs of its name."""
+    path = absolute(spec.log_path) / spec.job_name / display_names.FILE
+    if path.parent.is_dir() and (spec.labels or path.exists()):
+        write_json(path, {"labels": spec.labels})
 
 
 def left_grid(folder: Path, study: StudyRecord) -> str:
@@ -90,7 +100,7 @@ def remove_reusing(log_path: Path) -> None:
     for path in log_path.glob(f"*/{FILE}"):
         study = load(path.parent)
         gone = study is not None and study.reused and not any(Path(run).exists() for run in study.reused.values())
-        if gone and [one.name for one in path.parent.iterdir()] == [FILE]:
+        if gone and {one.name for one in path.parent.iterdir()} <= {FILE, display_names.FILE}:
             shutil.rmtree(path.parent, ignore_errors=True)
 
 
@@ -99,7 +109,7 @@ def remove_empty(run_dir: Path) -> None:
     folder, top = run_dir.parent, log_path_of(run_dir)
     with suppress(OSError):
         while folder != top:
-            if {path.name for path in folder.iterdir()} <= {FILE, PACK}:
+            if {path.name for path in folder.iterdir()} <= {FILE, PACK, display_names.FILE}:
                 shutil.rmtree(folder)
             else:
                 folder.rmdir()
