@@ -91,3 +91,27 @@ def as_returned(group: str, value: Any, like: Tensor, shape: Sequence[int]) -> T
     if value.shape != torch.Size(shape):
         raise SpecError(f"{group}: makes shape {list(value.shape)} of rows {list(like.shape)}", remedy)
     return value if value.dtype == like.dtype else value.to(like.dtype)
+
+
+def as_weights(value: Any, count: int) -> np.ndarray | None:
+    """Return the weights (count,) that a user's aggregator reports, as float64; None if one is not finite.
+
+    Raises:
+        SpecError: they are not one number per input, or one is negative.
+    """
+    remedy = f"return `aggregate, weights` with {count} weights of 0 or more, or a mask of the inputs that it kept"
+    try:
+        weights = np.array(value.tolist() if isinstance(value, Tensor) else value, np.float64)
+    except (TypeError, ValueError, RuntimeError) as error:
+        raise SpecError(f"aggregator: the function returns {_kind(value)} as its weights", remedy) from error
+    if weights.shape != (count,):
+        raise SpecError(f"aggregator: returns weights of shape {list(weights.shape)} for {count} inputs", remedy)
+    if (weights < 0).any():
+        raise SpecError(f"aggregator: returns the negative weight {weights.min():g}", remedy)
+    return weights if np.isfinite(weights).all() else None
+
+
+def as_mixed(value: Any, rows_nd: Tensor) -> Tensor:
+    """Return the result (m, d) of a pre-aggregator, for any m; see `as_returned`."""
+    is_matrix = isinstance(value, Tensor) and value.dim() == 2 and len(value)
+    return as_returned("pre_aggregator", value, rows_nd, (len(value if is_matrix else rows_nd), rows_nd.shape[1]))

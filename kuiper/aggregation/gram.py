@@ -23,7 +23,7 @@ from kuiper.aggregation._blas import on_one_thread
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import non_finite_rows, refuse_beyond
 from kuiper.aggregation._order import statistic
-from kuiper.aggregation.arguments import as_count, as_rows
+from kuiper.aggregation.arguments import as_count, as_rows, as_weights
 
 Weights = np.ndarray
 """float64: (m,) of a rule whose result is the weighted mean, (1, m) of one whose result is the weighted sum;
@@ -346,7 +346,10 @@ def apply(rule: Callable[..., Tensor], view: GramView, f: int) -> Applied:
     function, parameters = unwrapped(rule)
     if hasattr(function, "on_view"):
         return function.on_view(view, f, **parameters)
-    return rule(view.vectors(), f), None
+    result = rule(view.vectors(), f)
+    if isinstance(result, tuple) and len(result) == 2:
+        return result[0], as_weights(result[1], len(view))
+    return result, None
 
 
 def majority(rule: str, n: int, f: int) -> None:

@@ -13,7 +13,7 @@ import numpy as np
 from torch import Tensor
 
 from kuiper import random, registry
-from kuiper.aggregation.arguments import as_count, as_returned, as_rows
+from kuiper.aggregation.arguments import as_count, as_mixed, as_returned, as_rows
 from kuiper.aggregation.context import Context
 from kuiper.aggregation.gram import GramView, RuleFunction, apply, unwrapped
 from kuiper.errors import SpecError
@@ -64,6 +64,10 @@ class Rule:
         build = build or registry.function
         self._rule = _built(rule, build)
         self._pres = [_built(one, build) for one in pre]
+        self._knows_senders = all(  # An inline pre-aggregator may mix or reorder its inputs.
+            conf.get("_keeps_senders_") or not conf.get("_inline_") or hasattr(made.func, "weigh")
+            for conf, made in zip(pre, self._pres, strict=True)
+        )
         self.state: dict[str, Tensor] = {}
         self.weights: np.ndarray | None = None
         self.takes = tuple(registry.context(pre, rule))
@@ -179,7 +183,7 @@ class Rule:
     def _keep(self, weights: np.ndarray | None, view: GramView, n: int) -> None:
         """Keep the shares of n rows in a result, from the weights of the vectors, if they have any."""
         self.weights = None
-        if weights is not None and view.n == n:
+        if weights is not None and view.n == n and self._knows_senders:
             share = view.of(weights[None])[0]
             self.weights = share / (share.sum() or 1.0)
 
@@ -220,7 +224,7 @@ class Rule:
         function, parameters = unwrapped(pre)
         if hasattr(function, "weigh"):
             return view.mixed(function.weigh(view, f, **parameters), f)
-        return GramView(pre(view.vectors(), f), f, view.rule)
+        return GramView(as_mixed(pre(rows_nd := view.vectors(), f), rows_nd), f, view.rule)
 
     def _bound(
         self,

@@ -33,7 +33,7 @@ ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "clas
 
 def as_stored(choice: Any) -> Any:
     """Return a choice of a resolved configuration, in which a missing `rounding` means that of earlier releases."""
-    rounds = isinstance(choice, Mapping) and choice.get("_target_") in ROUNDING
+    rounds = isinstance(choice, Mapping) and choice.get("_target_") in ROUNDING and not choice.get("_inline_")
     return {**choice, "rounding": choice.get("rounding", "up")} if rounds else choice
 
 

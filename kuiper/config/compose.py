@@ -188,6 +188,7 @@ class _Composer:
         for key, value in sorted(self.spec.job_conf.items(), key=lambda item: not item[0].startswith("algorithm")):
             group = key.partition(".")[0]
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
+            named_inline &= group != "pre_aggregator"  # It is a list, whose items `nested` resolves.
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
             elif group in ("metrics", "stop_at", "compression_cost") and group not in known.groups:

@@ -7,9 +7,12 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
+from kuiper.config import signatures
 from kuiper.config.signatures import Call
 from kuiper.spec import schema
 
+_AS_IN_A_FILE = ("aggregator", "pre_aggregator", "attack", "partition", "compressor", "selector")
+"""Groups whose inline target is called like that of a group file."""
 GROUPS = (
     "model",
     "dataset",
@@ -20,11 +23,18 @@ GROUPS = (
     "local_update",
     "evaluate",
     "client_dataset",
+    "server_optimizer",
+    *_AS_IN_A_FILE,
 )
 _METADATA: dict[str, dict[str, Any]] = {
     "model": {"_engine_": "sequential"},
     "optimizer": {"_beside_": ["param_groups"]},
     "schedule": {"_beside_": ["step_every"]},
+    "aggregator": {"_needs_": {"f": 0, "plus": 1}},
+    "pre_aggregator": {"_needs_": {"f": 0, "plus": 1}},
+    "attack": {"_acts_on_": "gather"},
+    "compressor": {"_beside_": ["error_feedback"]},
+    "server_optimizer": {"_beside_": ["param_groups"]},
 }
 _OFFERED = {
     "model": ("shape", "classes", "tokens", "per_token", "causal"),
@@ -40,6 +50,7 @@ _WITHHELD = {
 }
 _POSITIONAL = {
     "optimizer": ("params",),
+    "server_optimizer": ("params",),
     "train_step": ("model", "batch"),
     "local_update": ("model", "batches"),
     "evaluate": ("model", "batches"),
@@ -68,6 +79,8 @@ def as_group(group: str, written: Mapping[str, Any]) -> dict[str, Any]:
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
     """Return the call of an inline target, for the check of its signature."""
+    if group in _AS_IN_A_FILE:
+        return signatures.call_of(group, conf)
     extra = [f"_args_[{index}]" for index in range(len(conf.get("_args_", ())))]
     return Call(
         [*_POSITIONAL.get(group, ()), *extra],
@@ -82,10 +95,14 @@ def faults(group: str, conf: Mapping[str, Any]) -> Iterator[tuple[str, str, str]
     """Yield key, message and remedy for each problem of the keys that kuiper itself reads."""
     if group == "schedule" and (wrong := schema.check(_STEP_EVERY, conf.get("step_every", 1))[1]):
         yield "schedule.step_every", wrong, "give the number of steps or rounds between two steps of the scheduler"
-    groups = conf.get("param_groups", []) if group == "optimizer" else []
+    if group in _AS_IN_A_FILE and "_args_" in conf:
+        yield f"{group}._args_", "is set, and kuiper passes the first arguments itself", "give each argument by name"
+    if group == "compressor" and (wrong := schema.check(schema.Key("bool"), conf.get("error_feedback", False))[1]):
+        yield "compressor.error_feedback", wrong, "write true to add what a message leaves out to the next one"
+    groups = conf.get("param_groups", []) if group in ("optimizer", "server_optimizer") else []
     if not isinstance(groups, list) or not all(map(_is_parameter_group, groups)):
         yield (
-            "optimizer.param_groups",
+            f"{group}.param_groups",
             f"is {schema.shown(groups)}, and must be a list of mappings that each have name patterns under `params`",
             "write, for example, `param_groups: [{params: '*.bias', weight_decay: 0}]`",
         )

@@ -158,6 +158,7 @@ METADATA: dict[str, Key] = {
         "model-sized vectors at the peak, for the memory estimate; see `COPIES`. Other names are parameters, and count "
         "if they are not 0",
     ),
+    "_no_sum_with_": Key("text", "parameter with which the server needs each update, and `sum` does not apply"),
     "_size_": Key(
         "mapping",
         "of an image model: parameters (plus, and per one of pixels and classes), activation values per pixel "
@@ -182,6 +183,7 @@ FOR_READERS = (
     "_number_",
     "_raw_",
     "_copies_",
+    "_no_sum_with_",
     "_size_",
     "_doc_",
     "_cost_",

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
-from kuiper.config import metadata, targets, tree
+from kuiper.config import inline, metadata, targets, tree
 from kuiper.config.choices import Catalogue
 from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.signatures import call_of
@@ -28,13 +28,16 @@ def resolve(
     report: Report,
     depth: int = 0,
 ) -> dict[str, Any] | None:
-    """Resolve `name` or `{name: {parameter: value}}` below a key; None where something is wrong.
+    """Resolve `name`, `{name: {parameter: value}}` or `{_target_: ...}` below a key; None where something is wrong.
 
     Args:
         group: 'aggregator', 'pre_aggregator' or 'attack'.
         key: where it stands in job_conf, for reports.
         allow, folder: of the spec, as `targets.refusal` takes them.
     """
+    if inline.is_inline(word):
+        made = _named_inline(group, key, word, allow, folder, report)
+        return made if made and rules(made, key, known, allow, folder, report, depth) else None
     try:
         name, given = registry.split(word)
     except SpecError as error:
@@ -81,6 +84,23 @@ def resolve(
         return None
     made = {"_name_": name} | conf
     return made if rules(made, key, known, allow, folder, report, depth) else None
+
+
+def _named_inline(
+    group: str, key: str, word: dict[str, Any], allow: Sequence[str], folder: Path, report: Report
+) -> dict[str, Any] | None:
+    """Resolve a choice that names its own target; None where something is wrong."""
+    conf = inline.as_group(group, word)
+    wrong = [*metadata.faults(group, conf)]
+    wrong += [(name.partition(".")[2], message, remedy) for name, message, remedy in inline.faults(group, conf)]
+    for target in () if wrong else targets.mentioned(conf):
+        call = call_of(group, conf) if target == conf["_target_"] else None
+        message, remedy = targets.refusal(target, allow, folder, call, here=False)
+        wrong += [("_target_", message, remedy)] if message else []
+    for parameter, message, remedy in wrong:
+        report(f"{key}.{parameter}", message, remedy)
+    kept = {name: value for name, value in conf.items() if name in CARRIED or not name.startswith("_")}
+    return None if wrong else {"_name_": conf["_target_"]} | kept
 
 
 def rules(

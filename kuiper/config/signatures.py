@@ -32,7 +32,9 @@ _OFFERED = {
     "dataset": ("preprocessor", "preprocess", "_saved"),
     "task": ("loss",),
     "topology": ("seed", "step"),
+    "compressor": ("seed", "shapes"),
 }
+_WITHHELD_FROM_RULE = {name: f"add `_context_: [{name}]` beside its `_target_`" for name in registry.CONTEXT}
 _OFFERED_TO_ATTACK = {
     "gather": ("generator", "rule", "state", "across"),
     "neighbours": ("generator", "rule", "state", "across"),
@@ -62,6 +64,7 @@ class Call:
         offered: passed by name to a function that has a parameter of that name.
         only_keywords: True if the positional arguments are not known, so that only keywords are checked.
         _withheld: the remedy for each parameter that kuiper passes under another key only.
+        _or_else: a further remedy for a function that takes other positional arguments.
     """
 
     positional: Sequence[str] = ()
@@ -69,6 +72,7 @@ class Call:
     offered: Sequence[str] = ()
     only_keywords: bool = False
     _withheld: Mapping[str, str] = field(default_factory=dict, compare=False)
+    _or_else: str = field(default="", compare=False)
 
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
@@ -81,8 +85,12 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
     if group == "attack":
         acts_on = registry.acts_on(conf)
         positional, offered = _ATTACK.get(acts_on, ("rows", "count")), _OFFERED_TO_ATTACK.get(acts_on, ())
-        return Call(positional, keywords, offered, _withheld=_WITHHELD_FROM_ATTACK)
-    return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()))
+        other = f"; or change `_acts_on_`, which is {conf['_acts_on_']}"
+        return Call(positional, keywords, offered, _withheld=_WITHHELD_FROM_ATTACK, _or_else=other)
+    if group == "selector" and conf.get("_inline_"):  # a function of (available, count), or a class
+        return Call(keywords=keywords, only_keywords=True)
+    withheld = _WITHHELD_FROM_RULE if group in ("aggregator", "pre_aggregator") else {}
+    return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()), _withheld=withheld)
 
 
 def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, str]:
@@ -99,7 +107,8 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
         if name in filled:
             return (
                 f"whose parameter {name!r} takes what is passed by position, {given}, and is in its yaml too",
-                f"begin its parameters with {', '.join(call.positional)}, or rename {name!r} in the yaml",
+                f"begin its parameters with {', '.join(call.positional)}, or rename {name!r} in the yaml"
+                + call._or_else,
             )
     message, remedy = unknown_keyword(arguments, call)
     if message or call.only_keywords:
@@ -107,7 +116,7 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
     if len(filled) < passed and not arguments.vararg:
         return (
             f"which takes {len(by_place)} parameters by position, and is called with {passed}: {given}",
-            f"let it begin with parameters for {', '.join(call.positional)}",
+            f"let it begin with parameters for {', '.join(call.positional)}{call._or_else}",
         )
     optional = set(positional[len(positional) - len(arguments.defaults) :])
     optional |= {one.arg for one, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if value}

@@ -275,6 +275,22 @@ class TorchOptimizer:
         parameter.grad = gradient.to_sparse(1) if sparse else gradient
 
 
+class ServerTorchOptimizer(TorchOptimizer):
+    """The optimizer of a federated server, whose `state` also has entries that belong to the algorithm."""
+
+    def step(
+        self,
+        theta: Tensor,
+        gradient: Tensor,
+        state: State,
+        lr_scale: float = 1.0,
+        out: Tensor | None = None,
+        used: Tensor | None = None,
+    ) -> tuple[Tensor, State]:
+        keys = [name for name in state if name == _STARTED or name.startswith("optimizer ")]
+        return super().step(theta, gradient, {name: state[name] for name in keys}, lr_scale, out, used)
+
+
 def _like(template: Any, stored: Tensor) -> Any:
     return stored.to(template.device).contiguous() if isinstance(template, Tensor) else stored.item()
 

@@ -22,7 +22,7 @@ from kuiper.attacks.poisoning import window
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.personal import scores_held_out
-from kuiper.config.instantiate import factory, offer
+from kuiper.config.instantiate import factory
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
@@ -38,6 +38,7 @@ from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
 from kuiper.roles import SERVER
+from kuiper.runtime import own_parts, torch_objects
 from kuiper.runtime.build_model import ModelBuilder
 from kuiper.selection.forced import Forced
 from kuiper.topology import Topology
@@ -132,7 +133,7 @@ class Builder(ModelBuilder):
         if "compressor" not in self.conf:
             return None
         shapes = [each.shape for name, each in learner.model.trainable.items() if name not in learner.private]
-        made = offer(self.factory("compressor"), seed=self.seed, shapes=shapes)
+        made = own_parts.compressor(self.conf["compressor"], self._allow, self.seed, shapes)
         split = made is not None and learner.size > learner.parameters
         return SplitCompressor(made, learner.parameters) if split else made
 
@@ -256,7 +257,12 @@ class Builder(ModelBuilder):
         )
 
     def algorithm(self, job: JobParts, records: bool) -> Algorithm:
-        algorithm: Algorithm = self.factory("algorithm")(job, records=records, **self.parts)
+        parts = dict(self.parts)
+        if "server_optimizer" in parts and parts["server_optimizer"] is None:
+            parts["server_optimizer"] = torch_objects.server_optimizer(
+                self.conf["server_optimizer"], self._allow, job.learner, job.theta
+            )
+        algorithm: Algorithm = self.factory("algorithm")(job, records=records, **parts)
         if self._own is not None and not records:
             algorithm._check_own_code()
         return algorithm
@@ -264,11 +270,7 @@ class Builder(ModelBuilder):
     @cached_property
     def parts(self) -> dict[str, Any]:
         """The objects that the algorithm takes as arguments, by group. All roles in a process share them."""
-        chosen = self.config["conf"]  # `self.conf` hides some of the user's groups
-        parts: dict[str, Any] = {
-            group: self.topology() if group == "topology" else factory(chosen[group], self._allow)()
-            for group in registry.groups_passed(self.conf["algorithm"])
-        }
+        parts = {group: self.part(group) for group in registry.groups_passed(self.conf["algorithm"])}
         if "local_dp" in parts and (parent := self.config["job"].get("parent")):
             parts["local_dp"] = _Forked(parts["local_dp"], parent["spent"].get("local_dp"), parent["spent"]["later"])
         attack = self.conf["attack"]
@@ -276,6 +278,17 @@ class Builder(ModelBuilder):
             rounds = window(attack.get("start"), attack.get("end"), attack.get("every"))
             parts["selector"] = Forced(parts["selector"], self.byzantine(), attack["forced"], rounds)
         return parts
+
+    def part(self, group: str) -> Any:
+        """Build one of `parts`. A torch optimizer of the server is None here, because it needs the model."""
+        choice = self.config["conf"][group]  # `self.conf` hides some of the user's groups
+        if group == "topology":
+            return self.topology()
+        if group == "selector":
+            return own_parts.selector(choice, self._allow)
+        if group == "server_optimizer" and torch_objects.is_torch_optimizer(choice):
+            return None
+        return factory(choice, self._allow)()
 
     def topology(self) -> Topology:
         """Build the communication graph, and check that it has the properties that the algorithm needs."""

@@ -36,6 +36,7 @@ from kuiper.files.messages import for_key
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.runtime.own_parts import checked_shards
 from kuiper.spec.job_conf import VALUES, JobConf
 
 log = logging.getLogger(__name__)
@@ -146,11 +147,16 @@ class DataBuilder:
                 "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
             )
         rng = random.numpy_generator(self.seed, "partition")
+
+        def split(nodes: int) -> list[np.ndarray]:
+            shards = self.make("partition", by.cpu().numpy().copy(), nodes, rng)  # It may sort its labels in place.
+            return shards if partition["_target_"].startswith("kuiper.") else checked_shards(shards, nodes, len(by))
+
         if self.values.partition_among == "all":
-            return self.make("partition", by.cpu().numpy(), self.n, rng)
+            return split(self.n)
         byzantine = self.byzantine()
         honest = np.setdiff1d(np.arange(self.n), byzantine)
-        parts = self.make("partition", by.cpu().numpy(), len(honest), rng)
+        parts = split(len(honest))
         owner_n = np.empty(self.n, np.int64)
         owner_n[honest], owner_n[byzantine] = np.arange(len(honest)), np.arange(len(byzantine)) % len(honest)
         return [parts[owner] for owner in owner_n]

@@ -15,9 +15,10 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 from kuiper import registry
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
-from kuiper.learner import FlatModel
+from kuiper.learner import FlatModel, Learner
 from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
-from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, TorchOptimizer, optimizers
+from kuiper.optim.layout import shaped_views
+from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, ServerTorchOptimizer, TorchOptimizer, optimizers
 from kuiper.optim.torch_schedule import Plateau, scheduler_factors, stepper, torch_schedule
 from kuiper.score import Score
 from kuiper.tasks import ready_steps
@@ -58,6 +59,20 @@ def optimizer(conf: Conf, allow: Sequence[str], model: FlatModel) -> TorchOptimi
     return TorchOptimizer(make, slices, groups, model.theta.device, _parameters=model.trainable)
 
 
+def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: torch.Tensor) -> TorchOptimizer:
+    """Build a torch optimizer for the shared parameters, whose initial values begin theta (d,)."""
+    model, slices, offset = learner.model, {}, 0
+    for name in (name for name in model.trainable if name not in learner.private):
+        slices[name] = offset, model.slices[name][1]
+        offset += model.slices[name][1].numel()
+    parameters = {name: nn.Parameter(view) for name, view in shaped_views(theta, slices).items()}
+    try:
+        make, groups = _maker(conf, allow, None), _groups(conf, allow, None)
+        return ServerTorchOptimizer(make, slices, groups, theta.device, _parameters=parameters)
+    except SpecError as error:  # These errors begin with the key `optimizer`.
+        raise SpecError(f"server_optimizer{error.message.removeprefix('optimizer')}", error.remedy) from error
+
+
 def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[torch.optim.Optimizer]:
     """Build the spec's optimizer on a module as a plain loop would, and those of parameter groups with their own.
 
@@ -81,10 +96,12 @@ def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> lis
     return [getattr(torch.optim, name)(list(trainable.values()), **options)]
 
 
-def _maker(conf: Conf, allow: Sequence[str], module: nn.Module) -> MakeOptimizer:
+def _maker(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> MakeOptimizer:
     """Return a function of the parameters. A target that names `model` gets the module, instead of them or as well."""
     make = factory({**conf, "_inline_": True}, allow)
     named = list(inspect.signature(make.func).parameters)
+    if module is None and "model" in named:
+        raise SpecError("optimizer: its target takes `model`, and gets only parameters here", "use `param_groups`")
 
     def build(parameters: Any) -> Any:
         first = module if named[:1] == ["model"] else parameters
@@ -96,7 +113,7 @@ def _maker(conf: Conf, allow: Sequence[str], module: nn.Module) -> MakeOptimizer
     return build
 
 
-def _groups(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[ParameterGroup]:
+def _groups(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> list[ParameterGroup]:
     groups = []
     for group in conf.get("param_groups", ()):
         patterns, options = registry.as_list(group["params"]), {key: group[key] for key in group if key != "params"}

@@ -25,6 +25,7 @@ from torch.nn.parameter import is_lazy
 
 from kuiper import registry, user_code
 from kuiper.algorithms.base import Algorithm
+from kuiper.compression import Compressor
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.sizes import shape
 from kuiper.data import Dataset
@@ -123,13 +124,12 @@ class _Trial:
             self.attempt("schedule", lambda: self.schedule(builder.factory("schedule")))
         if not is_torch_optimizer(conf["optimizer"]):
             self.attempt("optimizer", lambda: builder.make("optimizer"))
-        parts = {"selector": self.selector, "topology": builder.topology}
         for group in registry.groups_passed(conf["algorithm"]):
-            self.attempt(group, parts.get(group, partial(builder.make, group)))
+            self.attempt(group, self.selector if group == "selector" else partial(builder.part, group))
         data = self.attempt("dataset", self.dataset)
         if data is None:
             return
-        self.attempt("partition", lambda: self.partition(data))
+        self.attempt("partition", lambda: builder.shards(data))
         self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
@@ -227,7 +227,7 @@ class _Trial:
                 raise SpecError(f"schedule: gives {scale!r} at step {step} of {steps}", "return a finite number")
 
     def selector(self) -> None:
-        clients, selector = np.arange(self.builder.n), self.builder.make("selector")
+        clients, selector = np.arange(self.builder.n), self.builder.part("selector")
         selector.register(clients, np.ones(len(clients)), np.ones(len(clients)))
         chosen = np.asarray(selector.select(1, min(2, len(clients)), clients, self.builder.seed))
         if not np.isin(chosen, clients).all():
@@ -237,19 +237,6 @@ class _Trial:
 
     def dataset(self) -> Dataset | None:
         return self.builder.split(self.builder.samples()) if self.has_data else None
-
-    def partition(self, data: Dataset) -> None:
-        shards, n = self.builder.shards(data), self.builder.n
-        if len(shards) != n:
-            raise SpecError(
-                f"partition: gives {len(shards)} shards for {n} nodes", "return one array of indices per node"
-            )
-        index = np.concatenate([np.asarray(shard) for shard in shards])
-        if index.dtype.kind not in "iu" or not 0 <= index.min() <= index.max() < len(data.train):
-            raise SpecError(
-                f"partition: its indices are {index.dtype}, and not all of 0 to {len(data.train) - 1}",
-                "return indices of training samples, int64",
-            )
 
     def learn(self, learner: Learner) -> None:
         """Compute one gradient, of an attacker if there is one, and take one step along it."""
@@ -292,9 +279,15 @@ class _Trial:
             job = self.builder.job(adversary, learner, recorder, CheckpointManager())
             algorithm = self.algorithm = self.builder.algorithm(job, records=False)
             self.attempt("algorithm", lambda: (algorithm.channels, algorithm.stateful))  # these build its state
+            if job.compressor is not None and self.conf["compressor"].get("_inline_"):
+                self.attempt("compressor", partial(self.compress, job.compressor, job.learner.size))
             if job.rule is not None:
                 self.attempt("aggregator", algorithm.warm_up)
                 self.attempt("aggregator", lambda: self.aggregate(learner))
+
+    def compress(self, compressor: Compressor, width: int) -> None:
+        noise, node = torch.randn(1, width, generator=torch.Generator().manual_seed(0)), np.zeros(1, np.int64)
+        compressor.decode(compressor.encode(noise, node, 1), node, 1, width)
 
     def aggregate(self, learner: Learner) -> None:
         """Apply the rule to noise, with as many rows as arrive."""

@@ -17,6 +17,7 @@ from typing import Any
 import torch
 
 from kuiper import registry
+from kuiper.config.metadata import CARRIED
 from tests.combinations import plain
 from tests.combinations.features import DESTRUCTIVE, LARGE
 from tests.combinations.jobs import Job, refusal, with_own
@@ -68,6 +69,16 @@ def _own_dataset(job: Job) -> Job | None:
     return None if is_random or "dataset" not in job.conf else _own("dataset")(job)
 
 
+def _inline_parts(job: Job) -> Job | None:
+    """Write the contents of the group files of the job's components into its spec."""
+    written = {}
+    for group in ("aggregator", "pre_aggregator", "attack", "compressor", "selector", "partition"):
+        conf = job.declared(group) if group in job.conf else {}
+        if "_target_" in conf and not conf.get("_default_") and not (group == "compressor" and job.has("compression_cost")):
+            written[group] = {key: value for key, value in conf.items() if key in CARRIED or not key.startswith("_")}
+    return job.changed(**written) if written else None
+
+
 def _with_checkpoints(job: Job) -> Job:
     return job.changed(checkpoint_interval=job.conf.get("checkpoint_interval", 4))
 
@@ -101,7 +112,7 @@ PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),
     "pool": lambda job: job.changed(pool=2),
 }
-CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS
+CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS | {"inline parts": _inline_parts}
 
 
 @dataclass(frozen=True)
@@ -145,6 +156,7 @@ INTENDED = [
     Intended(("processes",), lambda job: job.has("transport=collective"), (*_TIMES, "* digest"), "collectives have only the wall clock, and add in their own order"),
     Intended(("processes",), lambda job: not registry.has_server(job.declared("algorithm")) or "model_rule" in job.declared("algorithm"), ("* *bytes*",),
              "peers and replicated servers count the bytes that leave their process"),
+    Intended(("inline parts",), lambda job: True, ("training_perf sample_mode",), "an inline object is named by its target"),
     Intended((*STEPS, *OBJECTS), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]
 
@@ -174,7 +186,7 @@ def _sets_of_changes(job: Job) -> list[list[str]]:
     return [
         [rng.choice(list(STOPS)), "checkpoints", "more evaluations"],
         [rng.choice(steps), "self-check", *objects[:2]],
-        ["built-in step", "own loss", "engine", *objects[2:]],
+        ["built-in step", "own loss", "engine", *objects[2:], "inline parts"],
     ]
 
 

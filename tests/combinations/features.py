@@ -33,6 +33,16 @@ OWN = {
     **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "local_update", "evaluate", "metrics"), ("own",)),
 }
 """The user's objects, see `own.py`."""
+PARTS = {
+    "aggregator": {"own": {"_target_": "near_the_median", "_needs_": {"f": 1, "plus": 1}}},
+    "pre_aggregator": {"own": {"_target_": "shrink", "_keeps_senders_": True}},
+    "attack": {"own": {"_target_": "noisy_mean"}},
+    "compressor": {"own": {"_target_": "RandomHalf", "error_feedback": True}},
+    "selector": {"own": {"_target_": "by_samples"}},
+    "partition": {"own": {"_target_": "by_label"}},
+    "server_optimizer": {"own": {"_target_": "server_adam", "lr": 0.01}},
+}
+"""The user's components as a spec names them inline, see `own_parts.py`."""
 LISTS = {"scores": SCORES, "tracker": TRACKERS}
 
 NOT_RUN = {
@@ -124,6 +134,8 @@ def declared() -> list[Choice]:
         elif not values and key not in OWN and key != "pre_aggregator":
             values = {"": VALUES_OF.get(key)}
         found += [Choice(key, name, value, f"{key}={name}" if name else key) for name, value in values.items()]
+    for key, parts in PARTS.items():
+        found += [Choice(key, name, each | {"_target_": f"{__package__}.own_parts.{each['_target_']}"}, f"{key}={name}") for name, each in parts.items()]
     return found + [Choice(key, name, DERIVED, f"{key}={name}") for key, names in OWN.items() for name in names]
 
 

@@ -218,7 +218,7 @@ def _derived(job: Job, key: str, name: str) -> Job:
         case "epochs":
             return job.changed(epochs=STEPS * conf["num_workers"] * conf["batch_size"] * conf.get("grad_accumulation", 1) / job.samples)
         case "compression_cost":
-            return job.changed(compression_cost={job.declared("compressor")["_name_"]: {"encode": 2000, "decode": 1000}})
+            return job.changed(compression_cost={job.declared("compressor").get("_name_") or conf["compressor"]["_target_"]: {"encode": 2000, "decode": 1000}})
         case "model":
             return job
         case "schedule":

@@ -93,6 +93,28 @@ def scaffold__momentum(run, **_):
     return scaffold(run, 0.5, 1 + 1.5 + 1.75)
 
 
+@case(ROUNDS, clients_per_round=3, local_epochs=1.5)
+def scaffold__epochs(run, local_epochs, aggregate=np.mean, liar=None, **_):
+    """Algorithm 1 with option II, and each client's own K. The server keeps c from the changes that clients send."""
+    x, c, variates = run.start, 0 * run.start, 0 * run.starts
+    steps = np.ceil(local_epochs * run.samples / BATCH).astype(int)
+    assert len(set(steps)) > 2
+    for t, clients in rounds(run):
+        delta_y, delta_c = [], []
+        for i in clients:
+            update = train(run, x, i, t, int(steps[i]), extra=lambda y, shift=c - variates[i]: shift)[0]
+            variates[i] += -c - update / (steps[i] * lr(t))
+            delta_y.append(-update if i == liar else update)
+            delta_c.append(-c - delta_y[-1] / (steps[i] * lr(t)))
+        x, c = x + aggregate(delta_y, 0), c + len(clients) / N * aggregate(delta_c, 0)
+        yield x
+
+
+@case(ROUNDS | ATTACKED | {"f": 2}, clients_per_round=3, local_epochs=1.5)
+def scaffold__epochs_robust(run, local_epochs, **_):
+    return scaffold__epochs(run, local_epochs, np.median, LIAR)
+
+
 @case(ROUNDS, **PARTIAL, alpha=0.4)
 def feddyn(run, alpha, **_):
     x, h, last = run.start, 0, 0 * run.starts

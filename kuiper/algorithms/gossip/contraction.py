@@ -14,6 +14,7 @@ import torch
 from kuiper import random
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.parts import JobParts
+from kuiper.errors import SpecError
 
 
 class Compressed(GossipMethod):
@@ -30,6 +31,11 @@ class Compressed(GossipMethod):
     def __init__(self, job: JobParts, *, gamma: float | None = None, **gossip: Any) -> None:
         super().__init__(job, **gossip)
         self.scale, kept = self._contraction()
+        if gamma is None and not kept > 0:
+            raise SpecError(
+                "compressor: its error is larger than the vector itself, and this algorithm needs a contraction",
+                "scale its result down; an unbiased compressor with relative variance c must be divided by 1 + c",
+            )
         fitting = kept / (kept + self.caution * (1 - kept))
         self.gamma = float(f"{fitting:.2g}") if gamma is None else gamma  # rounded: the same on every processor
 

@@ -33,10 +33,12 @@ def compressor(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
     if reason := algorithm.get("_diverges_with_", {}).get(name):
         report("compressor", f"is {name}, with which {algorithm['_name_']} diverges: {reason}", "choose top_k or qsgd")
     if conf["compressor"].get("error_feedback") and algorithm.get("_no_feedback_"):
+        is_inline = conf["compressor"].get("_inline_")
+        written = "error_feedback: false" if is_inline else f"compressor: {{{name}: {{error_feedback: false}}}}"
         report(
             "compressor",
             f"is {name} with error_feedback, and the nodes of {algorithm['_name_']} keep no errors",
-            f"write `compressor: {{{name}: {{error_feedback: false}}}}`, or choose qsgd, which needs none",
+            f"write `{written}`, or choose qsgd, which needs none",
         )
     if conf["compressor"].get("_only_changes_") and algorithm.get("_sends_models_"):
         suits = [one["_name_"] for one in registry.table("compressor").values() if not one.get("_only_changes_")]

@@ -90,7 +90,7 @@ class CopyCounter:
         conf = self.conf
         if "sum" not in self.counts or self.robust or self.compressed or conf["num_byzantine"] or conf["on_nan"]:
             return False
-        if privacy.mechanism(conf):
+        if privacy.mechanism(conf) or self.algorithm.get(declared("algorithm", self.algorithm, "_no_sum_with_")):
             return False
         if self.cohort:
             return conf["clock"] == "virtual" or (self.algorithm["overcommit"] == 1 and conf["deadline"] is None)

@@ -1,6 +1,7 @@
 _target_: kuiper.algorithms.federated.Scaffold
 _doc_: FedAvg with control variates that correct client drift
 _copies_: {server: 6, worker: 9, input: 2, sum: 2, node: 1}
+_no_sum_with_: local_epochs
 _source_: Karimireddy et al. 2020, algorithm 1, option II
 _uses_: [aggregator, pre_aggregator, selector, availability, server_optimizer, local_dp, deadline, compressor]
 _no_context_: {root: the server has no control variate of its own to train with}
@@ -13,9 +14,12 @@ _cohort_: clients_per_round
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _diverges_with_: {random_k: "its variates take up the noise of each update, and make that of the next one larger"}
 _with_: {optimizer: [sgd]}
-_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null]}
+_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
 _choices_: {weighting: [samples, uniform]}
+_types_: {local_epochs: float}
 clients_per_round: 10
 overcommit: 1.3
 local_steps: 20
+# passes over a client's own samples, instead of local_steps
+local_epochs: null
 weighting: uniform
