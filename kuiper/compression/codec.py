@@ -9,10 +9,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper._base.user_code import call_user
 from kuiper.compression.base import RowCompressor
 from kuiper.errors import SpecError
 from kuiper.random import numpy_generator
-from kuiper.user_code import call_user
 
 _METHODS = ("encode", "decode")
 _Form = list[tuple[torch.dtype, torch.Size]]

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.random import numpy_generator
 from kuiper.selection.selector import Selector, as_tensors, credible
-from kuiper.user_code import call_user
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -84,7 +84,7 @@ def test_weights_count_only_after_a_pre_aggregator_that_keeps_the_senders(tmp_pa
 def test_a_compressor_is_charged_the_bytes_of_its_tensors(tmp_path):
     plain, mixed = run(tmp_path / "a", ROUNDS | {"on_nan": "drop"}), run(tmp_path / "b", ROUNDS | {"compressor": mine("Mixed")})
     values = sum(each.numel() for each in model(tmp_path / "a").values())
-    assert plain[0]["bytes_received"] - mixed[0]["bytes_received"] == 3 * (4 * values - (3 + 2 * values + 8))
+    assert plain[0]["bytes_in"] - mixed[0]["bytes_in"] == 3 * (4 * values - (3 + 2 * values + 8))
 
 
 def test_a_selector_function_chooses_the_clients(tmp_path):

@@ -36,7 +36,7 @@ from kuiper.files.messages import for_key
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
-from kuiper.runtime.own_parts import checked_shards
+from kuiper.runtime.build.own_parts import checked_shards
 from kuiper.spec.job_conf import VALUES, JobConf
 
 log = logging.getLogger(__name__)
