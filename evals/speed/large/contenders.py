@@ -18,6 +18,9 @@ import yaml
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 HERE = Path(__file__).parent
+MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps")]
+MODULES += [HERE.parents[2] / "examples" / name / f"{name}.py" for name in ("fedproto", "fedamp")]
+"""The modules that a job may name targets in."""
 PATIENCE = 300.0
 ENVIRONMENT = {
     **dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "THP_MEM_ALLOC_ENABLE"), "1"),
@@ -87,11 +90,11 @@ def job(folder: Path, name: str, conf: Mapping[str, Any], processes: int, checko
     """Submit a job with the kuiper of a checkout; a simulation if `processes` is 1."""
     with _gate(folder, name) as (path, listener):
         hosts = {"ps_ip": "localhost", "worker_ips": [f"localhost:{processes}"]}
-        spec = {"job_name": name, "log_path": str(folder / "logs"), "allow": ["gate", "noise", "user_steps"]}
+        spec = {"job_name": name, "log_path": str(folder / "logs"), "allow": [each.stem for each in MODULES]}
         spec |= hosts if processes > 1 else {"mode": "simulate"}
-        for each in ("gate.py", "noise.py", "user_steps.py", "groups"):
+        for each in (*MODULES, HERE / "groups"):
             with suppress(FileExistsError):
-                (folder / each).symlink_to(HERE / each)
+                (folder / each.name).symlink_to(each)
         file = folder / f"{name}.yml"
         file.write_text(yaml.safe_dump(spec | {"job_conf": {**conf, "schedule": {"gate": {"path": path}}}}))
         manager = [sys.executable, str(checkout / "manager.py")]
