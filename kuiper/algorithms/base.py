@@ -293,10 +293,15 @@ class Algorithm(ABC):
         quorum: int | None,
         minimum: int = 1,
         senders: np.ndarray | None = None,
+        **more: Any,
     ) -> Received:
-        """Send rows (k, d) of the block, or of `senders`. Gather the replies, or the others' rows if there are none."""
+        """Send rows (k, d) of the block, or of `senders`. Gather the replies, or the others' rows if there are none.
+
+        Args:
+            more: other arguments of `Link.send`.
+        """
         with self.job.recorder.phase("communicate"):
-            await link.send(channel, step, link.nodes if senders is None else senders, rows, along=along)
+            await link.send(channel, step, link.nodes if senders is None else senders, rows, along=along, **more)
         if channel.reply is not None:
             channel, along = channel.reply, along.back
         with self.job.recorder.phase("wait"):

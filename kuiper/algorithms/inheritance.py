@@ -33,6 +33,7 @@ _PARTS = {
     "attack": ("attack*", "server_attack*", "*byzantine*", "algorithm.fragments"),
     "selector": ("selector*",),
     "budgets": ("eval_at_*",),
+    "server_update": ("server_update*",),
     "node": ("train_step*", "local_update*", "optimizer*"),
 }
 """A word in the prefix of a part's state, and patterns of the settings whose change invalidates that state."""

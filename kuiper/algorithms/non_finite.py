@@ -15,6 +15,9 @@ from kuiper.errors import JobFailed
 from kuiper.link import Gathered, Received
 from kuiper.record import Recorder
 
+UPLOAD = "upload"
+"""Column that is NaN for the clients whose upload is not finite, and else 0."""
+
 
 class NonFinitePolicy:
     """Looks for NaN and Inf.
@@ -60,7 +63,7 @@ class NonFinitePolicy:
         Raises:
             JobFailed: rows are not finite, and the policy is to stop; or none is finite.
         """
-        losses = rows.columns.get("loss", np.zeros(len(rows.nodes)))
+        losses = rows.columns.get("loss", np.zeros(len(rows.nodes))) + rows.columns.get(UPLOAD, 0)
         kept = self.passed(step, rows.nodes, rows.rows, losses)
         if not kept.any():
             raise self.nothing_left(step, len(kept))

@@ -12,6 +12,7 @@ import torch
 
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
+from kuiper.algorithms.own_server import OwnServer
 from kuiper.compat.names import JOB_PARTS_ORDER
 from kuiper.compression import Compressor
 from kuiper.learner import Learner
@@ -91,6 +92,7 @@ class Messaging(_Part):
             virtual clock.
         in_process: True in a simulation, where rows are passed by reference.
         central_dp: the mechanism with which a federated server samples clients and releases their mean update.
+        own_server: the user's server step and messages.
     """
 
     quorum: int | None
@@ -100,6 +102,7 @@ class Messaging(_Part):
     counts_known: bool = False
     in_process: bool = False
     central_dp: Gaussian | None = None
+    own_server: OwnServer | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)

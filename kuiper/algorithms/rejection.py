@@ -34,7 +34,12 @@ def rejection(
     judged = (np.arange(len(honest)) != own) & (expected > 0)
     lost = np.minimum(1 - weights[judged] / expected[judged], 1)
     lost[lost < _ROUNDING] = 0
-    groups = zip(REJECTED, (~honest[judged], honest[judged]), strict=True)
+    return rejected_percentages(lost, honest[judged])
+
+
+def rejected_percentages(lost: np.ndarray, honest: np.ndarray) -> dict[str, float]:
+    """Return the mean percentage by which attackers and honest nodes were rejected, from a fraction (n,) of each."""
+    groups = zip(REJECTED, (~honest, honest), strict=True)
     return {name: 100 * float(lost[group].mean()) for name, group in groups if group.any()}
 
 

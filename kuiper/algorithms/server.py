@@ -86,14 +86,19 @@ class ServerAlgorithm(Algorithm):
         """Iterate over the remaining steps, from the checkpoint or else from the initial model and `fresh` state."""
         state = self.begin("serve", link, {"theta": self.job.theta, **fresh})
         server = Server(link, state.pop("theta"), state)
+        if self.job.own_server is not None:
+            self.job.own_server.begin(self.job.checkpoints.step + 1, server.theta)
         self.evaluate_first(link, server.theta)
         for step in self.steps():
             server.step = step
             self.supply_context(self.job.rule, step, server.theta, server.state)
+            before = server.theta if self.job.own_server else None
             yield step, server
             measured = self.under_attack(server.usable, server.aggregate, server.weights)
             measured |= self._rejection(server.usable)
             measured |= self._honest_numbers(server.usable)
+            if before is not None:
+                measured |= self._own_step(server, before)
             self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **measured)
             server.release()
             if self.evaluates(step):
@@ -107,6 +112,16 @@ class ServerAlgorithm(Algorithm):
         with self.job.recorder.phase("aggregate"), self.received(server.link, server.step, answers) as (usable, loss):
             server.answers, server.usable, server.loss = answers, usable, loss
             yield usable
+
+    def _own_step(self, server: Server, before: torch.Tensor) -> dict[str, Any]:
+        """Apply the user's `server_update` after a step from the model `before` (d,), and return what is recorded."""
+        job, updates = self.job, server.usable
+        assert job.own_server is not None
+        if self.corrects_errors or getattr(job.rule, "state", None):  # They may still read these rows.
+            updates = replace(updates, rows=updates.rows.clone())
+        with job.recorder.phase("aggregate"):
+            server.theta, recorded = job.own_server.update(server.step, before, server.theta, updates)
+        return recorded
 
     def _step_metrics(self, server: Server) -> dict[str, Any]:
         return {}

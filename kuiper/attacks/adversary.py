@@ -124,7 +124,7 @@ class Adversary:
 
     def leaving(self, nodes: np.ndarray, rows: torch.Tensor, step: int) -> torch.Tensor:
         """Return the rows (k, d) that the senders send."""
-        if self.acts_on != "rows":
+        if self.acts_on != "rows" or not rows.numel():
             return rows
         bad = _indices(np.isin(nodes, self.byzantine))
         if not len(bad):
@@ -140,7 +140,7 @@ class Adversary:
         Args:
             shared: others may look at these rows, too; False: those of attackers may be written to.
         """
-        if self.acts_on != "gather":
+        if self.acts_on != "gather" or not rows.numel():
             return rows
         state, rule = self.states.setdefault(receiver, {}), self.rules.get(receiver, self.rule)
         if shared:

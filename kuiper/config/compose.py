@@ -15,7 +15,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
-from kuiper.config.bounds import client_data, metrics, own_step
+from kuiper.config.bounds import client_data, metrics, own_server, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -216,6 +216,8 @@ class _Composer:
         for function in filter(None, map(self.chosen.get, ("train_step", "local_update"))):
             if "global_model" in (own_step.offered_parameters(function.parameters, self.spec) or ()):
                 values.setdefault("buffers", "aggregate")  # Re-estimated statistics would not reach that model.
+        if (server_update := self.chosen.get("server_update")) and server_update.is_inline:
+            values.setdefault("buffers", "aggregate")  # The function may run the clients' models.
         own = added_values().keys() & known.groups  # the user's groups that have the name of a newer key
         job_conf = {key: value for key, value in self.spec.job_conf.items() if key.partition(".")[0] not in own}
         if job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:
@@ -320,6 +322,8 @@ class _Composer:
         self.good = set(VALUES) | set(keys)
         used = set(known.groups)
         if "algorithm" in keys:
+            if (update := made.get("local_update")) and update.is_inline:
+                own_server.allow_for_uploads(conf["algorithm"], update.parameters, self.spec)
             used = self.used(known, conf["algorithm"], values)
             for group in (keys.keys() & known.groups) - used - {*EVERY_JOB}:
                 del keys[group]

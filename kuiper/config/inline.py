@@ -18,6 +18,8 @@ GROUPS = (
     "schedule",
     "train_step",
     "local_update",
+    "server_update",
+    "server_message",
     "evaluate",
     "client_dataset",
 )
@@ -32,16 +34,24 @@ _OFFERED = {
     "client_dataset": ("seed", "preprocessor", "preprocess"),
     "optimizer": ("model",),
     "schedule": ("optimizer", "step", "steps"),
-    "train_step": ("node", "step", "state", "global_model", "label_counts"),
-    "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer"),
+    "train_step": ("node", "step", "state", "global_model", "label_counts", "received"),
+    "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer", "received", "upload"),
+    "server_update": ("step", "state", "global_model", "aggregate"),
+    "server_message": ("client", "step", "state"),
+    "evaluate": ("node", "state", "received"),
 }
 _WITHHELD = {
-    "train_step": {"optimizer": "a train_step only returns the loss; name a function that steps under `local_update`"},
+    "train_step": {
+        "optimizer": "a train_step only returns the loss; name a function that steps under `local_update`",
+        "upload": "a train_step is called for each batch; name a function that trains a round under `local_update`",
+    },
 }
 _POSITIONAL = {
     "optimizer": ("params",),
     "train_step": ("model", "batch"),
     "local_update": ("model", "batches"),
+    "server_update": ("model", "clients"),
+    "server_message": ("model",),
     "evaluate": ("model", "batches"),
     "client_dataset": ("client",),
 }

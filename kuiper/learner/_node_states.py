@@ -41,11 +41,7 @@ class NodeStates:
 
     def get(self, node: int, device: torch.device) -> dict[str, Any]:
         """Return a copy of a node's state; {} if it has none."""
-        if not (data := self._read(node)):
-            return {}
-        tensors = load(data)
-        state: dict[str, Any] = _decoded(json.loads(bytes(byte_view(tensors[_STRUCTURE]))), tensors, device)
-        return state
+        return deserialized(data, device) if (data := self._read(node)) else {}
 
     def put(self, node: int, state: dict[str, Any]) -> None:
         """Store a copy of a node's state.
@@ -54,9 +50,7 @@ class NodeStates:
             JobFailed: it holds a value that cannot be stored.
             RecordError: the disk is full.
         """
-        tensors: dict[str, torch.Tensor] = {}
-        structure = json.dumps(_encoded(state, tensors, "")).encode()
-        self._write(node, save(tensors | {_STRUCTURE: _as_tensor(structure)}))
+        self._write(node, serialized(state))
 
     @property
     def state(self) -> dict[str, Any]:
@@ -100,6 +94,27 @@ class NodeStates:
             message = f"cannot write the state of nodes to {self._folder}: {error.strerror or error}"
             raise RecordError(message, f"{REMEDY}; or raise client_state_memory") from error
         self._on_disk[node] = (offset, len(data))
+
+
+def serialized(state: dict[str, Any]) -> bytes:
+    """Return a nested state in the safetensors format."""
+    tensors: dict[str, torch.Tensor] = {}
+    structure = json.dumps(_encoded(state, tensors, "")).encode()
+    return save(tensors | {_STRUCTURE: _as_tensor(structure)})
+
+
+def deserialized(data: bytes, device: torch.device) -> dict[str, Any]:
+    """Return the state that `serialized` has stored."""
+    tensors = load(data)
+    state: dict[str, Any] = _decoded(json.loads(bytes(byte_view(tensors[_STRUCTURE]))), tensors, device)
+    return state
+
+
+def as_restored(state: dict[str, Any], device: torch.device) -> dict[str, Any]:
+    """Return a copy of a nested state that equals the one which a checkpoint would give back."""
+    tensors: dict[str, torch.Tensor] = {}
+    copied: dict[str, Any] = _decoded(_encoded(state, tensors, ""), tensors, device)
+    return copied
 
 
 def unshare(state: Any, storages: Collection[int]) -> Any:

@@ -20,6 +20,7 @@ from kuiper._base.user_code import call_user, trial_calls
 from kuiper.errors import SpecError
 from kuiper.learner._node_states import NodeStates, unshare
 from kuiper.learner.batch_norm import watch_eval_mode
+from kuiper.learner.messages import NodeMessages
 from kuiper.learner.tensors import fixed_modes, named_tensors, storage_of
 
 log = logging.getLogger(__name__)
@@ -52,6 +53,7 @@ class OwnCode:
         make_optimizer: builds the spec's optimizer on a module.
         max_norm: of the gradient at each step of that optimizer.
         precision: of autocast.
+        messages: give the function `received` and `upload`.
 
     Attributes:
         takes: the optional arguments that the function names.
@@ -76,10 +78,13 @@ class OwnCode:
         make_optimizer: Callable[[nn.Module], torch.optim.Optimizer],
         max_norm: float | None = None,
         precision: torch.dtype = torch.float32,
+        messages: NodeMessages | None = None,
     ) -> None:
         self.key, self.function, self.make_optimizer, self.max_norm = key, function, make_optimizer, max_norm
         named = inspect.signature(function).parameters.keys() - function.keywords.keys()
         self.takes = {name for name in OPTIONAL if name in named} - ({"optimizer"} if key == TRAIN_STEP else set())
+        self.messages = messages or NodeMessages()
+        self.takes |= self.messages.taken_by(function, ("received", "upload") if key == LOCAL_UPDATE else ("received",))
         self.states = NodeStates()
         self.keeps_optimizer = False
         self.names: tuple[str, ...] = ()
@@ -108,6 +113,7 @@ class OwnCode:
         self._parameters = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
         self._equal_counts = torch.ones(classes, dtype=torch.int64, device=device)
         self._global_model: nn.Module | None = None
+        self.messages.start(module)
 
     @property
     def stateful(self) -> bool:
@@ -122,7 +128,9 @@ class OwnCode:
             buffer.copy_(initial)
         counts = self._equal_counts if label_counts is None else label_counts.to(self._device)
         self._arguments = {"node": node, "step": step, "state": kept.setdefault("state", {}), "label_counts": counts}
+        self._arguments |= {"received": self.messages.received(node) if "received" in self.takes else {}, "upload": {}}
         yield kept
+        self.messages.send(node, self._arguments["upload"])
         if self.stateful:
             self.states.put(node, kept)
 
@@ -222,17 +230,29 @@ class OwnCode:
         """Make a node's first calls, with `count` batches each, and note what the function returns."""
         with self.rehearsal():
             for step in (1, 2) if self.takes & {"state", "step"} else (1,):
-                with self.at_node(0, step):
-                    optimizer = self.make_optimizer(self._module) if "optimizer" in self.takes else None
-                    several = RoundBatches(lambda: islice(batches, count), count)
-                    loss = self.train(next(batches) if self.key == TRAIN_STEP else several, optimizer)
+                loss = self._trial_call(step, batches, count)
             returned = self._numbers[0].keys()
             self.names, self.returns_loss = tuple(sorted(returned - {"loss"})), "loss" in returned
         return loss
 
+    def trial_round(self, step: int, batches: Iterator[Any]) -> dict[str, Any]:
+        """Make one more trial call, which may return more numbers because of its `received`. Return its upload."""
+        self._trial_call(step, batches, self.trial_batches)
+        self.names = tuple(sorted({*self.names, *self._numbers[0]} - {"loss"}))
+        upload: dict[str, Any] = self._arguments["upload"]
+        return upload
+
+    def _trial_call(self, step: int, batches: Iterator[Any], count: int) -> Tensor:
+        with self.at_node(0, step):
+            optimizer = self.make_optimizer(self._module) if "optimizer" in self.takes else None
+            several = RoundBatches(lambda: islice(batches, count), count)
+            return self.train(next(batches) if self.key == TRAIN_STEP else several, optimizer)
+
     def test_loss(self, module: nn.Module, batch: Any) -> Tensor:
         """Return the loss of a `train_step` on a test batch. It is called as for a new node 0 in the last step."""
         self._arguments = {"node": 0, "step": self.last_step, "state": {}, "label_counts": self._equal_counts}
+        if "received" in self.takes:
+            self._arguments["received"] = self.messages.received(self.messages.scored or 0)
         self.freeze_global_model()
         modes = [(layer, layer.training) for layer in module.modules()]
         try:

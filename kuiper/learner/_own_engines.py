@@ -46,7 +46,7 @@ class StepEngine(Sequential):
             theta = thetas if thetas.dim() == 1 else thetas[index]
             model.theta.copy_(theta)
             loss, gradients = model.gradients(*batch)
-            if self._own.takes & {"node", "step", "state"}:  # Otherwise it does what it did in the trial step.
+            if self._own.takes & {"node", "step", "state", "received"}:  # Otherwise it repeats the trial step.
                 self._require_same_weights(theta)
             _join(gradients, rows[index])
             losses.append(loss)

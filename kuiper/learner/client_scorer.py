@@ -10,7 +10,7 @@ import torch
 
 from kuiper._base.score.undefined import has_diverged
 from kuiper.data.silos import ClientData
-from kuiper.learner.client_scores import Scores, scored_set
+from kuiper.learner.client_scores import Scores
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.personal import PersonalLearner
 
@@ -28,11 +28,8 @@ class ClientScorer(NodeScorer):
 
     def answer(self, model: torch.Tensor, clients: list[int], fine_tuned: bool) -> dict[int, Scores]:
         """Return all scores of a whole model at clients of this process."""
-        data = cast(ClientData, self._whole.data)
         return {
-            client: self._whole._evaluate_on(
-                self._fine_tuned(model, client) if fine_tuned else model, scored_set(data, client)
-            )
+            client: self._whole.evaluate_client(self._fine_tuned(model, client) if fine_tuned else model, client)
             for client in clients
         }
 

@@ -25,7 +25,7 @@ def scored_set(data: ClientData, client: int) -> Dataset:
 
 
 def mean_over_clients(
-    evaluate: Callable[[torch.Tensor, Dataset], Scores], theta: torch.Tensor, data: ClientData, batches: Batches
+    evaluate: Callable[[torch.Tensor, int], Scores], theta: torch.Tensor, data: ClientData, batches: Batches
 ) -> Scores:
     """Return the unweighted mean of each score of theta (d,) over the honest clients; confusion matrices are added.
 
@@ -36,7 +36,7 @@ def mean_over_clients(
     clients = list(local_samples(data, batches, honest, len(honest)).indices)
     warn_of_unscored(batches, honest)
     if data.silos.ask is None:
-        each = [evaluate(theta, scored_set(data, client)) for client in clients]
+        each = [evaluate(theta, client) for client in clients]
     else:
         each = list(data.silos.ask(theta, clients, False).values())
     mean = {name: np.array(one) if isinstance(one, list) else one for name, one in mean_of_defined(each).items()}

@@ -23,6 +23,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner._own_code import LOCAL_UPDATE, OwnCode
 from kuiper.learner.frozen import FrozenGuard
+from kuiper.learner.messages import NodeMessages
 from kuiper.learner.own_trial import first_calls
 from kuiper.learner.probe import Behaviour, eager, probe, recording_calls
 from kuiper.learner.recurrent import keep_out_of_autocast, keep_weights_in_place
@@ -81,6 +82,7 @@ class FlatModel:
         trainable, frozen: parameters that train; other parameters and constant buffers. Both by name.
         statistics: running buffers by name, also where theta does not hold them.
         reestimated: BatchNorm layers whose statistics theta does not hold.
+        messages: between the user's functions at the server and at the nodes.
         has_blank_statistics: True once an evaluation has found that it cannot re-estimate some of them.
 
     Raises:
@@ -119,6 +121,7 @@ class FlatModel:
         self._device_type = torch.device(device).type
         self._modes = TrainingModes(module)
         self._own, self._streams = _own, _shortcuts and _own is None
+        self.messages = NodeMessages()
         if precision is not torch.float32:
             keep_out_of_autocast(module, on_gpu=self._device_type != "cpu")
         self.calls: list[str] = []
@@ -137,7 +140,7 @@ class FlatModel:
         if _own is not None and not buffers and _own.takes & {"global_model", "state"}:  # It would see another node's.
             _own.initial_statistics = [(each, each.clone()) for each in batch_norm.values()]
         require_separate_memory(tensors, {*self.trainable, *running})
-        branches = self.behaviour.skips_parameters or bool(_own and _own.takes & {"node", "step", "state"})
+        branches = self.behaviour.skips_parameters or bool(_own and _own.takes & {"node", "step", "state", "received"})
         skips = unused_parameters == "skip" or (unused_parameters == "auto" and branches)
         self.flags = len(self.trainable) if skips and not (_own and _own.key == LOCAL_UPDATE) else 0
         self._expects_all_gradients = example is not None and unused_parameters == "auto" and not skips

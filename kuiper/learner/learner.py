@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import numpy as np
 import torch
@@ -20,7 +20,7 @@ from kuiper.data.silos import ClientData
 from kuiper.learner._own_code import LOCAL_UPDATE
 from kuiper.learner._own_engines import StepEngine, UpdateEngine, plain_steps
 from kuiper.learner.batches import Batches
-from kuiper.learner.client_scores import mean_over_clients
+from kuiper.learner.client_scores import mean_over_clients, scored_set
 from kuiper.learner.engines import ENGINES, Sequential
 from kuiper.learner.evaluate import evaluate, evaluate_nodes, put, trusted_batches
 from kuiper.learner.flat import FlatModel
@@ -225,8 +225,13 @@ class Learner:
     def evaluate(self, theta: torch.Tensor) -> dict[str, Any]:
         """Return the scores of theta (d,) on the test set, and on a validation set, if any; see `kuiper.tasks`."""
         if isinstance(self.data, ClientData) and not self.data.has_test_set:
-            return mean_over_clients(self._evaluate_on, theta, self.data, self.batches)
+            return mean_over_clients(self.evaluate_client, theta, self.data, self.batches)
         return self._evaluate_on(theta, self.data)
+
+    def evaluate_client(self, theta: torch.Tensor, client: int) -> dict[str, Any]:
+        """Return the scores of a whole model on the `client_dataset` of a client that this process hosts."""
+        with self.model.messages.scoring(client):
+            return self._evaluate_on(theta, scored_set(cast(ClientData, self.data), client))
 
     def _evaluate_on(self, theta: torch.Tensor, data: Dataset) -> dict[str, Any]:
         return evaluate(self.model, theta, data, self._trusted, self.by_class, self.batches.poisoning)

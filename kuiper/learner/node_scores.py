@@ -73,11 +73,18 @@ class NodeScorer:
         model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
         if self._settings.fine_tune_steps:
             return self.summary([self.of_own(model, node) for node in self._samples])
+        if self._whole.model.messages.read_in_scoring:
+            trusted = self._whole._trusted
+            return self.summary([self._evaluate_node(model, trusted, node) for node in self._samples])
         return self.summary(self._evaluate(model, self._whole._trusted, list(self._samples.values())))
 
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""
-        [score] = self._evaluate(self._fine_tuned(model, node), self._own_batches(node), [self._samples[node]])
+        return self._evaluate_node(self._fine_tuned(model, node), self._own_batches(node), node)
+
+    def _evaluate_node(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> float:
+        with self._whole.model.messages.scoring(node):
+            [score] = self._evaluate(model, trusted, [self._samples[node]])
         return score
 
     def _fine_tuned(self, model: torch.Tensor, node: int) -> torch.Tensor:

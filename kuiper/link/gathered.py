@@ -5,7 +5,7 @@ Dimension letters: k nodes of a block, m rows, d parameters, e edges.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -19,6 +19,8 @@ _BATCH_VALUES = 1 << 17  # floats of an edge batch
 
 Tamper = Callable[[int, np.ndarray, torch.Tensor], torch.Tensor]
 """(receiver, senders (m,), rows (m, d)) -> the rows that an omniscient attack lets it receive."""
+Attached = Mapping[int, np.ndarray]
+"""The bytes (`Channel.attached`,) uint8 that travel beside a request, by receiver."""
 
 
 @dataclass(frozen=True)
@@ -30,12 +32,14 @@ class Request:
         asker: the node that sent the row, and gets the answers.
         nodes: (k,) int64, the cohort: the nodes of the block whose answers will count.
         row: (d,) the model.
+        attached: has at least these nodes, on a channel with attached bytes.
     """
 
     step: int
     asker: int
     nodes: np.ndarray
     row: torch.Tensor
+    attached: Attached | None = None
 
     @property
     def back(self) -> Exchange:

@@ -19,7 +19,7 @@ from kuiper.link.attack_counts import AttackCounter
 from kuiper.link.channel import EDGE, NODE, STEP, SUM, Channel
 from kuiper.link.clock import VirtualClock
 from kuiper.link.coordination import Group
-from kuiper.link.gathered import Gathered, Received, Request, Tamper
+from kuiper.link.gathered import Attached, Gathered, Received, Request, Tamper
 from kuiper.link.reduction import Reduction
 from kuiper.link.schedule.base import Schedule
 from kuiper.link.schedule.waiting import Quorum
@@ -140,6 +140,7 @@ class Link:
         along: Exchange,
         columns: dict[str, np.ndarray] | None = None,
         keep: int | None = None,
+        attached: Attached | None = None,
     ) -> AsReceived:
         """Send the row of each node along its edges.
 
@@ -151,6 +152,7 @@ class Link:
                 each edge that begins at `nodes`, in the order of `along`. With layout SUM it is one float64 sum (1, d)
                 of all nodes, for the one receiver that `along` has.
             keep: newest steps whose rows are kept for a receiver that does not read; None: all.
+            attached: for each receiver of a request, see `Channel.attached`.
         Returns:
             A function that decodes the rows that were sent, for who needs them. They may be `rows` themselves. With
             layout SUM it is the sum.
@@ -166,7 +168,7 @@ class Link:
         as_received: AsReceived = (lambda: sent) if self.transport.in_process else decode
         if channel.among_equals and channel.layout == NODE and self._tampers(channel):
             self._own[channel.number] = (nodes, as_received)
-        message = Message(channel, step, nodes, sent, along, columns, keep)
+        message = Message(channel, step, nodes, sent, along, columns, keep, attached)
         if channel.reply is not None:
             self._attendance.readmit(step)
             self._requests[channel.reply.number] = message

@@ -10,6 +10,8 @@ from typing import Any
 from kuiper._base.score import REJECTED, Score
 
 TRAINING, VALIDATION, NODES = "training_", "validation_", "nodes_"
+SERVER_NUMBERS = "server_"
+"""Prefix of the numbers that the user's `server_update` returns."""
 NODE_COUNTS = (f"{NODES}scored", f"{NODES}left_out")
 TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""

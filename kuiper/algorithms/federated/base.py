@@ -93,29 +93,32 @@ class FederatedMethod(Clients):
     def sums(self) -> bool:
         """True if updates are only added, and those that are computed all count: a process may send their sum.
 
-        A rule, a Byzantine client, a compressor, `on_nan`, `central_dp` and some variants need each update by itself.
-        So does the wall clock with more clients than count, or a deadline: each update counts or not, whatever process
-        sends it.
+        A rule, a Byzantine client, a compressor, `on_nan`, `central_dp`, a `server_update` and some variants need each
+        update by itself. So does the wall clock with more clients than count, or a deadline: each update counts or not,
+        whatever process sends it.
         """
         job = self.job
         linear = job.averages and all(getattr(each, "summable", False) for each in (self.weights, self.mean_update))
         all_count = job.counts_known or (self.asked == self.wanted and job.deadline is None)
         unchanged = job.on_nan is None and job.compressor is None and job.central_dp is None
-        return linear and all_count and unchanged and not len(job.byzantine)
+        each_is_read = len(job.byzantine) or (job.own_server and job.own_server.code.update_function)
+        return linear and all_count and unchanged and not each_is_read
 
     @cached_property
     def model(self) -> Channel:
         width = len(self.message(self.job.theta, self.server_state())) + self._factor_width
-        return Channel("model", 1, width, SERVER, WORKER, SHARED, reply=self.update, unit=self.job.unit)
+        channel = Channel("model", 1, width, SERVER, WORKER, SHARED, reply=self.update, unit=self.job.unit)
+        return channel if self.job.own_server is None else self.job.own_server.with_message(channel)
 
     @property
     def channels(self) -> tuple[Channel, ...]:
-        scoring = () if self._scoring is None else (self._scoring.model, self._scoring.scores)
+        scoring = () if self._scoring is None else self._scoring.channels
         return (self.model, self.update, *scoring)
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = super().stateful_parts(role, nodes)
-        return {**parts, SELECTOR: self.selector} if role == "serve" else parts
+        own = {} if self.job.own_server is None else self.job.own_server.stateful_parts
+        return {**parts, SELECTOR: self.selector, **own} if role == "serve" else parts
 
     def _optimizer_state(self, role: str) -> tuple[str, Collection[str]]:
         if role == "serve":
@@ -195,6 +198,8 @@ class FederatedMethod(Clients):
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
         if self.guided:
             self.report(server.step, answers)
+        if self.job.own_server is not None:
+            answers = self.job.own_server.take_uploads(server.step, answers, checked=self.job.on_nan is not None)
         with super().aggregating(server, answers) as updates:
             yield updates
 
@@ -232,9 +237,17 @@ class FederatedMethod(Clients):
         """Select clients, send them a row (d,), and return the first K updates."""
         available = await self.available(link, self.asked)
         star = Exchange.complete(link.nodes, self.selector.select(step, self.asked, available, self.job.seed))
-        received = await self.send_and_gather(
-            link, self.model, step, self._with_factor(step, row[None]), star, self.wanted
-        )
+        return await self._request(link, step, row, star, self.wanted)
+
+    async def _request(
+        self, link: Link, step: int, row: torch.Tensor, star: Exchange, quorum: int | None, minimum: int = 1
+    ) -> Gathered:
+        """Send a row (d,) along a star, with the user's messages, and return the answers."""
+        rows, more = self._with_factor(step, row[None]), {}
+        if self.job.own_server is not None and self.model.attached:
+            with self.job.recorder.phase("communicate"):
+                more["attached"] = self.job.own_server.messages(star.receivers)
+        received = await self.send_and_gather(link, self.model, step, rows, star, quorum, minimum, **more)
         return received.of(int(link.nodes[0]))
 
     async def ask_all(self, link: Link, step: int, row: torch.Tensor, clients: np.ndarray) -> Gathered:
@@ -244,10 +257,7 @@ class FederatedMethod(Clients):
             return nothing
         minimum = 0 if len(await self.available(link, 1)) else 1  # a cohort may be lost whole, but not every client
         star = Exchange.complete(link.nodes, clients)
-        received = await self.send_and_gather(
-            link, self.model, step, self._with_factor(step, row[None]), star, None, minimum
-        )
-        return self.with_absent(link, received.of(int(link.nodes[0])), nothing)
+        return self.with_absent(link, await self._request(link, step, row, star, None, minimum), nothing)
 
     async def available(self, link: Link, count: int) -> np.ndarray:
         """Wait for `count` clients, return all that are live then, and count the others."""

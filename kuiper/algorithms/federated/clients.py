@@ -29,6 +29,7 @@ from kuiper.errors import SpecError
 from kuiper.learner.personal import PRIVATE, PersonalLearner
 from kuiper.learner.training import LocalTraining
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
+from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
 
@@ -113,10 +114,12 @@ class Clients(ServerAlgorithm):
 
     def _client_scoring(self) -> ClientScoring | None:
         learner, overridden = self.job.learner, type(self).personal_model is not Clients.personal_model
-        if not (overridden or isinstance(learner, PersonalLearner)):
+        own_server = self.job.own_server
+        if not (overridden or isinstance(learner, PersonalLearner) or (own_server and own_server.scores_at_clients)):
             return None
         names = tuple(learner.model.slices) if overridden else learner.private
-        return ClientScoring(self._personal or PersonalLearner(learner), self._evaluator, self.personal_model, names)
+        personal = self._personal or PersonalLearner(learner)
+        return ClientScoring(personal, self._evaluator, self.personal_model, names, own_server)
 
     @cached_property
     def _personal(self) -> PersonalLearner | None:
@@ -146,7 +149,8 @@ class Clients(ServerAlgorithm):
     def update(self) -> Channel:
         columns = ("loss", "samples", *(["utility"] if self.guided else []), *self._number_columns)
         layout, work = SUM if self.sums else EDGE, self.steps_of * self.job.learner.batch_size
-        return self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
+        channel = self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
+        return replace(channel, attached=self.job.learner.model.messages.upload_format.size)
 
     @property
     def stateful(self) -> bool:
@@ -234,12 +238,15 @@ class Clients(ServerAlgorithm):
             left_out = states.of(request.nodes, errors)
             await self.send_reply(link, request, rows, columns, ErrorFeedback(left_out, request.nodes))
             states.keep(request.nodes, left_out)
-            del rows, left_out  # before the next ones are computed
+            del rows, columns, left_out  # before the next ones are computed
 
     def answer(self, request: Request, states: ClientStates) -> Updates:
         """Return what the clients of a request send."""
         own = states.of(request.nodes, self._state_names)
-        rows, columns = self.train(request.row, request.nodes, request.step, own)
+        with self.job.learner.model.messages.training(request.nodes, request.attached) as uploads:
+            rows, columns = self.train(request.row, request.nodes, request.step, own)
+        if self.update.attached:
+            columns = columns | {ATTACHED: uploads}
         self.update._check(rows, len(request.nodes))  # a partial sum would hide another width
         rows = self.local_dp.privatise(rows, self.job.seed, request.nodes, request.step)
         self.learn_from(self.counted(rows, request) if own else rows, request.row, request.step, own)

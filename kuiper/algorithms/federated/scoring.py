@@ -16,10 +16,12 @@ from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score.undefined import mean_of_defined
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.own_server import OwnServer
 from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.personal import PersonalLearner
-from kuiper.link import SHARED, Channel, Link
+from kuiper.link import EDGE, SHARED, Channel, Link
+from kuiper.link.channel import ATTACHED
 from kuiper.optim import State
 from kuiper.topology import Exchange
 
@@ -37,13 +39,19 @@ class ClientScoring:
 
     Args:
         names: of the tensors in which the model of a client differs from the server's.
+        own_server: makes a message for each client, if the user's functions read one while they are scored.
 
     Raises:
         SpecError: the job asks for an output that needs the clients' models at the server.
     """
 
     def __init__(
-        self, learner: PersonalLearner, evaluator: Evaluator, model_of: PersonalModel, names: tuple[str, ...]
+        self,
+        learner: PersonalLearner,
+        evaluator: Evaluator,
+        model_of: PersonalModel,
+        names: tuple[str, ...],
+        own_server: OwnServer | None = None,
     ) -> None:
         nodes, recording = evaluator.nodes, evaluator.recording
         self._scorer = evaluator.node_scorer()
@@ -62,6 +70,17 @@ class ClientScoring:
         self._model_of, self._names = model_of, names
         self._clients, self._star = nodes.nodes, Exchange.complete(nodes.servers, nodes.nodes)
         self.model = Channel("evaluated model", 100, learner.size, SERVER, WORKER, SHARED, charged=False)
+        self._messages = learner.model.messages
+        size = self._messages.message_format.size if self._messages.read_in_scoring else 0
+        self._own_server = own_server if size else None
+        layout = EDGE if self._messages.per_client else SHARED
+        self._message = Channel("evaluated message", 102, 0, SERVER, WORKER, layout, charged=False, attached=size)
+        readers = self._clients if isinstance(learner.data, ClientData) else np.sort(self._scorer.nodes)
+        self._to_readers = Exchange.complete(nodes.servers, readers) if layout == EDGE else self._star
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        return (self.model, self.scores, *([self._message] if self._own_server else []))
 
     @cached_property
     def scores(self) -> Channel:
@@ -83,6 +102,8 @@ class ClientScoring:
         with self._recorder.phase("evaluate"):
             link.expect(self.scores, lambda step: self._star.back, step)
             await link.send(self.model, step, link.nodes, theta[None], along=self._star)
+            if self._own_server is not None:
+                await self._send_messages(link, step, self._own_server)
             gathering = asyncio.create_task(link.gather(self.scores, step, self._star.back, minimum=len(self._clients)))
             while not gathering.done():  # it would wait forever for a restarted process, which missed the model
                 await asyncio.wait([gathering], timeout=_POLL_SECONDS)
@@ -96,6 +117,17 @@ class ClientScoring:
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self._evaluator.save_model(step, theta, scores, "the server; clients were scored with their private tensors")
 
+    async def _send_messages(self, link: Link, step: int, server: OwnServer) -> None:
+        readers = self._to_readers.receivers[: None if self._message.to_one else 1]
+        columns = {ATTACHED: np.stack(list(server.messages(readers).values()))}
+        await link.send(self._message, step, link.nodes, torch.empty(len(readers), 0), self._to_readers, columns)
+
+    async def _receive_messages(self, link: Link, step: int) -> None:
+        link.expect(self._message, lambda step: self._to_readers, step)
+        received = await link.gather(self._message, step, self._to_readers)
+        readers = np.intersect1d(link.nodes, self._to_readers.receivers).tolist()
+        self._messages.keep({node: received.of(node).columns[ATTACHED][0] for node in readers})
+
     async def answer(self, link: Link, step: int, states: ClientStates, verdict: Callable[[], Awaitable[None]]) -> None:
         """Score the clients of a block after a step, and save their private tensors if the run is finished then.
 
@@ -104,10 +136,13 @@ class ClientScoring:
         """
         link.expect(self.model, lambda step: self._star, step)
         [theta] = (await link.gather(self.model, step, self._star)).gathered.rows
+        if self._own_server is not None:
+            await self._receive_messages(link, step)
         columns = {name: np.full(len(link.nodes), np.nan) for name in self.scores.columns}
         with self._recorder.phase("evaluate"):
             for node, model in self._models(theta, np.intersect1d(link.nodes, self._scorer.nodes), states):
-                scores = self._learner.whole.evaluate(model) if self._tests_clients else {}
+                with self._messages.scoring(node):
+                    scores = self._learner.whole.evaluate(model) if self._tests_clients else {}
                 for name, value in (scores | {_LOCAL: self._scorer.of_own(model, node)}).items():
                     columns[name][np.searchsorted(link.nodes, node)] = value
         no_rows = theta.new_empty(len(link.nodes), 0)
@@ -120,7 +155,7 @@ class ClientScoring:
 
     def _save(self, link: Link, theta: torch.Tensor, states: ClientStates) -> None:
         saved = self._evaluator.recording.saved
-        if saved.keep != "none":
+        if saved.keep != "none" and self._names:
             with self._recorder.phase("evaluate"):
                 models = self._models(theta, states.trained(link.nodes), states)
                 saved.write_private(self._learner.named(model, self._names, f"{node}/") for node, model in models)

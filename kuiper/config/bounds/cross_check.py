@@ -14,6 +14,7 @@ from kuiper.config.bounds import (
     fragments,
     memory,
     metrics,
+    own_server,
     own_step,
     personal,
     poisoning,
@@ -82,6 +83,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *personal.CHECKS,
         *client_data.CHECKS,
         *own_step.CHECKS,
+        *own_server.CHECKS,
         *metrics.CHECKS,
         *ending.CHECKS,
     ):

@@ -13,7 +13,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import SUM, Channel
 from kuiper.link.clock import Clock, VirtualClock
-from kuiper.link.gathered import Gathered
+from kuiper.link.gathered import Attached, Gathered
 from kuiper.link.schedule import choice
 from kuiper.link.schedule.base import Rows, Schedule
 from kuiper.link.schedule.tasks import VirtualTasks
@@ -74,7 +74,8 @@ class VirtualSchedule(Schedule):
                 continue
             begun = time.monotonic()
             if self.simulated:
-                got = await self._compute(model, step, chosen, request.rows[askers.index(asker)], asker, quorum.minimum)
+                row = request.rows[askers.index(asker)]
+                got = await self._compute(model, step, chosen, row, asker, quorum.minimum, request.attached)
             else:
                 got = rows[asker].only(np.isin(rows[asker].nodes, chosen))
             if self.clock is not self._timeline:
@@ -85,14 +86,23 @@ class VirtualSchedule(Schedule):
         return rows
 
     async def _compute(
-        self, model: Channel, step: int, nodes: np.ndarray, row: torch.Tensor, asker: int, minimum: int
+        self,
+        model: Channel,
+        step: int,
+        nodes: np.ndarray,
+        row: torch.Tensor,
+        asker: int,
+        minimum: int,
+        attached: Attached | None = None,
     ) -> Gathered:
         """Request answers and wait for all. The nodes of a lost process are asked again if others take them over."""
         assert model.reply is not None
         parts: list[Gathered] = []
         sender = np.array([asker])
         while len(nodes):
-            request = Message(model, step, sender, row[None], Exchange(nodes, sender.repeat(len(nodes))))
+            request = Message(
+                model, step, sender, row[None], Exchange(nodes, sender.repeat(len(nodes))), attached=attached
+            )
             await self.transport.send(request)
             try:
                 parts.append(await self.receive(model.reply, step, asker, Quorum(minimum=len(nodes)), request))

@@ -12,7 +12,7 @@ import torch
 
 from kuiper._base.memory.pieces import Sink
 from kuiper.link.channel import Channel
-from kuiper.link.gathered import Gathered, Request
+from kuiper.link.gathered import Attached, Gathered, Request
 from kuiper.link.transport.attendance import Attendance
 from kuiper.link.transport.mailbox import Mailbox
 from kuiper.topology import Exchange
@@ -43,6 +43,7 @@ class Message(NamedTuple):
     along: Exchange
     columns: dict[str, np.ndarray] | None = None
     keep: int | None = None
+    attached: Attached | None = None
 
 
 class Traffic:

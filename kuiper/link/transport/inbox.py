@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import cycle
 
 import numpy as np
 
@@ -71,7 +72,10 @@ class Inbox:
         if channel.charged:
             self.traffic.add(bytes_in=frame_bytes(channel, header.nodes))
         if channel.reply is not None:
-            self.requests[channel.number].put(header.step, header.other, nodes.astype(np.int64))
+            attached = None
+            if channel.attached and columns is not None:
+                attached = dict(zip(nodes.tolist(), cycle(columns.view(np.uint8))))
+            self.requests[channel.number].put(header.step, header.other, nodes.astype(np.int64), attached)
         else:
             self.mailbox(channel, header.other).arrived(header, _senders(channel, header, nodes), columns)
 

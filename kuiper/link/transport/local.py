@@ -31,10 +31,10 @@ class LocalTransport(Transport):
         self._board = switchboard
 
     async def send(self, message: Message, ranks: Iterable[int] | None = None) -> None:
-        channel, step, nodes, rows, along, columns, _ = message
+        channel, step, nodes, rows, along, columns, _, attached = message
         if channel.reply is not None:
             [asker] = nodes.tolist()  # a simulation serves one asker at a time
-            self._board.requests[channel.number].put_nowait(Request(step, asker, along.receivers, rows[0]))
+            self._board.requests[channel.number].put_nowait(Request(step, asker, along.receivers, rows[0], attached))
             return
         if channel.layout == EDGE:
             for receiver, senders, edges in along.by_receiver(nodes):

@@ -17,7 +17,7 @@ import numpy as np
 import torch
 
 from kuiper.errors import ProtocolError
-from kuiper.link.channel import SUM, Channel
+from kuiper.link.channel import ATTACHED, SUM, Channel
 from kuiper.link.gathered import Gathered
 from kuiper.link.transport.signal import Signal
 from kuiper.link.transport.slots import ABSENT, ARRIVING, Slot, SumSlot
@@ -192,7 +192,10 @@ class StepMailbox(Mailbox):
             self._last = slot
             self._changed.notify_all()
         counted = np.isin(slot.senders, nodes)
-        columns = slot.columns[counted]
+        columns = slot.columns if counted.all() else slot.columns[counted]
         named = {name: columns[:, index] for index, name in enumerate(self.channel.columns)}
+        if self.channel.attached:
+            named = {name: each.copy() for name, each in named.items()}  # Views would keep the attached bytes alive.
+            named[ATTACHED] = columns[:, len(named) :].view(np.uint8)
         seconds = np.empty(0) if self.asked_step is None else slot.time[counted] - self._asked_at
         return Gathered(slot.senders[counted], slot.counted(counted), named, seconds, slot.senders[~counted])

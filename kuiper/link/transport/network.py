@@ -12,7 +12,7 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import WORKER
-from kuiper.link.channel import EDGE, STEP, Channel
+from kuiper.link.channel import ATTACHED, EDGE, STEP, Channel
 from kuiper.link.gathered import Gathered, Request
 from kuiper.link.transport.base import ANY, Message, Select, Transport
 from kuiper.link.transport.inbox import Inbox
@@ -74,7 +74,10 @@ class NetworkTransport(Transport):
             role = self.attendance.placement.roles[rank]
             frames = list(_frames(message, self.attendance.blocks[rank])) if channel.receiver in (role, None) else []
             if idle and role == WORKER and not frames:
-                frames = [Content(channel, step, message.nodes[:0], message.rows, None, int(message.nodes[0]))]
+                nobody = message.nodes[:0]
+                frames = [
+                    Content(channel, step, nobody, message.rows, _attached(message, nobody), int(message.nodes[0]))
+                ]
             for content in frames:
                 self._deliver(rank, content, keep)
 
@@ -104,15 +107,27 @@ class NetworkTransport(Transport):
             for start in range(0, max(len(request.nodes), 1), chunk_size):
                 if start and requests.newer(request.asker):
                     break  # it does not wait for the rest
-                yield Request(request.step, request.asker, request.nodes[start : start + chunk_size], row)
+                yield replace(request, nodes=request.nodes[start : start + chunk_size], row=row)
+
+
+def _attached(request: Message, receivers: np.ndarray) -> np.ndarray | None:
+    """Return the attached bytes of a request's frame that names these receivers, as its columns."""
+    channel, attached = request.channel, request.attached
+    if attached is None:
+        return None
+    nodes = receivers.tolist() if channel.attached_per_receiver else list(attached)[:1]
+    return np.array([attached[node] for node in nodes], np.uint8).reshape(-1, channel.attached).view(np.float64)
 
 
 def _frames(message: Message, receivers: np.ndarray) -> Iterator[Content]:
     """Split off the frames of a message that the receivers of one process need."""
-    channel, step, nodes, rows, along, columns, _ = message
+    channel, step, nodes, rows, along, columns, *_ = message
 
     def frame(named: np.ndarray, index: np.ndarray | slice, other: int) -> Content:
-        table = np.stack([columns[name] for name in channel.columns], axis=1)[index] if columns else None
+        if not columns:
+            return Content(channel, step, named, rows[index], _attached(message, named), other)
+        values = [columns[name][index] for name in channel.columns]
+        table = np.column_stack([*values, columns[ATTACHED][index].view(np.float64)] if channel.attached else values)
         return Content(channel, step, named, rows[index], table, other)
 
     if channel.shared:

@@ -11,7 +11,7 @@ import torch
 
 from kuiper.errors import Cause, JobFailed, Unreachable
 from kuiper.link.channel import Channel
-from kuiper.link.gathered import Request
+from kuiper.link.gathered import Attached, Request
 from kuiper.link.transport.attendance import Silence
 from kuiper.link.transport.signal import Signal
 
@@ -52,7 +52,7 @@ class Requests:
             its.arriving = its.free.pop() if its.free else torch.empty(width, dtype=dtype)
             return its.arriving
 
-    def put(self, step: int, asker: int, nodes: np.ndarray) -> None:
+    def put(self, step: int, asker: int, nodes: np.ndarray, attached: Attached | None = None) -> None:
         """Complete the request whose row has arrived; it replaces one of the same asker that is ready.
 
         On an asynchronous channel it replaces none that names nodes: their answers are waited for all the same.
@@ -62,7 +62,7 @@ class Requests:
             if its.ready and not (self._channel.asynchronous and len(its.ready[-1].nodes)):
                 its.free.append(its.ready.pop().row)
             assert its.arriving is not None  # `buffer` comes before
-            its.ready.append(Request(step, asker, nodes, its.arriving))
+            its.ready.append(Request(step, asker, nodes, its.arriving, attached))
             self._askers[asker] = its  # the last to come
         self._signal.set()
 

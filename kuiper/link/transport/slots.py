@@ -30,7 +30,7 @@ class Slot:
     def __init__(self, channel: Channel, senders: np.ndarray, rows: torch.Tensor) -> None:
         self.senders = senders
         self.rows = rows
-        self.columns = np.zeros((len(senders), len(channel.columns)))
+        self.columns = np.zeros((len(senders), channel.column_width))
         self.state = np.zeros(len(senders), np.int8)
         self.frame = np.zeros(len(senders), np.int64)
         self.time = np.zeros(len(senders))

@@ -2,7 +2,8 @@
 
     header   32 bytes   magic "kpr2", channel u16, flags u16, step i64, nodes u32, other u32, length u64
     nodes               u32 x nodes, strictly increasing
-    columns             f64 x senders x len(channel.columns), a sender's values side by side
+    columns             f64 x senders x len(channel.columns), a sender's values side by side, each followed by the
+                        channel's attached bytes; with `attached_per_receiver`, once for each of `nodes`
     rows                rows x width elements of the channel's dtype, as they lie in memory; or rows x the bytes that
                         its compressor makes of a row, always as many
 
@@ -86,12 +87,12 @@ def rows_of(channel: Channel, nodes: int) -> int:
 
 def senders_of(channel: Channel, nodes: int) -> int:
     """Return how many senders a frame that names `nodes` nodes has, each with its columns."""
-    return 1 if channel.shared else nodes
+    return 1 if channel.shared and not channel.attached_per_receiver else nodes
 
 
 def index_bytes(channel: Channel, nodes: int) -> int:
     """Return the bytes of the node ids and columns of a frame that names `nodes` nodes."""
-    return 4 * nodes + 8 * senders_of(channel, nodes) * len(channel.columns)
+    return 4 * nodes + 8 * senders_of(channel, nodes) * channel.column_width
 
 
 def frame_bytes(channel: Channel, nodes: int) -> int:
@@ -170,7 +171,7 @@ def encode(
     Args:
         nodes: (m,) strictly increasing ids.
         rows: (m, d), or (1, d) or (d,) on a shared channel and of a sum; only shape and dtype are read.
-        columns: (m, len(channel.columns)) float64, of each sender, or None where the channel has none.
+        columns: (m, channel.column_width) float64, of each sender, or None where the channel has none.
         other: the node at the other end, where the channel's layout has one.
 
     Raises:
@@ -185,9 +186,9 @@ def encode(
         )
     senders = senders_of(channel, len(nodes))
     values = np.empty((senders, 0)) if columns is None else np.asarray(columns, "<f8")
-    if values.size != senders * len(channel.columns):
+    if values.size != senders * channel.column_width:
         raise ProtocolError(
-            f"channel {channel.name}: columns {values.shape} to send, declared {(senders, len(channel.columns))}"
+            f"channel {channel.name}: columns {values.shape} to send, declared {(senders, channel.column_width)}"
         )
     length = index_bytes(channel, len(nodes)) + count * channel.row_bytes
     header = Header(channel.number, dtype_code(channel), step, len(nodes), other, length)
@@ -197,11 +198,11 @@ def encode(
 def decode_index(data: bytearray, channel: Channel, nodes: int) -> tuple[np.ndarray, np.ndarray | None]:
     """Decode node ids (m,) uint32 and the columns of each sender, float64 (None without columns), of a frame."""
     ids = np.frombuffer(data, "<u4", nodes)
-    if not channel.columns:
+    if not channel.column_width:
         return ids, None
     senders = senders_of(channel, nodes)
-    values = np.frombuffer(data, "<f8", senders * len(channel.columns), offset=4 * nodes)
-    return ids, values.reshape(senders, len(channel.columns)).copy()  # a copy, because they may lie unaligned
+    values = np.frombuffer(data, "<f8", senders * channel.column_width, offset=4 * nodes)
+    return ids, values.reshape(senders, channel.column_width).copy()  # a copy, because they may lie unaligned
 
 
 def byte_view(tensor: torch.Tensor) -> memoryview:

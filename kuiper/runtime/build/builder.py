@@ -23,6 +23,7 @@ from kuiper.attacks.poisoning import window
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.personal import scores_held_out
+from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.instantiate import factory, offer
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
@@ -38,7 +39,7 @@ from kuiper.privacy.gaussian import Gaussian
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
-from kuiper.runtime.build.model import ModelBuilder
+from kuiper.runtime.build.server import ServerBuilder
 from kuiper.selection.forced import Forced
 from kuiper.topology import Topology
 from kuiper.topology.graphs import complete
@@ -46,7 +47,7 @@ from kuiper.topology.needs import require
 from kuiper.topology.topology import METROPOLIS
 
 
-class Builder(ModelBuilder):
+class Builder(ServerBuilder):
     """Builds every object of a job from its resolved configuration. The base classes build its data and model."""
 
     def adversary(self) -> Adversary:
@@ -110,7 +111,7 @@ class Builder(ModelBuilder):
 
     def rule(self, learner: Learner) -> Rule | SplitRule | None:
         """Return the aggregator with its pre-aggregators, or None if the algorithm uses none."""
-        if "aggregator" not in self.conf:
+        if "aggregator" not in self.conf or shares_no_weights(self.conf["algorithm"]):
             return None
         return self._rule(learner, self.conf["aggregator"], self.values.pre_aggregator, self.f)
 
@@ -157,7 +158,7 @@ class Builder(ModelBuilder):
         job = JobParts.of(
             self.nodes(adversary),
             training,
-            self.messaging(learner),
+            replace(self.messaging(learner), own_server=self.own_server(adversary, training)),
             self.aggregation(adversary.rule, servers.rule),
             self.recording(recorder, checkpoints, saved or ModelWriter()),
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
@@ -231,7 +232,7 @@ class Builder(ModelBuilder):
 
     def aggregation(self, rule: Rule | SplitRule | None, model_rule: Rule | SplitRule | None) -> Aggregation:
         group = self.conf.get("aggregator")
-        averages = group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
+        averages = rule is not None and group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
     def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:

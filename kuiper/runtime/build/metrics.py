@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -14,13 +14,15 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import BUILT_IN, is_minimized, label_of, named_metric
 from kuiper._base.user_code import call_user
 from kuiper.config.instantiate import factory, offer
+from kuiper.learner._own_code import OwnCode
+from kuiper.learner.messages import NodeMessages
 from kuiper.learner.user_metrics import FunctionMetric, UserMetrics
 from kuiper.tasks import Binary, Task
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
 
-def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str]) -> Task:
+def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], evaluate: OwnEvaluate | None) -> Task:
     """Give a task the job's primary metric, and the attributes that `kuiper.learner.evaluate` looks for."""
     added: dict[str, Any] = {}
     group, binary = conf.get("task", {}), None
@@ -31,7 +33,6 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str]) -> T
         binary = built_in if isinstance(built_in, Binary) else None
     made = {name: _made(entry, allow) for name, entry in (conf["metrics"] or {}).items()}
     if made or conf["evaluate"]:
-        evaluate = _before_own_arguments(factory(conf["evaluate"], allow)) if conf["evaluate"] else None
         metrics = {name: one if hasattr(one, "compute") else FunctionMetric(one, binary) for name, one in made.items()}
         as_given = [name for name in made if "zero_division" in conf["metrics"][name]]
         added["_user_metrics"] = UserMetrics(evaluate, metrics, added.get("_probabilities"), binary, as_given)
@@ -41,9 +42,26 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str]) -> T
     return task
 
 
-def _before_own_arguments(function: partial[Any]) -> Callable[..., Any]:
-    """Pass the model and the batches before the `_args_` of the spec."""
-    return lambda *arguments: call_user("evaluate", function.func, *arguments, *function.args, **function.keywords)
+class OwnEvaluate:
+    """The user's `evaluate`. For the server's model it is called as for a new node 0.
+
+    Attributes:
+        takes: the optional arguments that it names.
+    """
+
+    def __init__(self, function: partial[Any], messages: NodeMessages, own: OwnCode | None) -> None:
+        self._function, self._messages, self._own = function, messages, own
+        self.takes = messages.taken_by(function, ("node", "state", "received"))
+
+    def __call__(self, module: nn.Module, batches: Any) -> Any:
+        function, messages, node = self._function, self._messages, self._messages.scored
+        offered: dict[str, Any] = {"node": node or 0, "state": {}}
+        if "state" in self.takes and node is not None and self._own is not None:
+            offered["state"] = self._own.states.get(node, messages.device).get("state", {})
+        if "received" in self.takes:
+            offered["received"] = messages.received(node or 0)
+        keywords = function.keywords | {name: offered[name] for name in self.takes}
+        return call_user("evaluate", function.func, module, batches, *function.args, **keywords)
 
 
 def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ from kuiper._base.score import Score
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
-from kuiper.config.instantiate import call, offer
+from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
 from kuiper.data.seeding import seed_globals
@@ -23,6 +23,8 @@ from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
+from kuiper.learner.messages import NodeMessages
+from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.weights import load_weights
@@ -32,7 +34,7 @@ from kuiper.optim.torch_optimizer import learning_rates
 from kuiper.optim.torch_schedule import Plateau
 from kuiper.runtime.build import inferred, own_step, torch_objects
 from kuiper.runtime.build.data import DataBuilder
-from kuiper.runtime.build.metrics import with_metrics
+from kuiper.runtime.build.metrics import OwnEvaluate, with_metrics
 from kuiper.tasks import Classification, Task, ready_steps
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.custom import Custom
@@ -50,12 +52,32 @@ class ModelBuilder(DataBuilder):
 
     @cached_property
     def _own(self) -> OwnCode | None:
-        return torch_objects.own_code(self.conf, self._allow)
+        return torch_objects.own_code(self.conf, self._allow, self._messages)
+
+    @cached_property
+    def _server_functions(self) -> tuple[ServerFunction | None, ServerFunction | None]:
+        """The user's `server_message` and `server_update`."""
+
+        def make(key: str) -> ServerFunction | None:
+            build = partial(torch_objects.own_function, key, self.conf, self._allow)
+            return ServerFunction(key, build, self.seed) if self.conf[key] else None
+
+        return make(SERVER_MESSAGE), make(SERVER_UPDATE)
+
+    @cached_property
+    def _messages(self) -> NodeMessages:
+        message, update = self._server_functions
+        return NodeMessages(bool(message or update), message.first_message if message else None)
+
+    @cached_property
+    def _evaluate(self) -> OwnEvaluate | None:
+        function = self.conf["evaluate"]
+        return OwnEvaluate(factory(function, self._allow), self._messages, self._own) if function else None
 
     @cached_property
     def task(self) -> Task:
         """The task of the job, with the user's metrics."""
-        return with_metrics(self._task(), self.conf, self._allow)
+        return with_metrics(self._task(), self.conf, self._allow, self._evaluate)
 
     def _task(self) -> Task:
         own, values = self._own, self.values
@@ -119,6 +141,8 @@ class ModelBuilder(DataBuilder):
             _own=own,
             _shortcuts=self._shortcuts,
         )
+        model.messages = self._messages
+        model.messages.start(model.module)
         if own is not None:
             own_step.report_findings(own, model, self.values)
         return model

@@ -19,6 +19,7 @@ from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
 from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
+from kuiper.learner.messages import NodeMessages
 from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, TorchOptimizer, optimizers
 from kuiper.optim.torch_schedule import Plateau, scheduler_factors, stepper, torch_schedule
 from kuiper.tasks import ready_steps
@@ -105,20 +106,26 @@ def _groups(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[Paramet
     return groups
 
 
-def own_code(conf: Conf, allow: Sequence[str]) -> OwnCode | None:
+def own_function(key: str, conf: Conf, allow: Sequence[str]) -> partial[Any]:
+    """Return the function that a key names, with the spec's keyword arguments."""
+    function = factory(conf[key], allow)
+    if function.args or inspect.isclass(function.func):
+        raise SpecError(f"{key}: its target is a class or has `_args_`", "name a function, with keyword arguments")
+    return function
+
+
+def own_code(conf: Conf, allow: Sequence[str], messages: NodeMessages) -> OwnCode | None:
     """Return the `train_step` or `local_update` of a job's configuration; None if it has neither."""
     key = LOCAL_UPDATE if conf.get(LOCAL_UPDATE) else TRAIN_STEP
     if not (given := conf.get(key)):
         return None
-    function = partial(getattr(ready_steps, given)) if isinstance(given, str) else factory(given, allow)
-    if function.args or inspect.isclass(function.func):
-        raise SpecError(f"{key}: its target is a class or has `_args_`", "name a function, with keyword arguments")
+    function = partial(getattr(ready_steps, given)) if isinstance(given, str) else own_function(key, conf, allow)
 
     def make_optimizer(module: nn.Module) -> torch.optim.Optimizer:
         return plain_optimizers(conf["optimizer"], allow, module)[0]
 
     max_norm = conf["clip_grad_norm"] if key == LOCAL_UPDATE else None
-    own = OwnCode(key, function, make_optimizer, max_norm, getattr(torch, conf["precision"]))
+    own = OwnCode(key, function, make_optimizer, max_norm, getattr(torch, conf["precision"]), messages)
     own.keeps_optimizer = registry.unit(conf) == "step"
     return own
 

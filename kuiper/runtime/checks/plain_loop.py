@@ -160,7 +160,7 @@ class _Loop:
                 self._optimizers[0].register_step_pre_hook(lambda *_: self._clip())
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
-        self._arguments["step"] = step
+        self._arguments |= {"step": step, "upload": {}, "received": self._builder._messages.received(self._node)}
         if own and "global_model" in own.takes:
             self._arguments["global_model"] = frozen_copy(self._module)
         if own and "label_counts" in own.takes:

@@ -62,6 +62,7 @@ _SETTINGS = (
     "init_from",
     "save_model",
     "evaluate",
+    "server_message",
 )
 _AGREEMENT, _REPEATABILITY = 0.02, 1e-4
 """Differences that always pass, as parts of a tensor's change: from the plain loop, and between two equal steps."""
@@ -180,8 +181,8 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
 def _fresh(builder: Builder) -> Iterator[Builder]:
     """Yield a builder that makes new objects. Their warnings are left to those of the job."""
     fresh, package = copy.copy(builder), logging.getLogger("kuiper")
-    vars(fresh).pop("task", None)
-    vars(fresh).pop("_own", None)
+    for name in ("task", "_own", "_evaluate"):
+        vars(fresh).pop(name, None)
     if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.values.local_update):  # It is kuiper's.
         sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
         fresh.conf = builder.conf | {"optimizer": sgd}

@@ -1,0 +1,126 @@
+"""Methods with their own server step and messages, as people write them. This file does not import kuiper."""
+
+import copy
+
+import torch
+from torch.nn import functional as F
+
+from tests.laws.own_steps import CLASSES
+
+CALLS = []
+"""What the recording functions have seen."""
+
+
+def train(model, batches, optimizer, penalty=lambda x, y: 0):
+    for x, y in batches:
+        optimizer.zero_grad()
+        loss = F.cross_entropy(model(x), y) + penalty(x, y)
+        loss.backward()
+        optimizer.step()
+    return loss.detach()
+
+
+def client(model, batches, optimizer, received, upload, state):
+    """Pull the logits towards the server's mean logits of each class, and upload this client's."""
+    pull = (lambda x, y: F.mse_loss(model(x), received["means"][y])) if received else lambda x, y: 0
+    loss = train(model, batches, optimizer, pull)
+    x, y = next(iter(batches))
+    upload["sums"] = torch.zeros(CLASSES, CLASSES, device=x.device).index_add(0, y, model(x).detach())
+    upload["counts"] = y.bincount(minlength=CLASSES)
+    state["rounds"] = state.get("rounds", 0) + 1
+    return {"loss": loss, **({"pulled": 1} if received else {})}
+
+
+def server(model, clients, state, aggregate):
+    means = aggregate([each.upload["sums"] / each.upload["counts"].clamp(min=1)[:, None] for each in clients])
+    state["means"] = 0.5 * state.get("means", means) + 0.5 * means
+    if "0.weight" in clients[0].weights:
+        model[0].weight.data += 0.01 * torch.randn_like(model[0].weight)
+    return {"norm": state["means"].norm(), "rejected": [each.id for each in clients if each.upload["sums"].trace() < 0]}
+
+
+def message(model, state):
+    return {"means": state["means"]} if state else {}
+
+
+def message_for(model, state, client):
+    return {"means": state["means"] * (1 + client / 10) + 0.01 * torch.randn(CLASSES).to(state["means"])} if state else {}
+
+
+def step(model, batch, received):
+    x, y = batch
+    return F.cross_entropy(model(x) + received["shift"], y)
+
+
+def shift(model, step):
+    return {"shift": torch.arange(CLASSES) * step / 10}
+
+
+def nearest_mean(model, batches, received, node, state):
+    """Score by the distance to the received means, and add what shows that `node` and `state` are the client's."""
+    x, y = map(torch.cat, zip(*batches))
+    distance = F.mse_loss(model(x), received["means"][y]) if received else 0
+    return {"top_1": distance + 1000 * node + 100 * state.get("rounds", 0)}
+
+
+def without_state(model, batches, received, node):
+    return nearest_mean(model, batches, received, node, {})
+
+
+def nothing(model, clients):
+    pass
+
+
+def weighted_mean(model, clients):
+    total = sum(each.samples for each in clients)
+    model.load_state_dict({name: sum(each.weights[name] * each.samples for each in clients) / total for name in clients[0].weights}, strict=False)
+
+
+def recording(model, clients, step, global_model):
+    CALLS.append(copy.deepcopy({"step": step, "clients": clients, "after": model.state_dict(), "before": global_model.state_dict()}))
+
+
+def constant_upload(model, batches, optimizer, node, upload, nan_at=None):
+    upload["value"] = torch.full((3,), torch.nan if node == nan_at else node + 1.0, dtype=torch.float64)
+    upload["half"], upload["id"], upload["odd"] = torch.full((1,), node + 1.0).bfloat16(), torch.tensor(node), torch.tensor([node % 2 == 1])
+    if node % 2 == 0:
+        upload["even"] = torch.ones(2, 2).T
+    return train(model, batches, optimizer)
+
+
+def faulty_client(model, batches, optimizer, upload, step, fault):
+    upload["a"] = torch.zeros(2)
+    if step == 3:
+        upload |= {"shape": {"a": torch.zeros(3)}, "dtype": {"a": torch.zeros(2).double()}, "name": {"b": torch.zeros(2)}, "number": {"a": 1.0}}[fault]
+    return train(model, batches, optimizer)
+
+
+def faulty_server(model, clients, fault):
+    if fault == "head":
+        model[-1].weight.data += 1
+    if fault == "first":
+        model[0].weight.data += 1
+    if fault == "global":
+        CALLS.append(None)
+        model[-1].bias.data += len(CALLS)
+    if fault == "nan":
+        model[-1].bias.data += torch.nan
+    return {"rejected": [99]} if fault == "rejected" else model if fault == "model" else None
+
+
+def counting_message(model, state):
+    state["calls"] = state.get("calls", 0) + 1
+    return {}
+
+
+def released_client(model, batches, optimizer, upload=False, received=None):
+    assert upload is False and received is None
+    return train(model, batches, optimizer)
+
+
+def frozen_net():
+    from tests.laws.own_steps import net
+
+    model = net()
+    model[0].requires_grad_(False)
+    return model
