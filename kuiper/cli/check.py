@@ -176,6 +176,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}"))
     if "server_optimizer" in conf:
         rows.append(("server", f"optimizer {_call(conf['server_optimizer'])}"))
+    rows += [(name, _call(values[f"server_{name}"])) for name in ("message", "update") if values[f"server_{name}"]]
     length = next(key for key in LENGTHS if conf[key] is not None)
     every = f"evaluated every {conf['eval_interval']} {registry.unit(conf)}s"
     rows.append(("length", f"{conf[length]:g} {length}, {every}, seed {conf['seed']}"))

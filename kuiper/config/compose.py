@@ -322,7 +322,7 @@ class _Composer:
         self.good = set(VALUES) | set(keys)
         used = set(known.groups)
         if "algorithm" in keys:
-            if (update := made.get("local_update")) and update.is_inline:
+            if (update := made.get("local_update")) and update.is_inline and "server_update" in made:
                 own_server.allow_for_uploads(conf["algorithm"], update.parameters, self.spec)
             used = self.used(known, conf["algorithm"], values)
             for group in (keys.keys() & known.groups) - used - {*EVERY_JOB}:

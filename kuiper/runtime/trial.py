@@ -159,6 +159,7 @@ class _Trial:
             "labels": None if builder.values.client_dataset else label_counts(learner.batches),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
+        self.built["sizes"] |= builder.message_sizes
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
 
     def run_model(self) -> None:

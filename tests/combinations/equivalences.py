@@ -19,7 +19,7 @@ import torch
 from kuiper import registry
 from tests.combinations import plain
 from tests.combinations.features import DESTRUCTIVE, LARGE
-from tests.combinations.jobs import Job, refusal, with_own
+from tests.combinations.jobs import Job, mine, refusal, with_own
 from tests.combinations.running import STOPS, Outcome, as_processes, simulate
 
 TOLERANCE = 2e-4
@@ -32,7 +32,7 @@ NUDGES, NOISE = 8, 10
 
 def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:
     def change(job: Job) -> Job | None:
-        if job.has("train_step=stateful", f"{key}={name}"):
+        if job.has("train_step=stateful", "server_message=own", f"{key}={name}"):
             return None
         model = job.conf["model"] if not job.has("train_step=lightning") else with_own(job, "model").conf["model"]
         plain_step = job.changed(train_step=None, local_update=None, loss=None, model=model)
@@ -41,14 +41,30 @@ def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:
         if name == "lightning":  # with `auto`, a step that knows its number sends a flag for each tensor
             plain_step = plain_step.changed(unused_parameters="skip" if job.has("unused_parameters=skip") else "zero")
         if name == "distilling":
-            plain_step = plain_step.changed(buffers=job.conf.get("buffers", "aggregate" if "client_dataset" in job.conf else "reestimate"))
+            plain_step = plain_step.changed(buffers=_buffers(job))
         return with_own(plain_step, key, name)
 
     return change
 
 
+def _buffers(job: Job) -> str:
+    """Return the job's value of `buffers`, whose default some changes would alter."""
+    default = "aggregate" if job.conf.keys() & {"client_dataset", "server_update"} else "reestimate"
+    return job.conf.get("buffers", default)
+
+
+def _with_server_update(job: Job, name: str) -> Job | None:
+    return None if "server_update" in job.conf else job.changed(server_update=mine(name), buffers=_buffers(job))
+
+
+def _mean_at_the_server(job: Job) -> Job | None:
+    averages = all(job.declared(group)["_name_"] == "average" for group in ("aggregator", "server_optimizer"))
+    is_fedavg = job.has(*(f"algorithm={name}" for name in ("fedavg", "fedprox", "fedper", "fedbn", "ditto")))
+    return _with_server_update(job, "weighted_mean") if averages and is_fedavg and "pre_aggregator" not in job.conf else None
+
+
 def _built_in_step(job: Job) -> Job | None:
-    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful"):
+    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful", "server_message=own"):
         return None
     job = job.changed(train_step=None, local_update=None)
     return with_own(job, "loss") if job.has("task=custom") else job
@@ -77,6 +93,7 @@ EXACT = {
     "fork": _with_checkpoints,
     "checkpoints": _with_checkpoints,
     "more evaluations": lambda job: job.changed(eval_interval=1 if "eval_interval" in job.conf else 2),
+    "idle server_update": lambda job: _with_server_update(job, "idle"),
     "self-check": lambda job: job.changed(self_check=not job.conf["self_check"]),
 }
 """The changes after which a run is bitwise identical."""
@@ -101,7 +118,7 @@ PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),
     "pool": lambda job: job.changed(pool=2),
 }
-CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS
+CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS | {"mean in server_update": _mean_at_the_server}
 
 
 @dataclass(frozen=True)
@@ -145,7 +162,7 @@ INTENDED = [
     Intended(("processes",), lambda job: job.has("transport=collective"), (*_TIMES, "* digest"), "collectives have only the wall clock, and add in their own order"),
     Intended(("processes",), lambda job: not registry.has_server(job.declared("algorithm")) or "model_rule" in job.declared("algorithm"), ("* *bytes*",),
              "peers and replicated servers count the bytes that leave their process"),
-    Intended((*STEPS, *OBJECTS), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
+    Intended((*STEPS, *OBJECTS, "mean in server_update"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]
 
 
@@ -172,9 +189,9 @@ def _sets_of_changes(job: Job) -> list[list[str]]:
     steps = ["train_step", "global_model", "model_loss", "lightning"]
     steps += [] if "local_update" in job.declared("algorithm").get("_refuses_", ()) else ["local_update"] * 4
     return [
-        [rng.choice(list(STOPS)), "checkpoints", "more evaluations"],
+        [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update"],
         [rng.choice(steps), "self-check", *objects[:2]],
-        ["built-in step", "own loss", "engine", *objects[2:]],
+        ["built-in step", "own loss", "engine", *objects[2:], "mean in server_update"],
     ]
 
 

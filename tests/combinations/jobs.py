@@ -228,7 +228,7 @@ def _derived(job: Job, key: str, name: str) -> Job:
 
 
 def with_own(job: Job, key: str, name: str = "own") -> Job:
-    """Return the job with one part written as the user's own. Only a `stateful` step computes anything else."""
+    """Return the job with one part written as the user's own. Only a `stateful` step and the server's functions compute anything else."""
     kind = registry.table("task")[job.task]["_targets_"]
     metric = own.METRICS[job.task][0]
     match key, name:
@@ -248,6 +248,10 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
             return job.changed(metrics={metric: mine("metric", task=job.task)})
         case "local_update", _:
             return job.changed(local_update=mine(key, name=job.loss))
+        case "server_update", _:
+            return job.changed(server_update=mine(key))
+        case "server_message", _:  # with all that makes its messages matter
+            return job.changed(server_message=mine(key), server_update=mine("server_update"), local_update=mine("exchanging_update", name=job.loss))
         case "train_step", "model_loss":
             return with_own(job, "model").changed(train_step=name)
         case "train_step", "lightning":

@@ -176,3 +176,34 @@ def local_update(model, batches, optimizer, name):
         losses[-1].backward()
         optimizer.step()
     return torch.stack(losses).mean().detach()
+
+
+def exchanging_update(model, batches, optimizer, received, upload, name):
+    for group in optimizer.param_groups:
+        group["weight_decay"] = float(received.get("decay", 0))
+    upload["loss"], upload["batches"] = local_update(model, batches, optimizer, name), torch.tensor(len(batches))
+    return upload["loss"]
+
+
+def server_message(model, state, client):
+    return {"decay": (state["loss"].nan_to_num().tanh().abs() + client + torch.rand(())) / 100} if state else {}
+
+
+def server_update(model, clients, global_model, state):
+    """Move the model by a random part of the first client's change, and keep a running mean of the uploads."""
+    state["loss"] = (state.get("loss", 0) + sum(client.upload.get("loss", torch.ones(())) for client in clients) / len(clients)) / 2
+    part, before = torch.rand(()) * state["loss"].nan_to_num().tanh() / 10, global_model.state_dict()
+    for name, parameter in model.named_parameters():
+        if name in clients[0].weights:
+            parameter.data += part * (clients[0].weights[name] - before[name])
+    return {"part": part, "rejected": [clients[-1].id]}
+
+
+def idle(model, clients):
+    pass
+
+
+def weighted_mean(model, clients):
+    total = sum(client.samples for client in clients)
+    mean = {name: sum(client.weights[name].double() * client.samples for client in clients) / total for name in clients[0].weights}
+    model.load_state_dict(mean, strict=False)

@@ -13,7 +13,7 @@ SAMPLE, PARTS, EXHAUSTIVE_PARTS = 16, 60, 400
 """`make test` runs the first jobs. The others are divided into so many cases."""
 PLACED = [
     *(("processes", f"algorithm={name}") for name in ("parameter_server", "all_reduce", "byzsgd", "diloco", "fedavg", "fedper", "fedbuff", "d_psgd")),
-    *(("processes", each) for each in ("local_update=own", "client_dataset=own", "transport=collective", "security=none")),
+    *(("processes", each) for each in ("local_update=own", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
     ("pool", "model=batch_norm"),
 ]
 """Real processes take seconds, so they run one job with each of these choices."""

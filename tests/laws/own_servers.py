@@ -4,8 +4,9 @@ import copy
 
 import torch
 from torch.nn import functional as F
+from torch.utils.data import TensorDataset
 
-from tests.laws.own_steps import CLASSES
+from tests.laws.own_steps import CLASSES, net, tensors
 
 CALLS = []
 """What the recording functions have seen."""
@@ -56,24 +57,35 @@ def shift(model, step):
     return {"shift": torch.arange(CLASSES) * step / 10}
 
 
-def nearest_mean(model, batches, received, node, state):
-    """Score by the distance to the received means, and add what shows that `node` and `state` are the client's."""
+def step_of_round_one(model, batch):
+    return step(model, batch, shift(model, 1))
+
+
+def numbered(model, step, client):
+    return {"means": torch.zeros(CLASSES, CLASSES), "number": torch.tensor(10 * step + client)}
+
+
+def telling(model, batches, received, node, state):
+    """Return a score that shows the arguments, or without a `number` the distance to the received means."""
     x, y = map(torch.cat, zip(*batches))
     distance = F.mse_loss(model(x), received["means"][y]) if received else 0
-    return {"top_1": distance + 1000 * node + 100 * state.get("rounds", 0)}
+    return {"top_1": received.get("number", distance) + 1000 * node + 100 * state.get("rounds", 0)}
 
 
 def without_state(model, batches, received, node):
-    return nearest_mean(model, batches, received, node, {})
+    return telling(model, batches, received, node, {})
+
+
+def plain_update(model, batches, optimizer):
+    return train(model, batches, optimizer)
+
+
+def rejecting(model, clients):
+    return {"rejected": [each.id for each in clients if each.upload["value"][0] < 2]}
 
 
 def nothing(model, clients):
     pass
-
-
-def weighted_mean(model, clients):
-    total = sum(each.samples for each in clients)
-    model.load_state_dict({name: sum(each.weights[name] * each.samples for each in clients) / total for name in clients[0].weights}, strict=False)
 
 
 def recording(model, clients, step, global_model):
@@ -119,8 +131,11 @@ def released_client(model, batches, optimizer, upload=False, received=None):
 
 
 def frozen_net():
-    from tests.laws.own_steps import net
-
     model = net()
     model[0].requires_grad_(False)
     return model
+
+
+def own_data(client):
+    x, y = tensors()
+    return TensorDataset(x[client:120:5], y[client:120:5]), TensorDataset(x[120 + client :: 5], y[120 + client :: 5])

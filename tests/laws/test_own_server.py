@@ -1,18 +1,19 @@
 """The user's server step and messages, against plain loops and against jobs without them."""
 
 import copy
-import json
-import logging
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
-from torch.utils.data import default_collate
 
 from kuiper import random
+from kuiper._base.score import REJECTED
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.config.memory.peaks import peaks, together
+from kuiper.config.memory.sizes import Sizes
 from kuiper.data.seeding import seed_globals
 from kuiper.errors import KuiperError
 from kuiper.runtime.build.builder import Builder
@@ -118,3 +119,146 @@ def test_local_only_with_a_message_per_client_equals_a_plain_loop(tmp_path, run,
     expected = {f"{node}/{name}": each for node, model in enumerate(models) for name, each in model.state_dict().items()}
     torch.testing.assert_close(load_file(run_dir / "ps" / "private.safetensors"), expected)
     assert [each["server_norm"] for each in events(run_dir, "step")] == pytest.approx(norms, rel=1e-5)
+
+
+def test_server_update_gets_the_models_before_and_after_the_step_and_each_clients_answer(run):
+    run(RECORDED | {"partition": {"zipf": {"min_samples": 8}}, "model": own("net", norm=True)})
+    first, second, _ = mine.CALLS[-3:]
+    assert [each.id for each in second["clients"]] == [0, 1, 2, 3] and second["step"] == 2
+    assert sum(samples := [each.samples for each in second["clients"]]) == 120 and len(set(samples)) > 1
+    torch.testing.assert_close(second["before"], first["after"], rtol=0, atol=0)
+    mean = {name: sum(each.weights[name] * each.samples for each in second["clients"]) / 120 for name in second["clients"][0].weights}
+    torch.testing.assert_close(mean, without_counters(second["after"]))
+    for node, each in enumerate(second["clients"]):
+        expected = {"value": torch.full((3,), node + 1.0).double(), "half": torch.tensor([node + 1.0]).bfloat16(), "id": torch.tensor(node),
+                    "odd": torch.tensor([node % 2 == 1])} | ({} if node % 2 else {"even": torch.ones(2, 2)})
+        torch.testing.assert_close(each.upload, expected, rtol=0, atol=0)
+        assert all(tensor.is_contiguous() for tensor in each.weights.values())
+
+
+@pytest.mark.parametrize("more", [{}, {"compressor": {"top_k": {"ratio": 0.3, "error_feedback": True}}}, {"aggregator": "centered_clipping", "f": 1}])
+def test_a_server_update_that_does_nothing_changes_nothing(run, more):
+    conf = {"model": {"convnet": {}}, "dataset": own("data", kind="large"), "buffers": "aggregate"} | more
+    assert trajectory(run(conf | {"server_update": fn("nothing")})) == trajectory(run(conf))
+
+
+def test_a_train_step_gets_the_message_without_a_server_update(run):
+    conf = {"rounds": 1, "task": "classification"}
+    sent = run(conf | {"train_step": fn("step"), "server_message": fn("shift"), "self_check": True})
+    torch.testing.assert_close(weights(sent), weights(run(conf | {"train_step": fn("step_of_round_one")})), rtol=0, atol=0)
+
+
+def test_messages_count_in_full_in_the_bytes_and_on_the_clock(run):
+    devices = {"devices": {"uniform": {"ms_per_sample": 0, "kbit_per_s": 8, "latency": 0}}}
+    plain, sent = (events(run(devices | conf), "step") for conf in ({"local_update": fn("plain_update")}, METHOD))
+    down, up = 4 * 16 + 8, 4 * 16 + 8 * 4 + 8 + 8  # tensors, flags rounded up to 8 bytes, and the column of `pulled`
+    for before, now in zip(plain, sent, strict=True):
+        assert (now["bytes_out"] - before["bytes_out"], now["bytes_in"] - before["bytes_in"]) == (4 * down, 4 * up)
+        assert now["clock"] - before["clock"] == pytest.approx(now["step"] * (down + up) / 1000, rel=1e-3)
+
+
+@pytest.mark.parametrize(("attack", "value"), [("sign_flip", -3), ({"ipm": {"eps": 2}}, -2 * (1 + 2 + 4) / 3), ("label_flip", 3)])
+def test_attacks_on_updates_alter_the_floating_point_uploads(run, attack, value):
+    run(RECORDED | ALONE | {"attack": attack, "num_byzantine": 1, "byzantine": [2]})
+    uploads = [each.upload for each in mine.CALLS[-1]["clients"]]
+    assert [float(each["value"][0]) for each in uploads] == pytest.approx([1, 2, value, 4])
+    assert [int(each["id"]) for each in uploads] == [0, 1, 2, 3]
+
+
+def test_on_nan_drops_a_client_whose_upload_is_not_finite(run):
+    run(RECORDED | {"local_update": fn("constant_upload", nan_at=1), "on_nan": "drop"})
+    assert [(each.id, int(each.upload["id"])) for each in mine.CALLS[-1]["clients"]] == [(0, 0), (2, 2), (3, 3)]
+
+
+def test_rejected_clients_give_detection_rates(run):
+    run_dir = run(RECORDED | {"server_update": fn("rejecting"), "attack": "sign_flip", "num_byzantine": 1, "byzantine": [2]})
+    step = events(run_dir, "step")[-1]
+    assert step["server_rejected"] == [0, 2] and [step[name] for name in REJECTED] == pytest.approx([100, 100 / 3])
+
+
+def test_divergence_is_judged_after_server_update(run):
+    assert events(run({"server_update": fn("faulty_server", fault="nan")}), "diverged")[0]["step"] == 1
+
+
+@pytest.mark.parametrize("conf", [METHOD, METHOD | ALONE | {"server_message": fn("message_for"), "evaluate": fn("telling"), "primary_metric": "top_1"}])
+def test_a_resumed_run_equals_an_uninterrupted_one(run, conf):
+    conf = conf | {"rounds": 4, "eval_interval": 2, "checkpoint_interval": 2, "attack": "mimic", "num_byzantine": 1}
+    run(conf, "paused", pause_at=2)
+    resumed, whole = run(conf, "paused", resume=True), run(conf)
+    assert trajectory(resumed) == trajectory(whole)
+    assert [each["server_norm"] for each in events(resumed, "step")] == [each["server_norm"] for each in events(whole, "step")]
+
+
+@pytest.mark.parametrize(("name", "evaluate"), [("local_only", "telling"), ("fedavg", "telling"), ("fedavg", "without_state")])
+def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, evaluate):
+    conf = METHOD | ALONE | {"algorithm": algorithm(name), "server_message": fn("numbered")}
+    run_dir = run(conf | {"evaluate": fn(evaluate), "primary_metric": "top_1", "eval_interval": 1})
+    # The score is 1000 node + 100 rounds + 10 step + client, with the last two from the message.
+    expected = [1001 * 1.5 + 100 * step * (evaluate == "telling") + 10 * (step + 1) for step in range(4)]
+    assert [each["nodes_mean"] for each in events(run_dir, "evaluation")] == pytest.approx(expected)
+    assert len({each["bytes_out"] for each in events(run_dir, "step")}) == 1
+
+
+@pytest.mark.parametrize(("conf", "text"), [
+    *(({"local_update": fn("faulty_client", fault=fault)}, text) for fault, text in {
+        "shape": "upload['a'] is float32[3], and was float32[2]", "dtype": "is float64[2]", "name": "with zeros", "number": "is a float"}.items()),
+    ({"server_update": fn("faulty_server", fault="head"), **ALONE, "algorithm": algorithm("fedper")}, "4.weight, a private tensor"),
+    ({"server_update": fn("faulty_server", fault="first"), "model": fn("frozen_net")}, "frozen parameter (model: 0.weight"),
+    ({"server_update": fn("faulty_server", fault="rejected")}, "[99] as rejected"),
+    ({"server_update": fn("faulty_server", fault="model")}, "returns a Sequential"),
+    ({"server_message": fn("counting_message")}, "it changed `state`"),
+    (METHOD | {"aggregator": "centered_clipping", "f": 1}, "keeps state"),
+    (METHOD | {"aggregator": "rlr", "f": 1}, "only to changes"),
+    ({"local_update": fn("constant_upload"), "local_dp": "gaussian"}, "not the `upload`"),
+    ({"local_update": fn("constant_upload"), "algorithm": "diloco", "rounds": None, "steps": 2}, "takes `upload`, and algorithm diloco"),
+])
+def test_a_fault_stops_the_job_and_is_named(run, conf, text):
+    with pytest.raises((KuiperError, ExceptionGroup)) as raised:
+        run(conf)
+    assert text in message_of(raised.value)
+
+
+@pytest.mark.parametrize(("conf", "text"), [
+    ({"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4}}}, "asynchronous"),
+    ({"algorithm": "d_psgd", "rounds": None, "steps": 2}, "has no server that selects clients"),
+    ({"algorithm": algorithm("scaffold"), "local_update": None}, "control variates"),
+    ({"central_dp": {"gaussian": {"noise": 1}}, "algorithm": algorithm("fedavg", weighting="uniform")}, "would see single updates"),
+    ({"local_dp": "gaussian"}, "not the `upload`"),
+    ({"attack": {"ipm": {"knowledge": "own"}}, "num_byzantine": 1}, "cannot be computed for the `upload`"),
+    ({"aggregator": "fltrust_root"}, "gets no `received`"),
+    ({"evaluate": fn("telling")}, "no client is scored on its own data"),
+    (ALONE | FLIPPED | {"local_update": fn("plain_update")}, "does not use it"),
+    ({"server_update": {"function": "mine.server"}}, "names no _target_"),
+])
+def test_check_refuses_with_the_reason(tmp_path, conf, text):
+    with pytest.raises(KuiperError) as raised:
+        configure(tmp_path, METHOD | conf)
+    assert text in str(raised.value)
+
+
+@pytest.mark.parametrize(("conf", "text"), [
+    (RECORDED | FLIPPED, "does not alter the uploads id, odd"),
+    (RECORDED | ALONE | FLIPPED, "did not call `aggregate`"),
+    (METHOD | {"server_optimizer": "fedadam"}, "its state includes the updates of clients"),
+    ({"server_message": fn("shift")}, "no function takes `received`"),
+    ({"local_update": fn("constant_upload")}, "has no server_update"),
+    ({"server_update": fn("faulty_server", fault="global"), "self_check": True}, "do not repeat their own result"),
+    (METHOD | {"self_check": True}, None),
+])
+def test_check_build_reports_what_has_no_effect(tmp_path, conf, text):
+    found = trial(configure(tmp_path, conf))
+    assert not found["problems"]
+    assert any(text in line for line in found["warnings"]) if text else not found["warnings"], found["warnings"]
+
+
+def test_check_build_shows_the_messages_and_counts_them_in_the_memory(tmp_path):
+    config = configure(tmp_path, METHOD | {"server_message": fn("message_for")})
+    built = trial(config)["job"]
+    assert "server_message takes 72 bytes per client: means float32[4, 4]" in built["inferred"]
+    sizes = Sizes(**built["sizes"])
+    with_them, without = (together(peaks(config, each), False) for each in (sizes, replace(sizes, messages=0, upload=0, server_state=0)))
+    assert with_them - without == 2 * (4 * 72 + 4 * 104 + 64)
+
+
+def test_without_the_new_keys_a_parameter_of_such_a_name_keeps_its_default(run):
+    assert trajectory(run({"local_update": fn("released_client")})) == trajectory(run({"local_update": fn("plain_update")}))

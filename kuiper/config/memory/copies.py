@@ -90,7 +90,7 @@ class CopyCounter:
         conf = self.conf
         if "sum" not in self.counts or self.robust or self.compressed or conf["num_byzantine"] or conf["on_nan"]:
             return False
-        if privacy.mechanism(conf):
+        if privacy.mechanism(conf) or conf.get("server_update"):
             return False
         if self.cohort:
             return conf["clock"] == "virtual" or (self.algorithm["overcommit"] == 1 and conf["deadline"] is None)
@@ -108,6 +108,8 @@ class CopyCounter:
             return
         key, remedy = ("num_servers", "use fewer servers, or one per host") if servers > 1 else ("model", SMALLER_MODEL)
         yield self._of_algorithm(servers * self.counts.get("server", 0), "the server's vectors", key, remedy)
+        if self.conf.get("server_update") or self.conf.get("server_message"):
+            yield Copies(3, "the models of the server's functions", "model", SMALLER_MODEL)
         if self.cohort:
             yield self._state("server_optimizer", int("server_optimizer" in self.conf), in_place=False)
         else:

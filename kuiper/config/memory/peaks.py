@@ -59,7 +59,8 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         kernels = KERNELS * counter.uses_kernels(trains, evaluates)
         parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, conf["dataset"].get("storage") == "memory")
         number = sum(each.number for each in copies)
-        found.append(Peak(process["name"], process["host"], device, on_gpu, number, list(parts)))
+        messages = _messages(sizes, counter.inputs if evaluates else 1, on_gpu)
+        found.append(Peak(process["name"], process["host"], device, on_gpu, number, [*parts, *messages]))
     for index in range(1, pool + 1):
         copies = [Copies(OWN + 2 + counter.inputs / pool, "the vectors of the pool", "pool", "use a smaller pool")]
         parts = _parts(copies, sizes, False, 0, trains=True, evaluates=False)
@@ -70,6 +71,16 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
 def _shared_with_pool(counter: CopyCounter) -> Copies:
     block = min(counter.inputs, 8) if counter.sums else 0
     return Copies(2 + block, "memory shared with the pool", "pool", "leave it out")
+
+
+def _messages(sizes: Sizes, uploads: int, on_gpu: bool) -> Iterator[Part]:
+    """Yield the user's messages as bytes and as tensors, and the server's state, which the trial rounds build too."""
+    if travelling := sizes.messages + uploads * sizes.upload:
+        remedy = "lower it, or send smaller tensors"
+        yield Part(travelling, "your messages and uploads", "algorithm.clients_per_round", remedy)
+        yield Part(travelling, "your messages and uploads", "algorithm.clients_per_round", remedy, on_gpu)
+    if sizes.server_state:
+        yield Part(2 * sizes.server_state, "the server's state", "server_update", "keep less in `state`", on_gpu)
 
 
 def _parts(

@@ -29,6 +29,8 @@ class Sizes:
         training, evaluation: activations and temporaries of one batch.
         data: samples that every process keeps in memory; None if only loading them tells.
         private: the tensors that one client keeps to itself.
+        messages, upload, server_state: the results of `server_message` in a round, one client's upload, and the `state`
+            of `server_update` after two rounds.
     """
 
     parameters: int | None = None
@@ -38,6 +40,9 @@ class Sizes:
     data: int | None = None
     libraries: int = LIBRARIES
     private: int = 0
+    messages: int = 0
+    upload: int = 0
+    server_state: int = 0
 
 
 def declared(group: str, choice: Conf, key: str) -> Any:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from functools import partial
+from types import MappingProxyType
 from typing import Any
+
+from torch.utils._pytree import tree_leaves
 
 from kuiper import registry
 from kuiper.aggregation.rule import Rule
@@ -26,6 +29,9 @@ log = logging.getLogger(__name__)
 
 class ServerBuilder(ModelBuilder):
     """Builds the `OwnServer` of a job, in addition to its data and model."""
+
+    message_sizes: Mapping[str, int] = MappingProxyType({})
+    """The fields of `kuiper.config.memory.sizes.Sizes` that the trial rounds have measured."""
 
     def own_server(self, adversary: Adversary, training: Training) -> OwnServer | None:
         """Return the user's server step and messages, after their trial rounds; None for a job without them.
@@ -59,6 +65,11 @@ class ServerBuilder(ModelBuilder):
         if serves and update and self.values.self_check and (name := first_difference(found, rounds.run(True))):
             self.unchecked = f"two trial rounds do not repeat their own result for the server's {name}"
             log.warning("self_check: %s; keep in `state` all that must last from round to round", self.unchecked)
+        self.message_sizes = {
+            "messages": messages.message_format.size * (cohort if messages.per_client else 1),
+            "upload": messages.upload_format.size,
+            "server_state": sum(getattr(leaf, "nbytes", 0) for leaf in tree_leaves(found["state"])),
+        }
         if serves:
             announce("server_message", messages.message_format)
             announce("upload", messages.upload_format)

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import repeat
+from itertools import cycle, repeat
 from typing import Any
 
 import numpy as np
@@ -33,6 +33,8 @@ from kuiper.runtime.build.own_step import mixed_batch
 
 _NOISE = 1e-3
 """The standard deviation of the made-up updates in trial rounds. A defence may not be defined for equal models."""
+_DISTINCT_BYTES = 1 << 25
+"""Beyond this size, the answers of a trial round repeat."""
 
 
 class TrialRounds:
@@ -97,12 +99,13 @@ class TrialRounds:
     def _clients(self, step: int, theta: Tensor, upload: Tensors) -> list[Client]:
         format_, code = self._messages.upload_format, self._server.code
         packed, generator = format_.pack(upload), torch.Generator().manual_seed(step)
-        clients = []
-        for node, samples in enumerate(self._learner.samples(np.arange(self._cohort))):
+        answers = []
+        for _ in range(min(self._cohort, max(2, _DISTINCT_BYTES // max(1, theta.nbytes + len(packed))))):
             update = torch.randn(len(theta), generator=generator).mul_(_NOISE).to(theta.device)
             update[self._learner.parameters :] = 0
-            clients.append(Client(node, int(samples), format_.unpack(packed, theta.device), code.weights(theta, update)))
-        return clients
+            answers.append((format_.unpack(packed, theta.device), code.weights(theta, update)))
+        samples = self._learner.samples(np.arange(self._cohort))
+        return [Client(node, int(count), *map(dict, answer)) for (node, count), answer in zip(enumerate(samples), cycle(answers))]
 
 
 @contextmanager
