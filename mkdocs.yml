@@ -66,6 +66,7 @@ nav:
   - Models and data:
       - extending.md
       - training-step.md
+      - server-step.md
       - models.md
       - pretrained.md
       - data.md
