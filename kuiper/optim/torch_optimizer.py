@@ -278,6 +278,11 @@ class TorchOptimizer:
 class ServerTorchOptimizer(TorchOptimizer):
     """The optimizer of a federated server, whose `state` also has entries that belong to the algorithm."""
 
+    @property
+    def keeps_state(self) -> bool:
+        """True if a step depends on earlier ones, as with momentum."""
+        return any(self._templates.values())
+
     def step(
         self,
         theta: Tensor,

@@ -59,7 +59,7 @@ def _with_server_update(job: Job, name: str) -> Job | None:
 
 
 def _mean_at_the_server(job: Job) -> Job | None:
-    averages = all(job.declared(group)["_name_"] == "average" for group in ("aggregator", "server_optimizer"))
+    averages = all(job.declared(group).get("_name_") == "average" for group in ("aggregator", "server_optimizer"))
     is_fedavg = job.has(*(f"algorithm={name}" for name in ("fedavg", "fedprox", "fedper", "fedbn", "ditto")))
     return _with_server_update(job, "weighted_mean") if averages and is_fedavg and "pre_aggregator" not in job.conf else None
 

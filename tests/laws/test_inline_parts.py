@@ -9,6 +9,7 @@ from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.record.metrics import read_metrics
 from kuiper.runtime.build import Builder
+from kuiper.runtime.trial import trial
 from tests.support import own_parts
 from tests.support.simulating import simulate
 
@@ -113,6 +114,13 @@ def test_a_server_optimizer_applies_its_parameter_groups(tmp_path):
     run(tmp_path / "b", ROUNDS | {"server_optimizer": {"average": {"lr": 0.0}}})
     trained, initial = model(tmp_path / "a"), model(tmp_path / "b")
     assert {name: torch.equal(trained[name], initial[name]) for name in trained} == {name: name.endswith("bias") for name in trained}
+
+
+@pytest.mark.parametrize("momentum", [0.0, 0.9])
+def test_a_defence_is_warned_of_the_state_of_a_torch_optimizer(momentum):
+    found = trial(checked(ROUNDS | {"server_update": mine("reject_first"), "server_optimizer": {"_target_": "torch.optim.SGD", "momentum": momentum}}))
+    assert not found["problems"]
+    assert any("server_optimizer: its state" in line for line in found["warnings"]) == bool(momentum)
 
 
 def test_a_partition_may_return_tensors_and_cannot_change_the_labels():

@@ -113,3 +113,7 @@ def one_shard(labels, nodes, rng):
 
 def of_model(model):
     return torch.optim.SGD(model.parameters(), lr=1)
+
+
+def reject_first(model, clients):
+    return {"rejected": [clients[0].id]}

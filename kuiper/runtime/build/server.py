@@ -21,6 +21,7 @@ from kuiper.config.instantiate import factory
 from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
 from kuiper.learner.server_code import ServerCode
+from kuiper.runtime.build import torch_objects
 from kuiper.runtime.build.model import ModelBuilder
 from kuiper.runtime.build.trial_rounds import TrialRounds, announce, first_difference
 
@@ -121,7 +122,11 @@ class ServerBuilder(ModelBuilder):
                 "write `buffers: aggregate`"
             )
         if "server_rejected" in recorded and "server_optimizer" in self.conf:
-            if self.make("server_optimizer").init(training.theta[:1]):
+            if torch_objects.is_torch_optimizer(conf := self.conf["server_optimizer"]):
+                keeps = torch_objects.server_optimizer(conf, self._allow, training.learner, training.theta).keeps_state
+            else:
+                keeps = bool(self.make("server_optimizer").init(training.theta[:1]))
+            if keeps:
                 log.warning(
                     "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
                     "write `server_optimizer: average`, and keep momentum in `state`"

@@ -8,6 +8,8 @@ import ast
 import copy
 import importlib
 import sys
+from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -187,6 +189,144 @@ def test_fedsam(tmp_path):
     assert_classifier_scores(job.scores, server(x), y)
 
 
+PERSONAL = [*FEDERATED, "partition.alpha=0.15"]
+
+
+def assert_private(job, models):
+    expected = {name: tensor for client, model in enumerate(models) for name, tensor in model.state_dict(prefix=f"{client}/").items()}
+    job.assert_saved({name: each for name, each in expected.items() if not name.endswith("num_batches_tracked")}, "private.safetensors")
+
+
+def exchange(job, first, client, server, message, cohorts=COHORTS):
+    """Run the three functions of a method without shared weights, and return the clients' models and the server's state."""
+    models, state = [copy.deepcopy(first) for _ in range(4)], {}
+    for number, cohort in enumerate(cohorts):
+        answers = [SimpleNamespace(id=each, upload={}) for each in cohort]
+        for answer, received in zip(answers, [message(first, each, state) for each in cohort]):
+            model, batches = models[answer.id], job.batches_of(answer.id, number * LOCAL_STEPS + 1, LOCAL_STEPS)
+            client(model, batches, optim.SGD(model.parameters(), 0.1), received, answer.upload)
+        server(first, answers, state)
+    return models, state
+
+
+def held_out(job, client):
+    data = job.batches.data
+    return data.train_x[data.held_out[client]], data.train_y[data.held_out[client]]
+
+
+@pytest.mark.parametrize("attacked", [False, True])
+def test_fedproto(attacked, tmp_path):
+    job = Job("fedproto", tmp_path, PERSONAL + ["num_byzantine=1", "byzantine=[1]", "attack=sign_flip", "f=0", "aggregator=median"] * attacked)
+    code = job.code
+
+    def server(model, clients, state):
+        for each in clients:
+            each.upload["prototypes"] *= -1 if attacked and each.id == 1 else 1
+        code.server(model, clients, state, lambda each: torch.stack(each).quantile(0.5, 0) if attacked else torch.stack(each).mean(0))
+
+    models, state = exchange(job, initial(code.Net, **DIGITS), code.client, server, lambda model, _, state: code.message(model, state))
+    assert_private(job, models)
+    scores = [code.evaluate(model.eval(), [held_out(job, client)], state)["top_1"].item() for client, model in enumerate(models) if not (attacked and client == 1)]
+    assert job.scores["nodes_mean"] == pytest.approx(np.mean(scores), abs=1e-3)
+
+
+def test_fedproto_follows_the_rules_of_pfllib(tmp_path):
+    """The rules of PFLlib's clientproto.py and serverproto.py, written out sample by sample.
+
+    A client's prototype is the mean of the representations that it computed while it trained. A sample whose class has no
+    global prototype adds zero to the squared error. The server takes the unweighted mean over the round's clients that have
+    the class, and forgets other classes. A prediction is the class of the nearest global prototype.
+    """
+    job = Job("fedproto", tmp_path, PERSONAL)
+    models, prototypes, without_prototype = [initial(job.code.Net, **DIGITS) for _ in range(4)], {}, 0
+    for number, cohort in enumerate(COHORTS):
+        uploaded = {}
+        for client in cohort:
+            model, seen = models[client], {}
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
+                z, error = model.body(x), 0
+                for one, label in zip(z, y.tolist()):
+                    seen.setdefault(label, []).append(one.detach())
+                    error += (one - prototypes[label]).square().sum() if label in prototypes else 0
+                    without_prototype += bool(prototypes) and label not in prototypes
+                descend(optim.SGD(model.parameters(), 0.1), F.cross_entropy(model.head(z), y) + error / z.numel())
+            for label, each in seen.items():
+                uploaded.setdefault(label, []).append(sum(each) / len(each))
+        prototypes = {label: sum(each) / len(each) for label, each in uploaded.items()}
+    assert without_prototype and len({len(each) for each in uploaded.values()}) > 1
+    assert_private(job, models)
+    accuracies = []
+    for client, model in enumerate(models):
+        x, y = held_out(job, client)
+        predicted = [min(prototypes, key=lambda label: F.mse_loss(one, prototypes[label])) for one in model.eval().body(x)]
+        accuracies.append(100 * np.mean(np.equal(predicted, y.tolist())))
+    assert job.scores["nodes_mean"] == pytest.approx(np.mean(accuracies), abs=1e-3)
+
+
+def test_fedamp(tmp_path):
+    job = Job("fedamp", tmp_path, PERSONAL)
+    message = partial(job.code.message, alpha=1.0, sigma=10.0)
+    assert_private(job, exchange(job, initial(mlp), job.code.client, job.code.server, message)[0])
+
+
+@pytest.mark.parametrize("proximal", [0.0, 2.0])
+def test_fedamp_follows_the_rules_of_pfllib(proximal, tmp_path):
+    """The mixture of PFLlib's serveramp.py and clientamp.py, with all clients in every round.
+
+    Client j has the weight alpha exp(-||w_i - w_j||^2 / sigma) / sigma in the mixture of client i, and i has the rest.
+    PFLlib computes its proximal term from detached weights, so its clients train as with `proximal: 0`. The other case
+    adds the gradient of the paper's term.
+    """
+    job = Job("fedamp", tmp_path, [*PERSONAL, "algorithm.clients_per_round=4", f"local_update.proximal={proximal}", "server_message.alpha=0.2", "server_message.sigma=0.8"])
+    models = [initial(mlp) for _ in range(4)]
+    for number in range(3):
+        w = torch.stack([nn.utils.parameters_to_vector(model.parameters()).detach() for model in models])
+        weights = 0.2 * torch.exp(-(w[:, None] - w).square().sum(2) / 0.8).fill_diagonal_(0) / 0.8
+        mixtures = (weights + torch.diag(1 - weights.sum(1))) @ w
+        for client, model in enumerate(models):
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
+                own = nn.utils.parameters_to_vector(model.parameters()).detach()
+                gradient = nn.utils.parameters_to_vector(torch.autograd.grad(F.cross_entropy(model(x), y), model.parameters()))
+                pull = proximal * (own - mixtures[client]) if number else 0
+                nn.utils.vector_to_parameters(own - 0.1 * (gradient + pull), model.parameters())
+    assert (mixtures - w).abs().max() > 1e-3
+    assert_private(job, models)
+
+
+def with_server_update(job, server, update, lr, attackers=()):
+    """Run FedAvg on `server` in place, and call `update(model, clients, global_model)` after each round's average."""
+    for number, cohort in enumerate(COHORTS):
+        before, models = copy.deepcopy(server).requires_grad_(False), [copy.deepcopy(server).train() for _ in cohort]
+        for client, model in zip(cohort, models):
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS, job.code.load()[0].tensors):
+                descend(optim.SGD(model.parameters(), lr), F.cross_entropy(model(x), y))
+            if client in attackers:
+                model.load_state_dict({name: 2 * before.state_dict()[name] - each for name, each in model.state_dict().items()})
+        server.load_state_dict(mean_state(models, job.batches.sizes[cohort].tolist()))
+        seed_globals(int(random.keys(1, "server_update", 0, number + 1)))
+        yield update(server, [SimpleNamespace(id=client, weights=model.state_dict()) for client, model in zip(cohort, models)], before)
+
+
+def test_feddf(tmp_path):
+    job = Job("feddf", tmp_path, [*FEDERATED, "server_update.steps=3"])
+    server, public = initial(job.code.network), job.code.public_images()
+    results = list(with_server_update(job, server, partial(job.code.server, public=public, steps=3), 0.1))
+    server[1].num_batches_tracked.zero_()  # It has no effect, and kuiper does not count.
+    job.assert_saved(server.state_dict(), atol=1e-4)  # Adam magnifies rounding errors in tiny gradients.
+    assert [line["server_divergence"] for line in events(tmp_path, "step")] == pytest.approx([each["divergence"] for each in results], abs=1e-4)
+    x, y = job.code.load()[1].tensors
+    assert_classifier_scores(job.scores, server.eval()(x), y)
+
+
+def test_zeno(tmp_path):
+    job = Job("zeno", tmp_path, [*FEDERATED, "num_byzantine=1", "byzantine=[1]", "server_update.drop=1"])
+    server = initial(mlp)
+    results = list(with_server_update(job, server, partial(job.code.server, data=job.code.server_data(), drop=1), 0.2, attackers=[1]))
+    job.assert_saved(server.state_dict())
+    assert results == [{"rejected": [1]}] * 3
+    assert [(line["server_rejected"], line["attackers_rejected"], line["honest_rejected"]) for line in events(tmp_path, "step")] == [([1], 100, 0)] * 3
+
+
 def test_gan(tmp_path):
     job = Job("gan", tmp_path, FEDERATED)
     server = initial(job.code.GAN, shape=DIGITS["shape"])
@@ -266,6 +406,7 @@ def test_an_example_is_one_file_without_kuiper_and_has_a_test_and_a_command(name
     imported = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
     imported += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     assert "kuiper" not in {module.partition(".")[0] for module in imported}
+    assert len(source.read_text().splitlines()) <= 60 or "server_update" not in spec.read_text()
     assert f"test_{name}" in globals() or f"def {ELSEWHERE[name][1]}(" in (ROOT / ELSEWHERE[name][0]).read_text()
     assert f" {spec.relative_to(ROOT)}" in (EXAMPLES / "README.md").read_text()
 
@@ -275,6 +416,10 @@ LEARNED = {
     "fedrep": ("nodes_mean", 85, 100),
     "fedlc": ("top_1", 82, 100),
     "fedsam": ("top_1", 92, 100),
+    "fedproto": ("nodes_mean", 82, 100),
+    "fedamp": ("nodes_mean", 88, 100),
+    "feddf": ("top_1", 92, 100),
+    "zeno": ("top_1", 90, 100),
     "gan": ("energy_distance", -0.1, 0.8),
     "gpt_diloco": ("perplexity", 1.1, 1.6),
     "lightning_gossip": ("top_1", 94, 100),
