@@ -117,7 +117,8 @@ class ServerAlgorithm(Algorithm):
         """Apply the user's `server_update` after a step from the model `before` (d,), and return what is recorded."""
         job, updates = self.job, server.usable
         assert job.own_server is not None
-        if self.corrects_errors or getattr(job.rule, "state", None):  # They may still read these rows.
+        rows_are_kept = self.corrects_errors or getattr(job.rule, "state", None)
+        if rows_are_kept and job.own_server.code.update_function:
             updates = replace(updates, rows=updates.rows.clone())
         with job.recorder.phase("aggregate"):
             server.theta, recorded = job.own_server.update(server.step, before, server.theta, updates)

@@ -22,7 +22,7 @@ from kuiper.learner._own_code import frozen_copy
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.frozen import FrozenGuard
 from kuiper.learner.messages import Tensors
-from kuiper.learner.tensors import is_persistent, named_tensors, same_values
+from kuiper.learner.tensors import is_persistent, named_tensors, owner, same_values
 from kuiper.optim.layout import shaped_views
 
 SERVER_MESSAGE, SERVER_UPDATE = "server_message", "server_update"
@@ -53,7 +53,8 @@ class ServerFunction:
 
     @cached_property
     def _function(self) -> partial[Any]:
-        return self._build()
+        with seeded(int(random.keys(self._seed, f"arguments of {self._key}"))):
+            return self._build()
 
     @cached_property
     def takes(self) -> set[str]:
@@ -158,11 +159,19 @@ class ServerCode:
 
     @cached_property
     def _module(self) -> nn.Module:
-        return frozen_copy(self._model.module)
+        return self._copy()
 
     @cached_property
     def _global_model(self) -> nn.Module:
-        return frozen_copy(self._model.module)
+        return self._copy()
+
+    def _copy(self) -> nn.Module:
+        """Return a copy of the clients' module that shares only the frozen parameters."""
+        module = frozen_copy(self._model.module)
+        for name, each in self._model.statistics.items():
+            if isinstance(each, nn.Parameter):  # It needs no gradient, but `forward` changes it.
+                setattr(*owner(module, name), nn.Parameter(each.clone(), requires_grad=False))
+        return module
 
     @cached_property
     def _guard(self) -> FrozenGuard:
@@ -172,6 +181,8 @@ class ServerCode:
     def _guarding_frozen_parameters(self) -> Iterator[None]:
         guard = self._guard
         yield
+        for name in self._frozen:
+            self._model.frozen[name].requires_grad_(False)
         try:
             guard.check()
             guard.check_all_values()

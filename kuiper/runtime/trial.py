@@ -27,6 +27,7 @@ from kuiper import registry
 from kuiper._base import user_code
 from kuiper._base.score import undefined
 from kuiper.algorithms.base import Algorithm
+from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.bounds.rows import arrival, expected
 from kuiper.config.sizes import shape
 from kuiper.data import Dataset
@@ -144,7 +145,7 @@ class _Trial:
         self.attempt("loss", lambda: self.score(learner, data))
         self.built["sizes"] = self.sizes(learner, data)
         self.attempt("algorithm", lambda: self.rule(learner, adversary))
-        if adversary.acts_on in ("gather", "rows", "batches"):
+        if adversary.acts_on in ("gather", "rows", "batches") and not shares_no_weights(conf["algorithm"]):
             self.attempt("attack", lambda: self.attack(learner, adversary))
         nodes = np.arange(min(builder.n, BATCHED if conf["engine"] == "batched" else 1))
         self.steps = builder.steps(learner)

@@ -130,6 +130,25 @@ def released_client(model, batches, optimizer, upload=False, received=None):
     return train(model, batches, optimizer)
 
 
+def counting_net():
+    model = net()
+    model.calls = torch.nn.Parameter(torch.zeros(()), requires_grad=False)
+
+    def count(module, inputs):
+        module.calls.add_(module.training)
+
+    model.register_forward_pre_hook(count)
+    return model
+
+
+def public_data():
+    return torch.randn(3)
+
+
+def with_public_data(model, clients, data, global_model):
+    return {"data": data.sum(), "calls": model.calls - global_model.calls}
+
+
 def frozen_net():
     model = net()
     model[0].requires_grad_(False)

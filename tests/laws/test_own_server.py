@@ -176,6 +176,12 @@ def test_rejected_clients_give_detection_rates(run):
     assert step["server_rejected"] == [0, 2] and [step[name] for name in REJECTED] == pytest.approx([100, 100 / 3])
 
 
+def test_random_public_data_is_seeded_and_the_two_models_share_no_running_tensor(run):
+    conf = {"model": fn("counting_net"), "server_update": fn("with_public_data", data=fn("public_data"))}
+    first, second = (events(run(conf | {"self_check": checks}), "step")[-1] for checks in (False, True))
+    assert first["server_data"] == second["server_data"] and first["server_calls"] == 2
+
+
 def test_divergence_is_judged_after_server_update(run):
     assert events(run({"server_update": fn("faulty_server", fault="nan")}), "diverged")[0]["step"] == 1
 
@@ -244,6 +250,7 @@ def test_check_refuses_with_the_reason(tmp_path, conf, text):
     ({"local_update": fn("constant_upload")}, "has no server_update"),
     ({"server_update": fn("faulty_server", fault="global"), "self_check": True}, "do not repeat their own result"),
     (METHOD | {"self_check": True}, None),
+    (METHOD | ALONE | FLIPPED | {"attack": "optimal_ipm"}, "does not alter the uploads counts"),
 ])
 def test_check_build_reports_what_has_no_effect(tmp_path, conf, text):
     found = trial(configure(tmp_path, conf))

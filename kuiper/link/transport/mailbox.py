@@ -139,7 +139,7 @@ class StepMailbox(Mailbox):
 
     def _due(self, step: int) -> bool:
         """True if this process has come far enough to take rows of a step."""
-        ahead = _AHEAD if self.channel.width else _AHEAD_WITHOUT_ROWS
+        ahead = _AHEAD if self.channel.width or self.channel.attached else _AHEAD_WITHOUT_ROWS
         return self._expected is not None and step <= max(self.closed_step + ahead, self._reached)
 
     def arrived(self, header: Header, nodes: np.ndarray, columns: np.ndarray | None) -> None:
