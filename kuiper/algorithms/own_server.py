@@ -110,7 +110,7 @@ class OwnServer:
         Returns:
             The model (d,) after `server_update`, and the values for the record of the round.
         """
-        uploads, self._uploads, recorded = self._uploads, {}, {}
+        uploads, self._uploads, recorded = self._uploads, {}, dict[str, Any]()
         if self.code.update_function is not None and len(updates.nodes):
             answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, strict=True)
             clients = [

@@ -32,7 +32,9 @@ def headline(curves: Sequence[Curve], measured: str = "") -> tuple[str, str]:
         title += f" on {shared('dataset')}"
     nodes, byzantine = (conf.get(key) for key in ("num_workers", "num_byzantine"))
     facts = [shared("algorithm"), shared("model")]
-    facts += [shared(key) for key in ("train_step", "local_update", "server_update") if isinstance(conf.get(key), Mapping)]
+    facts += [
+        shared(key) for key in ("train_step", "local_update", "server_update") if isinstance(conf.get(key), Mapping)
+    ]
     if len(curves) == 1:
         facts.append(shared("aggregator"))
     if shared("partition") not in (None, "iid"):

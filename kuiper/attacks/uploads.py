@@ -37,7 +37,7 @@ class UploadAttack:
         if adversary.acts_on not in ("rows", "gather") or not is_attacker.any():
             return
         for name in sorted({name for upload in uploads for name in upload}):
-            senders = np.flatnonzero([name in upload for upload in uploads])
+            senders = [index for index, upload in enumerate(uploads) if name in upload]
             like = uploads[senders[0]][name]
             if like.is_floating_point() and like.numel():
                 rows = torch.stack([uploads[index][name].reshape(-1) for index in senders])

@@ -243,7 +243,7 @@ class FederatedMethod(Clients):
         self, link: Link, step: int, row: torch.Tensor, star: Exchange, quorum: int | None, minimum: int = 1
     ) -> Gathered:
         """Send a row (d,) along a star, with the user's messages, and return the answers."""
-        rows, more = self._with_factor(step, row[None]), {}
+        rows, more = self._with_factor(step, row[None]), dict[str, Any]()
         if self.job.own_server is not None and self.model.attached:
             with self.job.recorder.phase("communicate"):
                 more["attached"] = self.job.own_server.messages(star.receivers)

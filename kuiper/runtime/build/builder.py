@@ -22,8 +22,8 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
-from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.bounds.own_server import shares_no_weights
+from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import factory, offer
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
@@ -232,7 +232,9 @@ class Builder(ServerBuilder):
 
     def aggregation(self, rule: Rule | SplitRule | None, model_rule: Rule | SplitRule | None) -> Aggregation:
         group = self.conf.get("aggregator")
-        averages = rule is not None and group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
+        averages = (
+            rule is not None and group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
+        )
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
     def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:

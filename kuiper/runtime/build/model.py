@@ -24,8 +24,8 @@ from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
 from kuiper.learner.messages import NodeMessages
-from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
 from kuiper.learner.saved import ModelWriter, source_digests
+from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.weights import load_weights
 from kuiper.optim import SGD, Optimizer, SplitOptimizer

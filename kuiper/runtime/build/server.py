@@ -108,7 +108,9 @@ class ServerBuilder(ModelBuilder):
                 )
             chosen = conf.get("aggregator", {}).get("_name_", "average") != "average" or conf["pre_aggregator"]
             if chosen and not server.has_aggregated:
-                log.warning("aggregator: no weights travel, and server_update did not call `aggregate` in the trial rounds")
+                log.warning(
+                    "aggregator: no weights travel, and server_update did not call `aggregate` in the trial rounds"
+                )
         if spared:
             reason = "attack.boost scales only the weights" if scales else "they are not floating-point"
             log.warning("attack: it does not alter the uploads %s, because %s", ", ".join(spared), reason)
@@ -120,9 +122,9 @@ class ServerBuilder(ModelBuilder):
                 "buffers: is reestimate, so the models that server_update gets have the initial BatchNorm statistics; "
                 "write `buffers: aggregate`"
             )
-        if "server_rejected" in recorded and "server_optimizer" in self.conf:
-            if self.make("server_optimizer").init(training.theta[:1]):
-                log.warning(
-                    "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
-                    "write `server_optimizer: average`, and keep momentum in `state`"
-                )
+        rejects = "server_rejected" in recorded and "server_optimizer" in self.conf
+        if rejects and self.make("server_optimizer").init(training.theta):
+            log.warning(
+                "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
+                "write `server_optimizer: average`, and keep momentum in `state`"
+            )

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import cycle, repeat
@@ -12,21 +11,19 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils._pytree import tree_flatten_with_path, tree_map_only
+from torch.utils._pytree import keystr, tree_flatten_with_path, tree_map_only
 
 from kuiper import random
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.own_server import OwnServer
-from kuiper.config.instantiate import factory
 from kuiper.data.source import to_device
 from kuiper.data.whole_batch import whole_batch
-from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner._own_code import LOCAL_UPDATE
 from kuiper.learner.messages import MessageFormat, Tensors, described
 from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.probe import eager
-from kuiper.learner.server_code import Client, ServerFunction
+from kuiper.learner.server_code import Client
 from kuiper.learner.tensors import same_values
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.own_step import mixed_batch
@@ -61,7 +58,7 @@ class TrialRounds:
         Returns:
             The final `model` and `state`, and the values that the rounds would have `recorded`.
         """
-        server, theta, recorded = self._server, self._theta, {}
+        server, theta, recorded = self._server, self._theta, dict[str, Any]()
         with eager(), _restoring(self._learner.model), self._learner._rehearsal():
             for step in (1, 2):
                 self._send(step, theta)
@@ -105,7 +102,10 @@ class TrialRounds:
             update[self._learner.parameters :] = 0
             answers.append((format_.unpack(packed, theta.device), code.weights(theta, update)))
         samples = self._learner.samples(np.arange(self._cohort))
-        return [Client(node, int(count), *map(dict, answer)) for (node, count), answer in zip(enumerate(samples), cycle(answers))]
+        return [
+            Client(node, int(count), *map(dict, answer))
+            for (node, count), answer in zip(enumerate(samples), cycle(answers))
+        ]
 
 
 @contextmanager
@@ -123,14 +123,17 @@ def _restoring(model: FlatModel) -> Iterator[None]:
 
 def first_difference(first: Mapping[str, Any], second: Mapping[str, Any]) -> str:
     """Return the name of the first tensor in which the results of two `TrialRounds.run` differ; "" if there is none."""
-    found, again = (dict(tree_flatten_with_path(each)[0]) for each in (first, second))
-    for path, value in found.items():
-        other = again.get(path)
-        if isinstance(value, Tensor) and value.is_floating_point() and path[0].key != "recorded":
-            alike = isinstance(other, Tensor) and other.shape == value.shape
-            if not (alike and torch.allclose(value, other, 1e-4, 1e-6, equal_nan=True)):
-                return f"{path[0].key}{''.join(map(str, path[1:]))}"
+    for part in ("model", "state"):
+        found, again = (dict(tree_flatten_with_path(each[part])[0]) for each in (first, second))
+        for path, value in found.items():
+            if isinstance(value, Tensor) and not _is_close(value, again.get(path)):
+                return part + keystr(path)
     return ""
+
+
+def _is_close(first: Tensor, second: Any) -> bool:
+    alike = isinstance(second, Tensor) and (first.shape, first.dtype) == (second.shape, second.dtype)
+    return alike and torch.allclose(first, second, 1e-4, 1e-6, equal_nan=True)
 
 
 def announce(name: str, format_: MessageFormat) -> None:
