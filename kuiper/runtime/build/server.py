@@ -109,7 +109,9 @@ class ServerBuilder(ModelBuilder):
                 )
             chosen = conf.get("aggregator", {}).get("_name_", "average") != "average" or conf["pre_aggregator"]
             if chosen and not server.has_aggregated:
-                log.warning("aggregator: no weights travel, and server_update did not call `aggregate` in the trial rounds")
+                log.warning(
+                    "aggregator: no weights travel, and server_update did not call `aggregate` in the trial rounds"
+                )
         if spared:
             reason = "attack.boost scales only the weights" if scales else "they are not floating-point"
             log.warning("attack: it does not alter the uploads %s, because %s", ", ".join(spared), reason)
@@ -121,13 +123,14 @@ class ServerBuilder(ModelBuilder):
                 "buffers: is reestimate, so the models that server_update gets have the initial BatchNorm statistics; "
                 "write `buffers: aggregate`"
             )
-        if "server_rejected" in recorded and "server_optimizer" in self.conf:
-            if torch_objects.is_torch_optimizer(conf := self.conf["server_optimizer"]):
-                keeps = torch_objects.server_optimizer(conf, self._allow, training.learner, training.theta).keeps_state
-            else:
-                keeps = bool(self.make("server_optimizer").init(training.theta[:1]))
-            if keeps:
-                log.warning(
-                    "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
-                    "write `server_optimizer: average`, and keep momentum in `state`"
-                )
+        rejects = "server_rejected" in recorded and "server_optimizer" in self.conf
+        if rejects and self._server_optimizer_has_state(training):
+            log.warning(
+                "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
+                "write `server_optimizer: average`, and keep momentum in `state`"
+            )
+
+    def _server_optimizer_has_state(self, training: Training) -> bool:
+        if torch_objects.is_torch_optimizer(conf := self.conf["server_optimizer"]):
+            return torch_objects.server_optimizer(conf, self._allow, training.learner, training.theta).keeps_state
+        return bool(self.make("server_optimizer").init(training.theta))
