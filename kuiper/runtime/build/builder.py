@@ -135,8 +135,8 @@ class Builder(ServerBuilder):
             return None
         shapes = [each.shape for name, each in learner.model.trainable.items() if name not in learner.private]
         made = own_parts.compressor(self.conf["compressor"], self._allow, self.seed, shapes)
-        split = made is not None and learner.size > learner.parameters
-        return SplitCompressor(made, learner.parameters) if split else made
+        split = learner.size > learner.parameters
+        return SplitCompressor(made, learner.parameters) if split and made is not None else made
 
     def job(
         self,

@@ -60,7 +60,7 @@ def optimizer(conf: Conf, allow: Sequence[str], model: FlatModel) -> TorchOptimi
     return TorchOptimizer(make, slices, groups, model.theta.device, _parameters=model.trainable)
 
 
-def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: torch.Tensor) -> TorchOptimizer:
+def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: torch.Tensor) -> ServerTorchOptimizer:
     """Build a torch optimizer for the shared parameters, whose initial values begin theta (d,)."""
     model, slices, offset = learner.model, {}, 0
     for name in (name for name in model.trainable if name not in learner.private):
