@@ -22,8 +22,9 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
+from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.bounds.personal import scores_held_out
-from kuiper.config.instantiate import factory, offer
+from kuiper.config.instantiate import factory
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
@@ -38,7 +39,8 @@ from kuiper.privacy.gaussian import Gaussian
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
-from kuiper.runtime.build.model import ModelBuilder
+from kuiper.runtime.build import own_parts, torch_objects
+from kuiper.runtime.build.server import ServerBuilder
 from kuiper.selection.forced import Forced
 from kuiper.topology import Topology
 from kuiper.topology.graphs import complete
@@ -46,7 +48,7 @@ from kuiper.topology.needs import require
 from kuiper.topology.topology import METROPOLIS
 
 
-class Builder(ModelBuilder):
+class Builder(ServerBuilder):
     """Builds every object of a job from its resolved configuration. The base classes build its data and model."""
 
     def adversary(self) -> Adversary:
@@ -110,7 +112,7 @@ class Builder(ModelBuilder):
 
     def rule(self, learner: Learner) -> Rule | SplitRule | None:
         """Return the aggregator with its pre-aggregators, or None if the algorithm uses none."""
-        if "aggregator" not in self.conf:
+        if "aggregator" not in self.conf or shares_no_weights(self.conf["algorithm"]):
             return None
         return self._rule(learner, self.conf["aggregator"], self.values.pre_aggregator, self.f)
 
@@ -132,9 +134,9 @@ class Builder(ModelBuilder):
         if "compressor" not in self.conf:
             return None
         shapes = [each.shape for name, each in learner.model.trainable.items() if name not in learner.private]
-        made = offer(self.factory("compressor"), seed=self.seed, shapes=shapes)
-        split = made is not None and learner.size > learner.parameters
-        return SplitCompressor(made, learner.parameters) if split else made
+        made = own_parts.compressor(self.conf["compressor"], self._allow, self.seed, shapes)
+        split = learner.size > learner.parameters
+        return SplitCompressor(made, learner.parameters) if split and made is not None else made
 
     def job(
         self,
@@ -157,7 +159,7 @@ class Builder(ModelBuilder):
         job = JobParts.of(
             self.nodes(adversary),
             training,
-            self.messaging(learner),
+            replace(self.messaging(learner), own_server=self.own_server(adversary, training)),
             self.aggregation(adversary.rule, servers.rule),
             self.recording(recorder, checkpoints, saved or ModelWriter()),
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
@@ -231,7 +233,9 @@ class Builder(ModelBuilder):
 
     def aggregation(self, rule: Rule | SplitRule | None, model_rule: Rule | SplitRule | None) -> Aggregation:
         group = self.conf.get("aggregator")
-        averages = group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
+        averages = (
+            rule is not None and group is not None and group["_name_"] == "average" and not self.values.pre_aggregator
+        )
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
     def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:
@@ -256,7 +260,12 @@ class Builder(ModelBuilder):
         )
 
     def algorithm(self, job: JobParts, records: bool) -> Algorithm:
-        algorithm: Algorithm = self.factory("algorithm")(job, records=records, **self.parts)
+        parts = dict(self.parts)
+        if "server_optimizer" in parts and parts["server_optimizer"] is None:
+            parts["server_optimizer"] = torch_objects.server_optimizer(
+                self.conf["server_optimizer"], self._allow, job.learner, job.theta
+            )
+        algorithm: Algorithm = self.factory("algorithm")(job, records=records, **parts)
         if self._own is not None and not records:
             algorithm._check_own_code()
         return algorithm
@@ -264,11 +273,7 @@ class Builder(ModelBuilder):
     @cached_property
     def parts(self) -> dict[str, Any]:
         """The objects that the algorithm takes as arguments, by group. All roles in a process share them."""
-        chosen = self.config["conf"]  # `self.conf` hides some of the user's groups
-        parts: dict[str, Any] = {
-            group: self.topology() if group == "topology" else factory(chosen[group], self._allow)()
-            for group in registry.groups_passed(self.conf["algorithm"])
-        }
+        parts = {group: self.part(group) for group in registry.groups_passed(self.conf["algorithm"])}
         if "local_dp" in parts and (parent := self.config["job"].get("parent")):
             parts["local_dp"] = _Forked(parts["local_dp"], parent["spent"].get("local_dp"), parent["spent"]["later"])
         attack = self.conf["attack"]
@@ -276,6 +281,17 @@ class Builder(ModelBuilder):
             rounds = window(attack.get("start"), attack.get("end"), attack.get("every"))
             parts["selector"] = Forced(parts["selector"], self.byzantine(), attack["forced"], rounds)
         return parts
+
+    def part(self, group: str) -> Any:
+        """Build one of `parts`. A torch optimizer of the server is None here, because it needs the model."""
+        choice = self.config["conf"][group]  # `self.conf` hides some of the user's groups
+        if group == "topology":
+            return self.topology()
+        if group == "selector":
+            return own_parts.selector(choice, self._allow)
+        if group == "server_optimizer" and torch_objects.is_torch_optimizer(choice):
+            return None
+        return factory(choice, self._allow)()
 
     def topology(self) -> Topology:
         """Build the communication graph, and check that it has the properties that the algorithm needs."""
