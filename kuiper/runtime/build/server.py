@@ -61,7 +61,7 @@ class ServerBuilder(ModelBuilder):
         )
         cohort = min(self.n, conf["algorithm"][conf["algorithm"]["_cohort_"]])
         rounds = TrialRounds(server, learner, training.theta, cohort)
-        serves = self._loads_test_set
+        serves = self.loads_test_set
         found = rounds.run(updates=bool(message) or serves)
         if serves and update and self.values.self_check and (name := first_difference(found, rounds.run(True))):
             self.unchecked = f"two trial rounds do not repeat their own result for the server's {name}"

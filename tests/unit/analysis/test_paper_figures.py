@@ -132,7 +132,7 @@ def test_the_legend_takes_at_most_a_fifth_of_the_figure(tmp_path: Path, width: s
     figure = kuiper.plot(runs, x="step", width=width)
     figure.draw_without_rendering()
     box = figure.legends[0].get_window_extent()
-    assert box.y1 <= figure.bbox.height / 5 and 0 <= box.x0 and box.x1 <= figure.bbox.width and box.y0 >= 0
+    assert box.y1 <= figure.bbox.height / 5 and box.x0 >= 0 and box.x1 <= figure.bbox.width and box.y0 >= 0
     assert box.y1 <= figure.axes[0].xaxis.label.get_window_extent().y0
     assert len(set(legend_of(figure))) == len(cells) and figure.get_figheight() <= tallest
     assert min(text.get_fontsize() for text in figure.legends[0].get_texts()) >= 6
