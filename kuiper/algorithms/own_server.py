@@ -93,8 +93,8 @@ class OwnServer:
         """
         if ATTACHED not in answers.columns:
             return answers
-        messages = self._messages
-        uploads = [messages.upload_format.unpack(packed, messages.device) for packed in answers.columns.pop(ATTACHED)]
+        format_, device = self._messages.upload_format, self._messages.device
+        uploads = [format_.unpack(packed, device, copy=False) for packed in answers.columns.pop(ATTACHED)]
         self._attack.apply(step, answers.nodes, uploads)
         self._uploads = dict(zip(answers.nodes.tolist(), uploads, strict=True))
         if not checked:

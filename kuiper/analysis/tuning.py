@@ -17,12 +17,9 @@ from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load
-from kuiper.cluster.study.search.state import edge_warning
+from kuiper.cluster.study.search.state import LEARNED, edge_warning
 from kuiper.errors import UsageError
 from kuiper.files.display_names import DisplayNames
-
-LEARNED = 0.15
-"""The fraction of its best gain over the initial model that a method must reach to have learned under an attack."""
 
 
 @dataclass(frozen=True)

@@ -48,12 +48,13 @@ class MessageFormat:
         self.size = -(-(self._flags + len(self.tensors)) // 8) * 8
 
     def pack(self, message: Any, out: np.ndarray | None = None) -> np.ndarray:
-        """Return a message as bytes (size,). `out` must hold zeros.
+        """Return a message as bytes (size,), in `out` if that is given.
 
         Raises:
             JobFailed: the message does not have this format.
         """
-        message, out = self._checked(message), np.zeros(self.size, np.uint8) if out is None else out
+        message, out = self._checked(message), np.empty(self.size, np.uint8) if out is None else out
+        out[self._flags :] = 0
         for index, name in enumerate(self.tensors):
             out[self._flags + index] = name in message
             if name in message:
@@ -62,10 +63,10 @@ class MessageFormat:
                 out[self._spans[name]] = 0
         return out
 
-    def unpack(self, packed: np.ndarray, device: torch.device) -> Tensors:
-        """Return a copy of the message in some bytes (size,)."""
+    def unpack(self, packed: np.ndarray, device: torch.device, copy: bool = True) -> Tensors:
+        """Return the message in some bytes (size,). Without `copy`, tensors on the CPU are views of them."""
         present = (name for index, name in enumerate(self.tensors) if packed[self._flags + index])
-        return {name: self._view(name, packed).to(device, copy=True) for name in present}
+        return {name: self._view(name, packed).to(device, copy=copy) for name in present}
 
     def _view(self, name: str, packed: np.ndarray) -> Tensor:
         shape, dtype = self.tensors[name]

@@ -23,6 +23,8 @@ EDGE = 0.1
 """The fraction of a range, at each end, that counts as its edge."""
 AT_EDGE = " edge of "
 """Part of every warning of `edge_warning`."""
+LEARNED = 0.15
+"""The fraction of the best gain over the initial model that a method must reach to have learned under an attack."""
 
 
 class SearchState:
@@ -167,6 +169,11 @@ class SearchState:
                         f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better. "
                         "Search with `race: true` in place of halving."
                     )
+                if self._is_hopeless(method, standing.rankings[-1][standing.chosen]):
+                    said.append(
+                        f"no candidate learns under its worst {self.search.worst_over}, so noise chose the values and "
+                        "its other scores may be too low. Leave out worst_over to choose values for each."
+                    )
                 for key, values in self.search.space.items():
                     tried = [candidate[key] for candidate in self.search.candidates]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
@@ -179,6 +186,19 @@ class SearchState:
         if cut and not self._targets:
             lines.append(f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
         return lines
+
+    def _is_hopeless(self, method: str, winner: Result) -> bool:
+        """Return True if the worst case of a method's winner is hardly better than the initial model."""
+        if not self.search.worst_over or self.scores[method] is not self._metric or winner.mean is None:
+            return False
+        job = next(job for job, status in self._runs_of(method) if status.state is State.SUCCEEDED)
+        first = _evaluation_from(job, 0)
+        if first.get("step") != 0 or (start := first.get(self._metric.name)) is None:
+            return False
+        sign = -1 if self._metric.lower_is_better else 1
+        ends = (self._outcome(cell, None) for cell in self.runs)
+        best_gain = max(sign * (end - start) for end in ends if not isinstance(end, str))
+        return sign * (winner.mean - start) < LEARNED * best_gain
 
     def cost(self) -> str:
         """Return a sentence about the steps that the runs have trained for."""

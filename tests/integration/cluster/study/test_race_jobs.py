@@ -46,3 +46,13 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     assert "| 1 of 4 |" in (tmp_path / "report.md").read_text()
     needs = [job["need"] for job in json.loads(manager("plan", spec, "--json", "-o", "study.search.race=false").stdout)]
     assert sorted(needs) == ["done"] * 5 + ["paused"] * 3
+
+
+def test_a_search_says_when_noise_chose_the_values_of_a_method_that_an_attack_defeats(tmp_path: Path) -> None:
+    study = {"grid": {"aggregator": ["average", "median"], "attack": ["none", {"ipm": {"eps": 3}}]},
+             "search": {"space": {"optimizer.lr": [0.03, 0.3]}, "race": True, "worst_over": "attack"}}
+    conf = {key: value for key, value in CONF.items() if key != "aggregator"} | {"num_workers": 7, "num_byzantine": 2, "steps": 40}
+    done = manager("submit", str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study=study)), "--follow")
+    said = " ".join(done.stdout.split())
+    assert done.returncode == 0 and "average: no candidate learns under its worst attack" in said, done.stdout + done.stderr
+    assert "median: no candidate learns" not in said
