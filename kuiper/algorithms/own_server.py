@@ -19,7 +19,7 @@ from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack
-from kuiper.errors import JobFailed, SpecError
+from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.messages import NodeMessages, Tensors
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.link import Channel, Gathered
@@ -125,9 +125,11 @@ class OwnServer:
         """Call `server_update`; arguments and result as of `update`."""
         ids = [client.id for client in clients]
         theta, result = self.code.update(step, before, theta, clients, partial(self._aggregate, step, len(ids)))
-        if not isinstance(result, Mapping | None):
+        names = result.keys() & clients[0].weights.keys() if isinstance(result, Mapping) else ()
+        has_weights = any(isinstance(result[name], Tensor) and result[name].numel() > 1 for name in names)
+        if has_weights or not isinstance(result, Mapping | None):
             raise JobFailed(
-                f"server_update: it returns a {type(result).__name__}",
+                f"server_update: it returns {'weights' if has_weights else f'a {type(result).__name__}'}",
                 "change the model in place, and return nothing or a dict of numbers",
             )
         recorded: dict[str, Any] = {}
@@ -157,14 +159,24 @@ class OwnServer:
         """Return the aggregate of tensors of one shape; in float32 if they are integers."""
         tensors, rule = list(tensors), self._rule.copy()
         if not tensors or not all(isinstance(each, Tensor) and each.shape == tensors[0].shape for each in tensors):
-            raise JobFailed("server_update: `aggregate` needs one or more tensors of one shape", "pass one per client")
+            kinds = {str(list(each.shape)) if isinstance(each, Tensor) else type(each).__name__ for each in tensors}
+            raise JobFailed(
+                f"server_update: `aggregate` takes tensors of one shape, and got {', '.join(sorted(kinds)) or 'none'}",
+                "call it once for each name, with that tensor of each client",
+            )
         confs = [*rule.pre_confs, rule.conf]
         if rule.takes or any(conf.get("_only_changes_") for conf in confs):
             raise _unsuitable(rule, "applies only to changes of the whole model")
         if rule.conf.get("_trusts_") and len(tensors) != clients:
             raise _unsuitable(rule, "trusts one client, and needs a tensor from every client to find it")
         rows = torch.stack(tensors).detach().reshape(len(tensors), -1)
-        result = rule(rows if rows.is_floating_point() else rows.float(), self._tolerated(len(rows)), step)
+        try:
+            result = rule(rows if rows.is_floating_point() else rows.float(), self._tolerated(len(rows)), step)
+        except TooManyByzantine as error:
+            raise TooManyByzantine(
+                f"server_update: `aggregate` got {len(rows)} tensors in round {step}, and {error.message}",
+                "call it only if enough clients have a value, and keep the previous one otherwise",
+            ) from error
         if rule.state:
             raise _unsuitable(rule, "keeps state between calls")
         self.has_aggregated = True

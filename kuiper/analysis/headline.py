@@ -75,8 +75,8 @@ def caption(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) -> 
     return ". ".join([title, *subtitle.split(SEPARATOR)]) + "."
 
 
-def cautions(curves: Sequence[Curve]) -> list[str]:
-    """Sentences about runs whose numbers do not compare."""
+def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:
+    """Sentences about runs whose numbers do not compare. `of_bytes` is True if their traffic is shown."""
     different = differing_keys([curve.config for curve in curves])
     said = []
     if any(is_other_data(key) for key in different):
@@ -86,6 +86,8 @@ def cautions(curves: Sequence[Curve]) -> list[str]:
         said.append(f"{' and '.join(f'{unit}s' for unit in units)} share an axis: a round has many local steps")
     if len({curve.virtual for curve in curves}) > 1:
         said.append("some clocks are virtual and others wall clocks: their times do not compare")
+    if of_bytes and "mode" in different:
+        said.append("a simulation counts a message for each node, and a real run may count one for each process")
     return said + code_notes(run for curve in curves for run in curve.runs)
 
 

@@ -9,6 +9,7 @@ from kuiper._base.score.names import read_target
 from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
+_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message")  # named only by the runs that have one
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
 
@@ -132,7 +133,7 @@ def _join(settings: dict[str, _Setting], keys: Sequence[str]) -> str:
     last_words = [key.rpartition(".")[2] for key in keys]
     parts = []
     for key, word in zip(keys, last_words, strict=True):
-        if key in settings:
+        if key in settings and not (key in _FUNCTIONS and settings[key].text == "none"):
             text, is_choice = settings[key]
             parts.append(text if is_choice else f"{word if last_words.count(word) == 1 else key}={text}")
-    return ", ".join(parts)
+    return ", ".join(parts) or (settings["algorithm"].text if "algorithm" in settings else "")

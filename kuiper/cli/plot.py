@@ -155,7 +155,7 @@ def plot(
                 state = f" ({run.state})" if run.state else ""
                 why = "is behind" if run.diverged is None else "has diverged, unlike"
                 note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
-    warned = cautions(curves)
+    warned = cautions(curves, of_bytes=x == "bytes")
     for caution in (*warned, *drawing.notes):
         note(f"note: {caution}")
     below = drawing.caption

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import difflib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -123,6 +124,8 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
     for name in [*by_place[passed:], *(one.arg for one in arguments.kwonlyargs)]:
         if name not in optional and name not in call.keywords and name not in call.offered:
             remedy = f"add `{name}: ...` to its yaml, or give it a default in the function"
+            if close := difflib.get_close_matches(name, call.offered, n=1, cutoff=0.8):
+                remedy = f"did you mean {close[0]!r}? Otherwise, {remedy}"
             return f"which needs a parameter {name!r} that nothing gives", call._withheld.get(name, remedy)
     return "", ""
 

@@ -148,7 +148,7 @@ def _encoded(value: Any, tensors: dict[str, torch.Tensor], path: str) -> Any:
         return ["list" if isinstance(value, list) else "tuple", items]
     name, _, rest = path[2:].partition("']")
     raise JobFailed(
-        f"{name}{rest} is a {type(value).__name__}, which cannot be kept for each node",
+        f"{name}{rest} is a {type(value).__name__}, which cannot be stored",
         "keep dense tensors, numbers and nested dicts or lists; of a module or an optimizer, keep its state_dict()",
     )
 

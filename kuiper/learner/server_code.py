@@ -154,7 +154,10 @@ class ServerCode:
         earlier = self._load(self._global_model, before, trains=False) if "global_model" in function.takes else None
         with self._guarding_frozen_parameters():
             result = function(module, clients, step=step, state=self.values, global_model=earlier, aggregate=aggregate)
-        self.values = as_restored(self.values, self._device)
+        try:
+            self.values = as_restored(self.values, self._device)
+        except JobFailed as error:
+            raise JobFailed(f"server_update: in `state`, {error.message}", error.remedy) from None
         return self._read_back(theta), result
 
     @cached_property

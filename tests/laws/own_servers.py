@@ -107,7 +107,7 @@ def faulty_client(model, batches, optimizer, upload, step, fault):
     return train(model, batches, optimizer)
 
 
-def faulty_server(model, clients, fault):
+def faulty_server(model, clients, fault, aggregate, state):
     if fault == "head":
         model[-1].weight.data += 1
     if fault == "first":
@@ -117,7 +117,19 @@ def faulty_server(model, clients, fault):
         model[-1].bias.data += len(CALLS)
     if fault == "nan":
         model[-1].bias.data += torch.nan
+    if fault == "weights":
+        return clients[0].weights
+    if fault == "few":
+        aggregate([client.weights["4.bias"] for client in clients[:2]])
+    if fault == "dicts":
+        aggregate([client.weights for client in clients])
+    if fault == "object":
+        state["head"] = model[-1]
     return {"rejected": [99]} if fault == "rejected" else model if fault == "model" else None
+
+
+def misspelt_server(model, clients, states):
+    states["calls"] = 1
 
 
 def counting_message(model, state):

@@ -212,6 +212,10 @@ def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, e
     ({"server_update": fn("faulty_server", fault="first"), "model": fn("frozen_net")}, "frozen parameter (model: 0.weight"),
     ({"server_update": fn("faulty_server", fault="rejected")}, "[99] as rejected"),
     ({"server_update": fn("faulty_server", fault="model")}, "returns a Sequential"),
+    ({"server_update": fn("faulty_server", fault="weights")}, "it returns weights"),
+    ({"server_update": fn("faulty_server", fault="few"), "aggregator": "median", "f": 1}, "`aggregate` got 2 tensors in round 1"),
+    ({"server_update": fn("faulty_server", fault="dicts")}, "and got dict"),
+    ({"server_update": fn("faulty_server", fault="object")}, "server_update: in `state`, head is a Linear"),
     ({"server_message": fn("counting_message")}, "it changed `state`"),
     (METHOD | {"aggregator": "centered_clipping", "f": 1}, "keeps state"),
     (METHOD | {"aggregator": "rlr", "f": 1}, "only to changes"),
@@ -234,6 +238,7 @@ def test_a_fault_stops_the_job_and_is_named(run, conf, text):
     ({"aggregator": "fltrust_root"}, "gets no `received`"),
     ({"evaluate": fn("telling")}, "no client is scored on its own data"),
     (ALONE | FLIPPED | {"local_update": fn("plain_update")}, "does not use it"),
+    ({"server_update": fn("misspelt_server")}, "did you mean 'state'"),
     ({"server_update": {"function": "mine.server"}}, "names no _target_"),
 ])
 def test_check_refuses_with_the_reason(tmp_path, conf, text):
@@ -243,14 +248,14 @@ def test_check_refuses_with_the_reason(tmp_path, conf, text):
 
 
 @pytest.mark.parametrize(("conf", "text"), [
-    (RECORDED | FLIPPED, "does not alter the uploads id, odd"),
+    (RECORDED | FLIPPED, "does not alter the uploads 'id', 'odd'"),
     (RECORDED | ALONE | FLIPPED, "did not call `aggregate`"),
     (METHOD | {"server_optimizer": "fedadam"}, "its state includes the updates of clients"),
     ({"server_message": fn("shift")}, "no function takes `received`"),
     ({"local_update": fn("constant_upload")}, "has no server_update"),
     ({"server_update": fn("faulty_server", fault="global"), "self_check": True}, "do not repeat their own result"),
     (METHOD | {"self_check": True}, None),
-    (METHOD | ALONE | FLIPPED | {"attack": "optimal_ipm"}, "does not alter the uploads counts"),
+    (METHOD | ALONE | FLIPPED | {"attack": "optimal_ipm"}, "does not alter the uploads 'counts'"),
 ])
 def test_check_build_reports_what_has_no_effect(tmp_path, conf, text):
     found = trial(configure(tmp_path, conf))

@@ -252,7 +252,7 @@ def test_a_build_refuses_what_would_train_differently(conf, key, says, tmp_path)
     ({"loss": {"_target_": "os.getpid"}}, "not in a module that may be built"),
     ({"model": own("Convnet")}, "did you mean 'ConvNet'"),
     ({"loss": {"_target_": 3}}, "must be text"),
-    ({"attack": own("mlp")}, "groups/attack/<name>.yaml"),
+    ({"attack": own("mlp")}, "begin with parameters for rows, count"),
     ({"task": "custom"}, "has no loss of its own"),
     ({"optimizer": of_torch("optim.Adam", param_groups=[{"lr": 1}])}, "name patterns under `params`"),
     ({"engine": "batched", "grad_accumulation": 2}, "engine: sequential"),

@@ -17,6 +17,7 @@ from kuiper.aggregation.sums import ordered_sum
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
+from kuiper.learner.messages import NodeMessages
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
 from kuiper.optim import SGD, constant
@@ -35,7 +36,7 @@ class Toy:
     size = parameters = 2
     batch_size = 1
     chunk_size = 100
-    model = SimpleNamespace(task=Classification(), statistics=(), _own=None)
+    model = SimpleNamespace(task=Classification(), statistics=(), _own=None, messages=NodeMessages())
     _updates_only = False
 
     def __init__(self, rows: Tensor) -> None:

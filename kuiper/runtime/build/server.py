@@ -114,7 +114,7 @@ class ServerBuilder(ModelBuilder):
                 )
         if spared:
             reason = "attack.boost scales only the weights" if scales else "they are not floating-point"
-            log.warning("attack: it does not alter the uploads %s, because %s", ", ".join(spared), reason)
+            log.warning("attack: it does not alter the uploads %s, because %s", str(spared)[1:-1], reason)
 
     def _report_defence(self, recorded: Mapping[str, Any], training: Training) -> None:
         """Warn of settings with which a `server_update` cannot judge or exclude clients as its author may expect."""

@@ -32,6 +32,7 @@ from tests.support.run_dirs import config, run_dir
         ([config(attack={"_name_": "ipm", "eps": 0.5}), config()], ["eps=0.5", "eps=10"]),
         ([config(), config(mode="simulate")], ["cluster", "simulate"]),
         ([config(f=None), config(f=2)], ["f=none", "f=2"]),
+        ([config(train_step=None), config(train_step={"_name_": "my.step"})], ["parameter_server", "my.step"]),
         ([config(job="a"), config(job="b")], ["a", "b"]),
         ([config(), config(run_id="r2")], ["job r1", "job r2"]),
         ([config(job="iris")], ["iris"]),
