@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper.analysis.runs import forked_at
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat import formats
 from kuiper.compat.keys import comparable
 from kuiper.identity.code_digest import changes
+from kuiper.identity.configuration import forked_at
 from kuiper.record.perf import load_perf, scores_by_name
 
 OF_ITS_OWN = ("job.run_id", "job.spec_folder", "job.code", "job.git", "code", "hostname", "executable")

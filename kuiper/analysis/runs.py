@@ -29,6 +29,7 @@ from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.display_names import FILE, DisplayNames
 from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
+from kuiper.identity.configuration import forked_at
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 
@@ -166,11 +167,6 @@ class Run:
         from kuiper.analysis.saved_model import load_preprocessing  # which brings torch
 
         return load_preprocessing(self.folder if self.folder.is_dir() else self.folder.parent)
-
-
-def forked_at(config: Mapping[str, Any]) -> int:
-    """Return the last step that a fork's record has from its parent; -1 for any other run."""
-    return int((config["job"].get("parent") or {}).get("step", -1))
 
 
 def load_runs(

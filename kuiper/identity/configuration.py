@@ -55,6 +55,11 @@ def placement(config: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [{key: process.get(key) for key in ("host", "device", "nodes")} for process in processes]
 
 
+def forked_at(config: Mapping[str, Any]) -> int:
+    """Return the last step that a fork's record has from its parent; -1 for any other run."""
+    return int((config["job"].get("parent") or {}).get("step", -1))
+
+
 def configuration_key(config: Mapping[str, Any]) -> str:
     """Return a text that is equal for two resolved configurations exactly if they describe the same experiment.
 

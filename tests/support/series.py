@@ -40,7 +40,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
 
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
         if job_of(run_dir) == spoil:
-            (run_dir / "ps" / "log").mkdir(parents=True)
+            (run_dir / "ps" / "log").mkdir(parents=True, exist_ok=True)
         return ["sh", "-c", does, job_of(run_dir)]
 
     return launch(load(path), configure, argv=argv)

@@ -220,7 +220,7 @@ def test_what_stands_in_the_way(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 def test_a_submitter_that_dies_in_the_middle(spec: Spec) -> None:
     submitter = os.fork()
     if submitter == 0:
-        cluster_start._await_heartbeats = lambda job: os._exit(0)  # type: ignore[assignment]
+        cluster_start._await_heartbeats = lambda jobs, **_: os._exit(0)  # type: ignore[assignment]
         try:
             start(spec)
         finally:
