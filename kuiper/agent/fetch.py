@@ -12,9 +12,13 @@ from contextlib import suppress
 from typing import Any
 
 from .files import answer, has
+from .look import checkpoint_steps
 from .protocol import CHECKPOINTS, PRIVATE
 
 METRICS, EXIT, HELD = "metrics.jsonl", "exit.json", ".held"
+HISTORY = f"{CHECKPOINTS}/evaluations.jsonl"
+CHECKSUM, HEADER_LENGTH = slice(8, 40), slice(40, 48)
+"""Places in a checkpoint file, whose format kuiper/record/checkpoint.py defines."""
 NO_RECORDS = (*PRIVATE, "job.json", "series.json", "proc.json", "endpoint.json", "starting.json", "model.json")
 TAIL_BYTES = 1 << 16
 """Bytes by which the copy of a growing metrics.jsonl is compared. Its lines contain times, so a rollback shows."""
@@ -109,6 +113,36 @@ def hold_command(folders: list[str]) -> int:
         found[folder] = {"names": held, "shared": _is_shared(folder)}
     answer(found)
     return 0
+
+
+def verify_command(folders: list[str]) -> int:
+    """Run `verify FOLDER...`, which prints {folder: the steps of its checkpoints that are not damaged}."""
+    answer({folder: sorted(intact_steps(folder)) for folder in folders})
+    return 0
+
+
+def intact_steps(folder: str) -> set[int]:
+    """Return the steps of a process's checkpoints that match their checksums, with the evaluations that they name."""
+    names = os.listdir(os.path.join(folder, CHECKPOINTS)) if has(folder, CHECKPOINTS) else []
+    return {step for step in checkpoint_steps(names) if _is_intact(folder, step)}
+
+
+def _is_intact(folder: str, step: int) -> bool:
+    with suppress(OSError), open(os.path.join(folder, CHECKPOINTS, "%d.checkpoint" % step), "rb") as file:
+        start = file.read(HEADER_LENGTH.stop)
+        digest = hashlib.sha256(start[HEADER_LENGTH])
+        while piece := file.read(1 << 22):
+            digest.update(piece)
+        if digest.digest() != start[CHECKSUM]:
+            return False
+        file.seek(len(start))
+        header = json.loads(file.read(int.from_bytes(start[HEADER_LENGTH], "little")))
+        history = header["values"].get("serve", {}).get("history")
+        if not (history and history["bytes"]):
+            return True
+        with open(os.path.join(folder, HISTORY), "rb") as evaluations:
+            return bool(zlib.crc32(evaluations.read(history["bytes"])) == history["crc32"])
+    return False
 
 
 def release_command(folders: list[str]) -> int:

@@ -109,7 +109,7 @@ def inventory_command(words: list[str]) -> int:
     """Run `inventory CODE RUNS`, for the folder of snapshots and the folder of runs."""
     folder, runs = map(glob.escape, words)
     code = _describe(glob.glob(folder + "/*") + glob.glob(folder + "/.*"))  # hidden: partly unpacked snapshots
-    users = _users(runs)
+    users = _users(runs, words[0])
     for path in code:
         code[path]["users"] = sorted(users.get(path, ()))
     node = os.uname().nodename
@@ -127,9 +127,12 @@ def _in_runs(runs: str, *pattern: str) -> list[str]:
     ]
 
 
-def _users(runs: str) -> dict[str, set[str]]:
+def _users(runs: str, code: str) -> dict[str, set[str]]:
     """Return the run directories that use each snapshot and each virtual environment."""
     found: dict[str, set[str]] = {}
+    for path in _in_runs(runs, "code.json"):  # on the submitter, which keeps the code of runs on other hosts
+        if digest := (read(path) or {}).get("digest"):
+            found.setdefault(os.path.join(code, digest), set()).add(os.path.dirname(path))
     for path in _in_runs(runs, "*", "agent.json"):
         order: Order = read(path) or Order()
         if "cwd" in order:

@@ -8,7 +8,7 @@ import socket
 import stat
 import time
 
-from .files import answer
+from .files import answer, read
 from .protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN, Connected, Listening, StartError
 
 BACKLOG = 1024
@@ -62,6 +62,13 @@ def reach(host: str, port: int) -> None:
                 code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
                 raise StartError("cannot reach the server at %s port %d: %s" % (host, port, error), code) from error
         time.sleep(0.2)
+
+
+def reach_command(words: list[str]) -> int:
+    """Run `reach FILE`: connect to the server of an endpoint file, if that has been written."""
+    if server := read(words[0]):
+        reach(server["host"], server["port"])
+    return 0
 
 
 def socket_folder() -> str:

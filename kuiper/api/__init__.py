@@ -58,6 +58,8 @@ class Submitted:
         watcher, deadline = self._watcher(), None if timeout is None else time.monotonic() + timeout
         while (waiting := [status for status in watcher.refresh() if not status.settled]) or watcher.busy:
             left = sum(not status.state.final for status in waiting)
+            if watcher.is_recovering:
+                left = sum(status.state.value != "SUCCEEDED" for status in watcher.statuses)
             if left and deadline is not None and time.monotonic() > deadline:
                 raise NotEnded(f"{left} of {len(self._jobs)} runs of {self.name} have not ended", "wait longer")
             time.sleep(REFRESH)
@@ -152,6 +154,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
+    from kuiper.cluster.watch.background import start_watchers
     from kuiper.config.load import load as read
 
     whole = read(spec, simulate=simulate)
@@ -167,6 +170,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         elif study := of_spec(whole, reused):
             record_study(study, absolute(whole.log_path))
         jobs = ledger.find(whole.job_name)
+    start_watchers(jobs)
     save_labels(whole)
     return Submitted(whole.job_name, jobs)
 
@@ -185,8 +189,10 @@ def fork(job: str, overrides: Sequence[str] = (), from_step: int | None = None, 
     """
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch.background import start_watchers
 
     jobs = fork_job(find(job), overrides, from_step, simulate)
+    start_watchers(jobs)
     return Submitted(jobs[0].job_name, jobs)
 
 

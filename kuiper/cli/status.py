@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from kuiper.cluster.watch.watcher import Watcher
 
 REFRESH = 1.0
+WATCHER_LINES = 6
 
 
 def status(
@@ -39,7 +40,7 @@ def status(
             seen = _watch(watcher, console())
         while True:
             if as_json:
-                states = [status_json(one, status) for one, status in zip(found, seen, strict=True)]
+                states = [status_json(one, status) | _watcher_json(one) for one, status in zip(found, seen, strict=True)]
                 print_json(states, None if watch else 2)
             elif quiet:
                 print("\n".join(status.state.value for status in seen), flush=True)
@@ -91,7 +92,33 @@ def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
     from kuiper.display.output import console
 
     below = [Text(line, "yellow") for line in DeviceWarnings().new(jobs, seen)]
+    below += [Text(line) for line in _watcher_lines(jobs)]
     return cells.view(jobs, seen, console(), below) if cells.is_study(jobs) else Group(*map(_view, jobs, seen), *below)
+
+
+def _watcher_json(job: Job) -> dict[str, Any]:
+    from kuiper.cluster.watch.background import watcher_of
+
+    watcher = watcher_of(job)
+    return {"watcher": {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}} if watcher else {}
+
+
+def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield the state of each background watcher of these jobs, and the last things that it has done."""
+    from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
+    from kuiper.display.called import as_called
+    from kuiper.display.output import short
+
+    for watcher in {one.log: one for one in map(watcher_of, jobs) if one}.values():
+        about = {
+            RUNNING: f" on {watcher.process['node']}, pid {watcher.process['pid']}",
+            GONE: f", so no host is replaced; `kuiper wait {jobs[0].lock}` starts another",
+        }
+        yield as_called(f"watcher: {watcher.state}{about.get(watcher.state, '')}")
+        lines = watcher.lines()
+        if len(lines) > WATCHER_LINES:
+            yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"
+        yield from (f"  {as_called(line)}" for line in lines[-WATCHER_LINES:])
 
 
 def _view(job: Job, seen: JobStatus) -> Group:

@@ -111,7 +111,7 @@ def submit(
             note("the submit was cancelled")
             raise
     save_labels(spec)
-    if searches and not (follow or quiet or as_json):
+    if searches and not (follow or quiet or as_json or spec.recover):
         note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
 
@@ -198,6 +198,7 @@ def show(
         devices: knows the warnings of the submit.
     """
     from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.watch.background import start_watchers
     from kuiper.cluster.watch.dashboards import forecast
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import is_study
@@ -205,6 +206,7 @@ def show(
     from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
 
+    start_watchers(jobs)
     wandb = forecast(jobs[0])
     url = wandb.url(jobs[0]) if len(jobs) == 1 else wandb.project_url
     if wandb.advice and not (quiet or as_json):

@@ -10,7 +10,6 @@ import typer
 from kuiper.cli.options import AsJson, Checkpoints, JobKeys, Quiet, Verbose, time_given
 
 REFRESH = 1.0
-ATTEMPTS, PATIENCE = 5, 600.0
 
 
 def wait(
@@ -27,7 +26,7 @@ def wait(
         typer.Option(metavar="HOST", help="With --recover: a host to move to, as in a host file; repeatable."),
     ] = None,
     attempts: Annotated[
-        int | None, typer.Option(min=0, metavar="N", help=f"With --recover: recoveries per job; default {ATTEMPTS}.")
+        int | None, typer.Option(min=0, metavar="N", help="With --recover: recoveries per job; default 5.")
     ] = None,
     give_up_after: Annotated[
         float | None,
@@ -47,15 +46,16 @@ def wait(
 
     Records are fetched from the hosts as they appear. The exit code is 104 if all jobs succeeded but some results
     cannot be fetched. --recover also fetches checkpoints, and never resumes a job that was stopped with `stop`.
+
+    A job whose spec has `recover` needs no --recover. If its background watcher is gone, another one is started.
     """
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.runs.states import JobStatus
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import told
     from kuiper.display.notices import HostNotices, leave, unreached
     from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
-    from kuiper.errors import HostError, UsageError
+    from kuiper.errors import NotEnded, UsageError
 
     if not recover and (spare or attempts is not None or give_up_after is not None):
         raise UsageError("--spare, --attempts and --give-up-after need --recover", "add --recover")
@@ -65,29 +65,16 @@ def wait(
     if recover:
         from kuiper.cluster.restart.recover import Recovery
 
-        patience = PATIENCE if give_up_after is None else give_up_after
-        recovery = Recovery(watcher.jobs, spare or (), ATTEMPTS if attempts is None else attempts, patience)
-        watcher.steps.insert(0, recovery)
-
-    def refresh() -> list[JobStatus]:
-        try:
-            return watcher.refresh()
-        except HostError as error:
-            if not recover:
-                raise
-            watcher.warn(str(error))  # A host that fails during another step does not end a recovery.
-            recovery.busy = True
-            return watcher.statuses
-
-    notices = HostNotices(watcher.jobs)
+        watcher.recover_with(Recovery(watcher.jobs, spare or (), attempts, give_up_after))
+    notices, timed_out = HostNotices(watcher.jobs), False
     try:
-        statuses = refresh()
+        statuses = watcher.refresh()
         while watcher.busy or not all(status.settled for status in statuses):
             notices.tell(unreached(statuses))
-            if deadline is not None and time.monotonic() > deadline:
+            if timed_out := deadline is not None and time.monotonic() > deadline:
                 break
             time.sleep(REFRESH)
-            statuses = refresh()
+            statuses = watcher.refresh()
         for host, why in unreached(statuses).items():
             if host not in notices.now:
                 note(f"{why}: processes may still run there")
@@ -100,4 +87,5 @@ def wait(
         state_of = {job.run_id: status for job, status in zip(found, statuses, strict=True)}
         for same in named:
             print("\n".join(told(same, [state_of[job.run_id] for job in same])))
-    raise typer.Exit(exit_code_after(deciding(found, statuses), watcher.failure()))
+    code = exit_code_after(deciding(found, statuses), watcher.failure())
+    raise typer.Exit(NotEnded.exit_code if code and timed_out and watcher.is_recovering else code)

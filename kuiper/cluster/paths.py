@@ -122,6 +122,15 @@ class RunPaths:
         """An empty file that exists from a `stop` until the next `resume`, so that nothing recovers the run."""
         return self.folder / "stopped"
 
+    @property
+    def watcher(self) -> Path:
+        """The record of the background watcher of a run with `recover`."""
+        return self.folder / "watcher.json"
+
+    @property
+    def watcher_log(self) -> Path:
+        return self.folder / "watcher.log"
+
     def process(self, name: str) -> ProcessPaths:
         return ProcessPaths(self.folder / name)
 

@@ -133,7 +133,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
             each = {tuple(about["file"]): about["bytes"] for about in away if about}  # hosts may share it
             bytes_here = size(str(job.run_dir))
             found.runs.append(OldRun(job, status.state.value, age, sum(each.values()) + bytes_here))
-            removed_dirs |= {host_run.run_dir for host_run in job.host_runs}
+            removed_dirs |= {str(job.run_dir), *(host_run.run_dir for host_run in job.host_runs)}
     seen = set()
     for address, report in there.items():
         leases = live_leases(report["code"])

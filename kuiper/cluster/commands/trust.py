@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.files import locked, make_folder, write_bytes
@@ -106,11 +106,12 @@ def accept(found: PresentedKey) -> None:
 
 
 def presented_by_all(spec: Spec) -> tuple[list[PresentedKey], list[KuiperError], list[str]]:
-    """Ask every host of a spec and its jump hosts for their keys.
+    """Ask every host of a spec, including the spares, and its jump hosts for their keys.
 
     Returns:
         The keys, each once; errors of unreachable hosts, each once; hosts behind a jump host that is not trusted yet.
     """
+    spec = replace(spec, worker_ips=[*spec.worker_ips, *(spec.recover.spares if spec.recover else ())])
     names = list(dict.fromkeys(entry.host for entry in (*spec.ps_ip, *spec.worker_ips) if entry.host != LOCAL))
 
     def ask(name: str) -> Sequence[PresentedKey]:

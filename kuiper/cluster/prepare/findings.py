@@ -77,7 +77,9 @@ def refuse_wrong(findings: Iterable[Finding]) -> None:
     """Raise HostError with all wrong findings, or ConflictError if the server has no free port."""
     if wrong := [each for each in findings if each.verdict == "wrong"]:
         kind = ConflictError if wrong[0].remedy == FREE_A_PORT else HostError
-        raise combined([kind(f"{each.host}: {each.detail}", each.remedy) for each in wrong])
+        error = combined([kind(f"{each.host}: {each.detail}", each.remedy) for each in wrong])
+        error.hosts = tuple(dict.fromkeys(each.host for each in wrong))
+        raise error
 
 
 def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:

@@ -4,7 +4,7 @@
 2. Check that the other hosts reach the server.
 3. Build the virtual environment and copy the data.
 4. Compare torch and the data set between hosts.
-5. Install the code.
+5. Install the code. This machine keeps it too, for a job that has to move to another host.
 """
 
 from __future__ import annotations
@@ -128,11 +128,12 @@ def prepare(
     else:
         hosts = inspect_hosts(spec, configs, snapshot, progress, lease)
 
-    def install(name: str) -> None:
-        with on_host(name):
-            hosts[name].install(snapshot, lease, progress)
+    def install(host: PreparedHost) -> None:
+        with on_host(host.address.host):
+            host.install(snapshot, lease, progress)
 
-    in_parallel(install, hosts)
+    kept = [] if spec.launcher or LOCAL in hosts else [PreparedHost.at(spec.here, snapshot.digest, spec.log_path)]
+    in_parallel(install, [*hosts.values(), *kept])
     return hosts
 
 
@@ -165,7 +166,7 @@ def inspect_hosts(
     spec: Spec, configs: Configs, snapshot: Snapshot, progress: Progress = silent, lease: Lease | None = None
 ) -> dict[str, PreparedHost]:
     """Take the first four steps of `prepare`. Without a lease, the third only reports what it would change."""
-    provisioner, names = Provisioner(spec, configs, progress, lease), host_names(configs)
+    provisioner, names = Provisioner(spec, configs, progress, lease, snapshot.beside), host_names(configs)
     session, entry = provisioner.session, str(snapshot.entry)
 
     def check(name: str) -> Facts:
@@ -207,15 +208,23 @@ class Provisioner:
 
     Args:
         lease: the leases of this command; None if it changes nothing on the hosts.
+        beside: the folder of the user's modules, if it is not that of the spec.
 
     Raises:
         InvalidSpec: `data` cannot be read.
     """
 
-    def __init__(self, spec: Spec, configs: Configs, progress: Progress = silent, lease: Lease | None = None) -> None:
+    def __init__(
+        self,
+        spec: Spec,
+        configs: Configs,
+        progress: Progress = silent,
+        lease: Lease | None = None,
+        beside: Path | None = None,
+    ) -> None:
         self.session = Session(progress)
         self._spec, self._configs, self._lease = spec, configs, lease
-        self._imports = imports_of(spec, configs)
+        self._imports = imports_of(spec, configs, beside)
         self._sources = sources_of(spec, {entry.host for entry in (*spec.ps_ip, *spec.worker_ips)})
         self._auto_hosts = host_names(configs, "auto")
 

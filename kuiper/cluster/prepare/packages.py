@@ -63,8 +63,8 @@ class Imports:
         return sorted({*self.required, *self.trackers})
 
 
-def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Imports:
-    """Collect the imports of kuiper, of the jobs' choices, and of the user's modules that the jobs name."""
+def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]], beside: Path | None = None) -> Imports:
+    """Collect the imports of kuiper, of the jobs' choices, and of the user's modules `beside` the spec, or its copy."""
     found, named = Imports(), set()
     for config in configs:
         conf = config.get("conf", {})
@@ -77,7 +77,7 @@ def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Imports:
     found.unconfirmed -= {library for target in built_in for library in _named_by(target.rpartition(".")[0])}
     seen: set[tuple[Path, bool]] = set()
 
-    folder = spec.path.parent
+    folder = beside or spec.path.parent
     of_user: dict[str, str] = {}
 
     def visit(dotted: str, by: str, required: bool) -> None:

@@ -10,12 +10,13 @@ from typing import Any
 
 from kuiper import registry
 from kuiper._base.roles import WORKER
+from kuiper.agent.fetch import HISTORY, intact_steps
 from kuiper.agent.protocol import CHECKPOINTS, PRIVATE, STATE_FILES
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
-from kuiper.cluster.runs.checkpoint_files import HISTORY, checkpoint_name, stored_steps
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, stored_steps
 from kuiper.cluster.runs.collect import collect
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State, parse_events
@@ -40,7 +41,7 @@ class _Remains:
 
     Attributes:
         host: a host that has the folder of the process; None if it is gone.
-        steps: of the checkpoints in that folder.
+        steps: of the undamaged checkpoints in that folder.
         copies: steps of the usable checkpoints on the submitter.
     """
 
@@ -65,7 +66,8 @@ class Carrier:
         left = {one.host for one, there in zip(old.processes, new.processes, strict=True) if one.host != there.host}
         for copied in collect(replace(old, host_runs=[run for run in old.host_runs if run.address.host not in dead])):
             if copied.failure and copied.host in left:
-                raise HostError(copied.failure, "try again")
+                with on_host(copied.host):
+                    raise HostError(copied.failure, "try again")
         self._remains: list[_Remains] = in_parallel(lambda one: self._find(one, one.host in dead), old.processes)
 
     def _find(self, process: PlacedProcess, is_dead: bool) -> _Remains:
@@ -73,26 +75,34 @@ class Carrier:
         is_dead = is_dead or not self._old.host(process).exists(folder)
         there, home = self._new.processes[process.rank], self._old.paths.process(process.name)
         host = self._new.host(there) if is_dead else self._old.host(process)  # they may share a file system
-        steps, copies = stored_steps(folder, host), stored_steps(home.folder)
-        if is_dead and (there.host == LOCAL or not steps):
+        stored, copies = stored_steps(folder, host), intact_steps(str(home.folder))
+        if not stored or (is_dead and there.host == LOCAL):
             events = parse_events(home.metrics.read_text(errors="replace")) if home.metrics.exists() else []
             recorded = max((event.get("step", 0) for event in events), default=0)
-            return _Remains(None, set(), {step for step in copies if process.rank or step <= recorded})
-        return _Remains(host, steps, {step for step in copies if step <= max(steps, default=0)})
+            copies = {step for step in copies if process.rank or step <= recorded}
+            return _Remains(None if is_dead else host, set(), copies)
+        steps = copies if folder == home.folder else _verified(host, folder)
+        return _Remains(host, steps, {step for step in copies if step <= max(stored)})
 
-    def exact_step(self) -> float:
+    def exact_step(self, refused: bool = False) -> float:
         """Return the newest step from which the run continues as if nothing had been lost; 0 if there is none.
 
         Infinity leaves the choice to the processes: without a full quorum, only they know whose state a step needs.
+
+        Args:
+            refused: the processes have found no usable checkpoint on their hosts, so only a fetched copy can help.
         """
         absent = [one for one in absences_in(self._old.run_dir) if one["back_at"] is None]
         lost = [one for one in absent if self._old.seen.get(self._old.processes[one["rank"]].name) != State.FAILED]
         needed = self._stateful() - {one["rank"] for one in absent if one not in lost}  # a failure was tolerated
         conf = self._config["conf"]
-        if (conf.get("quorum") or conf.get("deadline")) and self._remains[0].steps and not (lost or self._gone()):
+        is_partial = conf.get("quorum") or conf.get("deadline")
+        if is_partial and self._remains[0].steps and not (lost or refused or self._gone()):
             return math.inf
-        before = min((one["missing_from"] for one in lost), default=math.inf)
-        return max((step for step in self._common(needed) if step < before), default=0)
+        before, steps = min((one["missing_from"] for one in lost), default=math.inf), self._common(needed)
+        if refused:
+            steps &= {step for one in self._remains for step in one.copies - one.steps}
+        return max((step for step in steps if step < before), default=0)
 
     def chosen_step(self, accept_loss: bool) -> tuple[float, list[int]]:
         """Return the step from which `resume` continues, and the ranks that have lost their state of that step.
@@ -182,6 +192,15 @@ class Carrier:
         _run(host, REMOVE, folder, *stale)
         if folder != home:
             _run(LocalHost(), REMOVE, home, *stale)
+
+
+def _verified(host: Host, folder: Path) -> set[int]:
+    """Return the steps of the undamaged checkpoints in the folder of a process."""
+    with on_host(host.name):
+        done = host.run([host.python, "-I", host.agent, "verify", str(folder)], TIMEOUT)
+        if done.code:
+            raise HostError(f"{host.name}: cannot read the checkpoints in {folder}: {done.err.strip()[-300:]}")
+    return set(done.json()[str(folder)])
 
 
 def _run(host: Host, script: str, *words: str | Path) -> None:

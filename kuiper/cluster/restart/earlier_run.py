@@ -17,7 +17,7 @@ from kuiper.agent.protocol import Order
 from kuiper.agent.survey import PREFIX, RECIPE
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
@@ -156,8 +156,9 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
 
     def check(name: str) -> None:
         folder, where = folders[name], f"{name}: the code that {job.run_id} ran"
-        if not lease.acquire(addresses[name], folder):
-            raise SpecError(f"{where} is gone from {folder}", REMEDY)
+        with on_host(name):
+            if not lease.acquire(addresses[name], folder):
+                raise SpecError(f"{where} is gone from {folder}", REMEDY)
         if name == LOCAL and not is_whole(folder, digest):
             raise SpecError(f"{where}, {digest}, is not what is in {folder} now", REMEDY)
         environment = pythons[name].parent.parent

@@ -19,8 +19,9 @@ from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.launchers.direct import LOOK_TIMEOUT
+from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
-from kuiper.cluster.prepare.code import Lease, Snapshot, pack
+from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.run_files import agent_orders, setup_file, write_files
 from kuiper.cluster.progress import Progress, silent
@@ -32,6 +33,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.config.bounds.processes import default_device
 from kuiper.errors import KuiperError, SpecError
+from kuiper.identity.code_digest import contents_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
@@ -114,7 +116,8 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
         groups.setdefault(repr([one.spec, record_of(one.job).get("digest")]), []).append(one)
     with Lease() as lease:
         for group in groups.values():
-            spec, snapshot = group[0].spec, _snapshot(group[0], dead)
+            log_path = group[0].job.paths.log_path  # the spec's may be relative to another working directory
+            spec, snapshot = replace(group[0].spec, log_path=str(log_path)), _snapshot(group[0], dead)
             configs = [_placed(config_of(one.job), one) for one in group]
             hosts = prepare(spec, configs, snapshot, progress, lease)
             for one, config in zip(group, configs, strict=True):
@@ -163,12 +166,17 @@ def _move(
 
 
 def _snapshot(move: Move, dead: Collection[str]) -> Snapshot:
-    """Return the code of a run: that on this machine if it is unchanged, or else the copy on one of its study's hosts.
+    """Return the code of a run, which this machine keeps.
+
+    Releases before 0.5.0 kept none. Today's files serve if they are unchanged, or else the copy on a host of the study.
 
     Raises:
         SpecError: there is none.
     """
     job, spec, record = move.job, move.spec, record_of(move.job)
+    kept = code_folder(job.paths.log_path) / record["digest"]
+    if (found := Snapshot(contents_of(kept), kept / SPEC)).digest == record["digest"]:
+        return found
     with suppress(KuiperError, OSError):  # the spec's folder may be gone
         today = pack(spec.path.parent if spec.allow else None, spec.allow, [job.paths.log_path])
         if today.digest == record["digest"]:

@@ -1,18 +1,20 @@
-"""The step of a `Watcher` that resumes interrupted jobs, and moves them away from dead hosts.
+"""The step of a `Watcher` that resumes interrupted jobs, and moves them away from dead and sick hosts.
 
 Everything that it decides on is in the records of the jobs and on their hosts, so it can be killed at any moment. Only
-the time for which a host has been silent starts again.
+the pauses, the counts of each host's failures and the time for which a host has been silent start again.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
+from typing import Any
 
 from kuiper.agent import processes
 from kuiper.agent.protocol import Exit
@@ -21,11 +23,12 @@ from kuiper.cluster.files import names_locked, read_json
 from kuiper.cluster.progress import silent
 from kuiper.cluster.restart.carry import Carrier
 from kuiper.cluster.restart.changes import Changes
+from kuiper.cluster.restart.health import HostHealth, culprits
 from kuiper.cluster.restart.move import Choice, Move, move, silent_hosts, slots_of
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.restart.stored_spec import host_spec
 from kuiper.cluster.runs import ledger, watch
-from kuiper.cluster.runs.ledger import Job, config_of, is_alive
+from kuiper.cluster.runs.ledger import Job, config_of, is_alive, unit_of
 from kuiper.cluster.runs.states import GIVEN_UP, INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, give_up, stop_remaining
 from kuiper.cluster.runs.watch import Seen
@@ -36,7 +39,10 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
 
 PAUSE = 10.0
-"""Seconds between two tries after an error, and between two calls to a host that was given up."""
+"""Seconds between two calls to a host that was given up."""
+ATTEMPTS, PATIENCE, LEAST_PATIENCE = 5, 600.0, 10.0
+BACKOFF = 2.0, 6.0, 20.0, 60.0, 180.0, 600.0
+"""Seconds between the recoveries of a job that writes no new checkpoint. The last one repeats."""
 NO_CHECKPOINT = "no checkpoint of it can be used"
 ON_PURPOSE = ("limits.duration", "diverged at")
 """Parts of the texts of errors, for programs written against earlier releases. Decisions read `Cause` instead."""
@@ -48,23 +54,32 @@ class Recovery:
     """Recovers the jobs of a watcher; see `Step`.
 
     Args:
-        spares: hosts to move to before the remaining ones, each as a line of a host file.
-        attempts: how often one job is recovered at most.
-        patience: seconds for which a host may be silent before it is given up.
+        spares: hosts to move to before those of `recover` and the remaining ones, each as a line of a host file.
+        attempts: how often one job is recovered at most; by default as `recover` says.
+        patience: seconds for which a host may be silent before it is given up; by default twice `recover.every`.
 
     Raises:
         KuiperError: a spare host is malformed, the jobs cannot be moved to one, or a secret is not set.
     """
 
-    def __init__(self, jobs: Sequence[Job], spares: Sequence[str], attempts: int, patience: float) -> None:
+    def __init__(
+        self, jobs: Sequence[Job], spares: Sequence[str] = (), attempts: int | None = None, patience: float | None = None
+    ) -> None:
         self.busy = False
-        self._attempts, self._patience = attempts, patience
+        own = _settings(jobs[0])
+        usual = min(max(LEAST_PATIENCE, 2 * (own.get("every") or PATIENCE)), PATIENCE)
+        self._attempts: int = own.get("attempts", ATTEMPTS) if attempts is None else attempts
+        self._patience: float = usual if patience is None else patience
         for job in {job.lock: job for job in jobs}.values():  # not only when the first job needs them
             secret_values((read_json(job.paths.setup) or {}).get("spec", {}).get("secrets") or ())
         self._spares = _read_spares(jobs[0], spares) if spares else []
+        if own and not jobs[0].scheduled and (recover := host_spec(jobs[0]).recover):
+            self._spares += recover.spares
+        self._health = HostHealth(max(self._patience, LEAST_PATIENCE))
         self._silent_since: dict[str, float] = {}
-        self._failed_at: dict[str, float] = {}  # by run id
-        self._unfit: set[str] = set()
+        self._tries: dict[str, list[float]] = {}  # by run id: when each try since its newest checkpoint ended
+        self._failed: set[str] = set()  # run ids
+        self._unreadable: set[str] = set()  # sick hosts that a move could not take its files from
         self._tell: Callable[[str], None] = silent
         self._warn: Callable[[str], None] = silent
         self._caller, self._called_at = ThreadPoolExecutor(1), 0.0
@@ -75,24 +90,30 @@ class Recovery:
         self._tell, self._warn = tell, warn
         self.busy, changed, watched = True, False, [job for job, _ in pairs]
         with self._surviving("recovery"):
+            for job in (job for job, status in pairs if self._health.has_progressed(job, status)):
+                self._tries.pop(job.run_id, None)
+                if job.recoveries and _settings(job):
+                    with ledger.amended(job):
+                        job.recoveries = 0
             open_jobs = [(job, status) for job, status in pairs if self._is_open(job, status)]
             ended = [job for job, status in open_jobs if not status.processes]
             seen = [pair for pair in open_jobs if pair[1].processes]
             seen += zip(ended, watch.observe(ended, detailed=True), strict=True)
-            spent = [(job, one) for job, one in pairs if job.recoveries >= self._attempts and one.settled and one.alive]
-            if spent:  # their queued processes would wait for a lost server
-                stop_remaining(spent)
+            self._stop_leftovers([job for job, status in pairs if self._has_leftovers(job, status)])
             self._call_old_hosts(watched)
             if self._give_up_hosts(seen, watched):
                 return True
             batches: dict[str, list[Job]] = {}
             for job, status in sorted(seen, key=lambda pair: pair[0].position):
-                if self._is_due(job, status) and time.monotonic() > self._failed_at.get(job.run_id, -PAUSE) + PAUSE:
-                    batches.setdefault(job.run_id if job.run_id in self._failed_at else job.lock, []).append(job)
+                self._health.probe(job, status)
+                if self._is_due(job, status) and not self._is_pausing(job):
+                    batches.setdefault(job.run_id if job.run_id in self._failed else job.lock, []).append(job)
             for batch in batches.values():  # after an error, a job no longer holds up the others
-                changed = True
-                with self._surviving(f"recovery of {batch[0].lock}", batch):
-                    self._recover(batch, watched)
+                changed, name = True, batch[0].lock
+                with self._surviving(f"recovery of {name}", batch), names_locked({f"{name}+recovery"}):
+                    self._recover(batch, watched)  # a second watcher waits here, and then finds nothing to do
+                for job in batch:
+                    self._tries.setdefault(job.run_id, []).append(time.monotonic())
             self.busy = changed or any(not status.reached or self._cause(job, status) for job, status in seen)
         return changed
 
@@ -103,9 +124,25 @@ class Recovery:
             yield
         except Exception as error:
             self._warn(f"{what} failed: {error if isinstance(error, KuiperError) else repr(error)}")
-            self._failed_at |= {job.run_id: time.monotonic() for job in jobs}
+            self._failed |= {job.run_id for job in jobs}
+            self._health.blame(error.hosts if jobs and isinstance(error, HostError) else ())
             if left := [job for job in jobs if processes.same(job.submitter, processes.myself())]:
                 ledger.update(left, submitter=None)
+
+    def _is_pausing(self, job: Job) -> bool:
+        tries = self._tries.get(job.run_id, [])
+        return bool(tries) and time.monotonic() < tries[-1] + BACKOFF[: len(tries)][-1]
+
+    def _has_leftovers(self, job: Job, status: JobStatus) -> bool:
+        """Tell if processes of a job that has ended for good are queued or restarting. They would wait for its server."""
+        may_finish = status.state is State.SUCCEEDED and not any(one.starting for one in status.processes)
+        return status.settled and status.alive and not may_finish and not self._is_open(job, status)
+
+    def _stop_leftovers(self, jobs: Sequence[Job]) -> None:
+        with names_locked({job.lock for job in jobs}):
+            pairs = zip(jobs, watch.observe(jobs, detailed=True), strict=True)
+            if seen := [pair for pair in pairs if self._has_leftovers(*pair) and not is_alive(pair[0].submitter)]:
+                stop_remaining(seen)
 
     def _is_open(self, job: Job, status: JobStatus) -> bool:
         """Tell if a job may still need a recovery."""
@@ -139,6 +176,8 @@ class Recovery:
         if lost:
             why = GIVEN_UP if lost[0].host in job.given_up else lost[0].reason or "it was not started"
             return f"{lost[0].name} on {lost[0].host}: {why}"
+        if hosts := self._health.cut_off(job, status):
+            return f"the network between {', '.join(hosts)} and the job's other hosts is cut"
         if status.state is State.FAILED or (job.failure == INTERRUPTED and job.recoveries):
             return status.reason if status.settled else ""
         return ""
@@ -156,9 +195,10 @@ class Recovery:
             elif not self._usable(host_spec(job), unreached):  # this machine may be the one that is offline
                 self._warn(f"{host} is silent, and no other host answers: waiting")
             else:
-                self._tell(f"{host} has been silent for {waited:.0f} s: giving it up")
                 with names_locked({one.lock for one in jobs}):
-                    give_up([one for one in jobs if one.paths.setup.exists()], host)
+                    if not ledger.follow_moves(jobs):  # else another watcher may have been faster
+                        self._tell(f"{host} has been silent for {waited:.0f} s: giving it up")
+                        give_up([one for one in jobs if one.paths.setup.exists()], host)
                 return True
         return False
 
@@ -172,62 +212,87 @@ class Recovery:
             self._call = self._caller.submit(end_old_processes, [job for job in own if not job.stranded])
 
     def _recover(self, jobs: Sequence[Job], watched: Sequence[Job]) -> None:
-        with names_locked({jobs[0].lock}):
-            pairs = zip(jobs, watch.observe(jobs, detailed=True), strict=True)
-            seen = [(job, status) for job, status in pairs if self._is_due(job, status)]
-            if not seen:
-                return
-            uncounted = _uncounted(seen)
-            for job, status in seen:
-                count = "it had not started" if job.run_id in uncounted else f"{job.recoveries + 1} of {self._attempts}"
-                self._tell(f"recovering {job.job_name} ({count}): {self._cause(job, status).splitlines()[0]}")
-                ledger.update([job], recoveries=job.recoveries + 1, final=None)
-            stop_remaining(seen)
-            unusable = {job.run_id for job, status in seen if Cause.NO_CHECKPOINT in status.causes}
+        """Start the next attempt of those jobs that still need one. It is not counted if a host prevents its start."""
+        seen: list[Seen] = []
+        try:
+            with names_locked({jobs[0].lock}):
+                pairs = zip(jobs, watch.observe(jobs, detailed=True), strict=True)
+                if not (seen := [(job, status) for job, status in pairs if self._is_due(job, status)]):
+                    return
+                waited = _uncounted(seen)
+                for job, status in seen:
+                    count = "it had not started" if job.run_id in waited else f"{job.recoveries + 1} of {self._attempts}"
+                    self._tell(f"recovering {job.job_name} ({count}): {self._cause(job, status).splitlines()[0]}")
+                    ledger.update([job], recoveries=job.recoveries + 1, final=None)
+                self._health.blame(host for job, status in seen if not job.scheduled for host in culprits(status))
+                stop_remaining(seen)
+                steps = self._restore(seen, watched)
+                going_on = [job for job, status in seen if not _stays_paused(job, status)]
+            if going_on:
+                resume(going_on, changes=Changes(accept_loss=True, is_recovery=True))
+        except HostError:
+            _refund([job for job, _ in seen])
+            raise
+        _refund([job for job in going_on if job.run_id in waited])
+        for job, status in (pair for pair in seen if pair[0] in going_on):
+            self._tell(f"{job.job_name} {_start_text(job, status, steps.get(job.run_id, math.inf))}")
 
-            def choose(job: Job, carrier: Carrier) -> tuple[float, list[int]]:
-                return 0 if job.run_id in unusable else carrier.exact_step(), []
+    def _restore(self, seen: Sequence[Seen], watched: Sequence[Job]) -> dict[str, float]:
+        """Put the state of jobs on the hosts of their next attempt, and return the step of that state by run id."""
+        refused = {job.run_id for job, status in seen if Cause.NO_CHECKPOINT in status.causes}
+        steps: dict[str, float] = {}
 
-            direct = [job for job, _ in seen if not job.scheduled]
-            moving = [job for job in direct if job.stranded or State.PLANNED in job.seen.values()]  # files are gone
-            for job in (job for job in direct if job not in moving):
-                carrier = Carrier(job, job, config_of(job))
-                carrier.carry(*choose(job, carrier))
-                ledger.update([job], final=None)
-            if moving:
-                self._move(moving, watched, choose)
-            going_on = [job for job, status in seen if not _stays_paused(job, status)]
-        if going_on:
-            resume(going_on, changes=Changes(accept_loss=True, is_recovery=True))
-        for job in (job for job in going_on if job.run_id in uncounted):  # only now, so a failed recovery counts
-            with ledger.amended(job):
-                job.recoveries = max(0, job.recoveries - 1)
+        def choose(job: Job, carrier: Carrier) -> tuple[float, list[int]]:
+            steps[job.run_id] = carrier.exact_step(job.run_id in refused)
+            return steps[job.run_id], []
+
+        direct = [job for job, _ in seen if not job.scheduled]
+        moving = list(filter(self._has_to_move, direct))
+        for job in (job for job in direct if job not in moving):
+            carrier = Carrier(job, job, config_of(job))
+            carrier.carry(*choose(job, carrier))
+            ledger.update([job], final=None)
+        if moving:
+            self._move(moving, watched, choose)
+        return steps
+
+    def _has_to_move(self, job: Job) -> bool:
+        if job.stranded or State.PLANNED in job.seen.values():  # its files are gone
+            return True
+        sick = sorted(self._health.sick.intersection(process.host for process in job.processes))
+        if not (sick and job.paths.setup.exists() and self._usable(host_spec(job), self._health.sick)):
+            return False
+        self._tell(f"{job.job_name} keeps failing on {', '.join(sick)}: moving it")
+        return True
 
     def _move(self, jobs: Sequence[Job], watched: Sequence[Job], choose: Choice) -> None:
         old = {run.address for job in jobs for run in job.host_runs if run.address.host in job.given_up}
-        dead, usable = silent_hosts(old), {}
+        sick, usable = self._health.sick, {}
+        dead = silent_hosts(old) | (sick & self._unreadable)
         load = Counter(job.processes[0].host for job in watched if job.final is None)
         moves = []
         for job in jobs:
             spec = host_spec(job)
             if repr(spec) not in usable:
-                usable[repr(spec)] = self._usable(spec, dead)
+                usable[repr(spec)] = self._usable(spec, dead | sick) or self._usable(spec, dead)
             if not usable[repr(spec)]:
                 raise HostError(f"no host can take the place of {', '.join(job.given_up)}", "name one with --spare")
             moves.append(self._replaced(job, spec, usable[repr(spec)], load))
         try:
             move(moves, choose, dead, lambda line, host="": None if host else self._tell(line))
         except HostError as error:
-            self._unfit |= {spare.host for spare in self._spares if spare.host in error.hosts}
+            self._unreadable |= sick.intersection(error.hosts) - {slot.host for one in moves for slot in one.slots}
             raise
 
     def _usable(self, spec: Spec, dead: Collection[str]) -> list[Worker]:
         """Return the entries of a spec and the spares whose hosts answer, spares first."""
         own = spec.worker_ips if spec.mode == "simulate" else [*spec.ps_ip, *spec.worker_ips]
-        spares = [one for one in self._spares if one.host not in {*self._unfit, *(entry.host for entry in own)}]
+        spares = [one for one in self._spares if one.host not in {entry.host for entry in own}]
         entries = [one for one in (*spares, *own) if one.host not in dead]
         known = replace(spec, worker_ips=entries)
         quiet = silent_hosts({known.address(one.host) for one in entries})
+        for host in quiet.intersection(one.host for one in spares):
+            self._warn(f"the spare {host} cannot be reached; `kuiper trust` accepts its key")
         return [one for one in entries if one.host not in quiet]
 
     def _replaced(self, job: Job, spec: Spec, usable: list[Worker], load: Counter[str]) -> Move:
@@ -251,6 +316,25 @@ class Recovery:
                 used[host] += 1
         servers = len(slots_of(spec.ps_ip))
         return Move(job, replace(spec, ps_ip=placed[:servers], worker_ips=placed[servers:]), placed)
+
+
+def _settings(job: Job) -> dict[str, Any]:
+    """Return `job.recover` of a run's configuration; empty if its spec lacks the key."""
+    return config_of(job)["job"].get("recover") or {}
+
+
+def _refund(jobs: Sequence[Job]) -> None:
+    """Take back the count of an attempt. It is counted in advance, so that a recovery that crashes stays finite."""
+    for job in jobs:
+        with ledger.amended(job):
+            job.recoveries = max(0, job.recoveries - 1)
+
+
+def _start_text(job: Job, before: JobStatus, step: float) -> str:
+    """Say where a job continues. If `step` is infinite, its processes choose among their checkpoints."""
+    if not (newest := before.processes[0].checkpoint if math.isinf(step) else step):
+        return "starts from the beginning"
+    return f"continues from {unit_of(job)} {newest}" + " or an earlier checkpoint" * math.isinf(step)
 
 
 def _uncounted(seen: Sequence[Seen]) -> set[str]:

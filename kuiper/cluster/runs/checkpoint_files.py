@@ -7,13 +7,12 @@ import json
 from pathlib import Path
 from typing import Any
 
+from kuiper.agent.fetch import CHECKSUM, HEADER_LENGTH
 from kuiper.agent.look import checkpoint_steps
 from kuiper.agent.protocol import CHECKPOINTS
 from kuiper.cluster.hosts.host import Host
 
-HISTORY = f"{CHECKPOINTS}/evaluations.jsonl"
 LIST_TIMEOUT = 600.0
-_CHECKSUM, _LENGTH = slice(8, 40), slice(40, 48)
 
 
 def checkpoint_name(step: float) -> str:
@@ -30,9 +29,9 @@ def stored_steps(folder: Path, host: Host | None = None) -> set[int]:
 
 def is_intact(data: bytes) -> bool:
     """Tell if the content of a checkpoint matches its checksum."""
-    return hashlib.sha256(memoryview(data)[_CHECKSUM.stop :]).digest() == data[_CHECKSUM]
+    return hashlib.sha256(memoryview(data)[CHECKSUM.stop :]).digest() == data[CHECKSUM]
 
 
 def header_of(data: bytes) -> Any:
     """Parse the JSON header of an intact checkpoint."""
-    return json.loads(data[_LENGTH.stop : _LENGTH.stop + int.from_bytes(data[_LENGTH], "little")])
+    return json.loads(data[HEADER_LENGTH.stop : HEADER_LENGTH.stop + int.from_bytes(data[HEADER_LENGTH], "little")])

@@ -8,10 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from kuiper.agent.fetch import HISTORY
 from kuiper.cluster.files import write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.runs.checkpoint_files import HISTORY, checkpoint_name, header_of, is_intact, stored_steps
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, header_of, is_intact, stored_steps
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
 from kuiper.errors import Unreachable

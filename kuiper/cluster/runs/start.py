@@ -12,7 +12,7 @@ from typing import Any
 
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import START_TIMEOUT, SubmitLimit
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
@@ -91,7 +91,8 @@ def start_all(
         def put(there: tuple[Job, HostRun]) -> None:
             job, host_run = there
             path = RunPaths(Path(host_run.run_dir)).process(job.processes[0].name).endpoint
-            connect(host_run.address).put(endpoints[job.run_id], path)
+            with on_host(host_run.address.host):
+                connect(host_run.address).put(endpoints[job.run_id], path)
 
         in_parallel(put, away)
         _start([(job, process) for job in several for process in job.processes[1:]], progress)
@@ -114,7 +115,12 @@ def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> N
     by_host: dict[Address, list[tuple[Job, PlacedProcess]]] = {}
     for job, process in placed:
         by_host.setdefault(job.host_run(process).address, []).append((job, process))
-    in_parallel(lambda own: start_agents(own, progress), by_host.values())
+
+    def start(address: Address) -> None:
+        with on_host(address.host):
+            start_agents(by_host[address], progress)
+
+    in_parallel(start, by_host)
 
 
 def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:
@@ -225,7 +231,7 @@ def _check_none_ended(job: Job, processes: Iterable[ProcessStatus]) -> None:
 def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) -> None:
     """Stop the processes of jobs that did not start; an error is shown, not raised."""
     for job in jobs:
-        job.failure = error.message if isinstance(error, KuiperError) else INTERRUPTED
+        job.failure = error.message if isinstance(error, KuiperError) and not job.paths.stopped.exists() else INTERRUPTED
         with contextlib.suppress(KuiperError):
             job.save()
     try:

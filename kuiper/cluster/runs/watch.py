@@ -102,6 +102,8 @@ def _reconcile(job: Job, reports: dict[Address, Observed | str] | None) -> JobSt
         job.seen = seen
     if any(process.alive and process.reached for process in processes):  # a node was silent, or a scheduler late
         job.final = None
+    if job.final and job.final["state"] == State.LOST and seen.get(job.processes[0].name) == State.STOPPED:
+        job.final = None  # it was stopped between two attempts
     if job.final is not None:
         return JobStatus(
             State(job.final["state"]), job.final["reason"], tuple(processes), job.final.get("evaluation"),

@@ -8,13 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent.fetch import HELD
+from kuiper.agent.fetch import HELD, HISTORY
 from kuiper.agent.look import checkpoint_steps
 from kuiper.agent.protocol import CHECKPOINTS
-from kuiper.cluster.files import locked, make_folder, write_bytes
+from kuiper.cluster.files import locked, make_folder, read_json, write_bytes
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel, try_each
 from kuiper.cluster.paths import state_folder
-from kuiper.cluster.runs.checkpoint_files import HISTORY, checkpoint_name, is_intact, stored_steps
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, is_intact, stored_steps
 from kuiper.cluster.runs.fetch import ask_agent, fetch_records, is_current
 from kuiper.cluster.runs.ledger import Job, config_of, folders_by_address
 from kuiper.cluster.runs.states import JobStatus
@@ -99,7 +99,10 @@ def _complete_step(job: Job, status: JobStatus, steps: Sequence[set[int]]) -> in
         return None
     if not all(steps) and not status.over:
         interval = config_of(job)["conf"]["checkpoint_interval"]
-        if (status.processes[0].step or 0) <= interval:
+        if interval is None:  # checkpoints by time: all processes with state write each one
+            if (read_json(job.run_dir / "ps" / "state.json") or {"stateful": True})["stateful"]:
+                return None
+        elif (status.processes[0].step or 0) <= interval:
             return None
     return max(set.intersection(*filter(None, steps)), default=None)
 

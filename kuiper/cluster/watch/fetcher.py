@@ -51,6 +51,7 @@ class Fetcher:
             elif key not in self._complete:
                 if not self._tries[key] and not self.checkpoints and _was_fetched((job, status)):
                     self._complete.add(key)
+                    self.missing.pop(job.run_id, None)  # of an earlier attempt
                     continue
                 waiting.append(key)
                 chosen += [(job, status)] if status.settled and (due or not self._tries[key]) else []

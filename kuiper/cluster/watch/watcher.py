@@ -1,4 +1,4 @@
-"""The work that `wait`, `--follow` and `status -w` do on every refresh."""
+"""The work that `wait`, `--follow`, `status -w` and the background watcher do on every refresh."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import Seen
 from kuiper.cluster.study.balance import Balancer
 from kuiper.cluster.study.search.drive import SearchStep
+from kuiper.cluster.watch.background import BackgroundStep
 from kuiper.cluster.watch.fetcher import Fetcher
 from kuiper.cluster.watch.forwarder import Forwarder
-from kuiper.errors import PartlyDone
+from kuiper.errors import HostError, PartlyDone
 
 
 class Step(Protocol):
@@ -34,6 +35,7 @@ class Watcher:
         detailed: also observe the processes of jobs whose final state is known.
         tell: shows a line to the user. A live display replaces it.
         checkpoints: fetch checkpoints as well as records.
+        in_background: this is the background watcher of the jobs. Any other watch lasts as long as that one.
 
     Attributes:
         statuses: of `jobs`, in the same order, as of the last observation.
@@ -47,12 +49,15 @@ class Watcher:
         detailed: bool = False,
         tell: Callable[[str], None] = silent,
         checkpoints: bool = False,
+        in_background: bool = False,
     ) -> None:
         self.jobs = list(jobs)
         self.statuses: list[JobStatus] = []
         self.tell = tell
         self.fetcher = Fetcher(self.warn, checkpoints)
-        self.steps: list[Step] = [SearchStep(jobs)]
+        self._background = BackgroundStep([] if in_background else jobs)
+        self.steps: list[Step] = [self._background, SearchStep(jobs)]
+        self._recovers, self._was_interrupted = self._background.busy, False
         self._detailed = detailed
         self._balancer = Balancer()
         self._forwarder = Forwarder(self.warn)
@@ -61,14 +66,31 @@ class Watcher:
     @property
     def busy(self) -> bool:
         """True while a step has work left, so that the watch is not over even if every job has ended."""
-        return self.fetcher.busy or self._forwarder.busy or any(step.busy for step in self.steps)
+        parts = self.fetcher.busy, self._forwarder.busy, self._was_interrupted, *(step.busy for step in self.steps)
+        return any(parts)
+
+    @property
+    def is_recovering(self) -> bool:
+        """True while a background watcher may still start jobs again that have ended."""
+        return self._background.busy
+
+    def recover_with(self, recovery: Step) -> None:
+        """Run a recovery before the other steps."""
+        self.steps.insert(0, recovery)
+        self._recovers = True
 
     def refresh(self) -> list[JobStatus]:
         """Observe the jobs, run each step, and return the status of each of `jobs`."""
-        seen = self._observe()
-        for step in self.steps:
-            if step.act(seen, self.tell, self.warn):
-                seen = self._observe()
+        seen, self._was_interrupted = self._observe(), False
+        try:
+            for step in self.steps:
+                if step.act(seen, self.tell, self.warn):
+                    seen = self._observe()
+        except HostError as error:
+            if not self._recovers:
+                raise
+            self.warn(str(error))  # A host that fails during another step does not end a recovery.
+            self._was_interrupted = True
         return self.statuses
 
     def warn(self, line: str) -> None:

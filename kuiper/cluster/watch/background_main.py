@@ -1,0 +1,72 @@
+"""The background watcher: `wait --recover` without a terminal. Its input lists the run directories of its jobs."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from kuiper.agent import processes
+from kuiper.cluster.files import read_json, records_locked, write_json
+from kuiper.cluster.restart.recover import Recovery
+from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.watch.watcher import Watcher
+from kuiper.errors import KuiperError
+
+SHORTEST_PAUSE, LONGEST_PAUSE, PAUSE_SHARE = 0.5, 5.0, 0.02
+"""The pause between two refreshes is this share of the watcher's age, so a short job is not kept waiting."""
+ERRORS = 10
+"""Refreshes in a row that may fail before the watcher gives up."""
+
+
+def main() -> None:
+    """Watch the jobs until they have ended, or until another watcher has taken their place."""
+    jobs = list(filter(None, (ledger.load(Path(path)) for path in json.load(sys.stdin))))
+    try:
+        _watch(jobs)
+    except KuiperError as error:
+        _log(f"the watcher has failed: {error}")
+        sys.exit(error.exit_code)
+    with records_locked():
+        for job, record in _own_records(jobs):
+            write_json(job.paths.watcher, {**record, "ended": time.time()})
+    sys.stdout.flush()
+    os._exit(0)  # a thread may still be calling a dead host
+
+
+def _watch(jobs: Sequence[Job]) -> None:
+    watcher = Watcher(jobs, tell=_log, checkpoints=True, in_background=True)
+    watcher.recover_with(Recovery(jobs))
+    began, errors = time.monotonic(), 0
+    while any(_own_records(jobs)):
+        try:
+            seen, errors = list(zip(jobs, watcher.refresh(), strict=False)), 0
+        except KuiperError as error:
+            if (errors := errors + 1) == ERRORS:
+                raise
+            watcher.warn(str(error))
+        else:
+            ended = (status.settled or (job.paths.stopped.exists() and not status.reached) for job, status in seen)
+            if all(ended) and not watcher.busy:
+                return
+        with suppress(OSError):
+            os.utime(sys.stdout.fileno())
+        time.sleep(min(max(SHORTEST_PAUSE, PAUSE_SHARE * (time.monotonic() - began)), LONGEST_PAUSE))
+
+
+def _own_records(jobs: Sequence[Job]) -> Iterator[tuple[Job, dict[str, Any]]]:
+    """Yield the jobs whose watcher.json names this process, with its content."""
+    for job in jobs:
+        if (record := read_json(job.paths.watcher)) and processes.same(record["process"], processes.myself()):
+            yield job, record
+
+
+def _log(text: str) -> None:
+    with suppress(OSError):  # a full disk
+        os.write(sys.stdout.fileno(), f"{time.strftime('%F %T')} {' '.join(text.split())}\n".encode(errors="replace"))
