@@ -100,6 +100,7 @@ def top_level() -> Schema:
     return block(
         schema.SPEC,
         ps_ip=one_or_list(host),
+        recover=any_of({"type": "boolean"}, block(schema.RECOVER, spares={"type": "array", "items": host})),
         worker_ips={"type": "array", "items": host},
         launcher=MAPPING | {"properties": {"slurm": any_of(slurm, NULL)}},
         requirements=one_or_list(TEXT),

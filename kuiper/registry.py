@@ -19,6 +19,7 @@ from kuiper.errors import SpecError, TooManyByzantine
 from kuiper.files.yaml_text import parse
 
 GROUPS = Path(__file__).parent / "config" / "groups"
+ANY_RESTARTS = 2**31 - 1
 SERVERS = ("num_servers", "num_byzantine_servers", "f_servers", "byzantine_servers", "server_attack")
 """Values of an algorithm that can have several servers, which says `servers` in `_uses_`."""
 IN_JOB = (
@@ -77,9 +78,20 @@ def has_server(algorithm: Conf) -> bool:
     return algorithm.get("_server_", not algorithm.get("_peers_", False))
 
 
+def keeps_checkpoints(config: Mapping[str, Any]) -> bool:
+    """Return True if a resolved job writes checkpoints, by steps or by time."""
+    return bool(config["job"].get("recover") or config["conf"].get("checkpoint_interval"))
+
+
+def restarts(config: Mapping[str, Any]) -> int:
+    """Return how often each process of a resolved job may restart. Under `recover`, its agent sets the limit."""
+    unlimited = (config["job"].get("recover") or {}).get("restarts")
+    return ANY_RESTARTS if unlimited else config["job"].get("retry") or 0
+
+
 def recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a resolved job goes back to a checkpoint by itself after the loss of rank 0."""
-    return bool(config["job"].get("retry") and config["conf"].get("checkpoint_interval"))
+    return bool(restarts(config)) and keeps_checkpoints(config)
 
 
 def rolls_back(conf: Conf) -> bool:

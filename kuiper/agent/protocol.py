@@ -139,6 +139,13 @@ class Card(TypedDict):
     mig: bool
 
 
+class Failures(TypedDict):
+    """The restarts of a job with `recover` since its last new checkpoint. The agent of rank 0 counts for the job."""
+
+    checkpoint: int  # the highest step that has had a checkpoint; 0 for none
+    blamed: list[list[str]]  # for each restart, the processes that caused it
+
+
 class Order(TypedDict, total=False):
     """agent.json: how to run one process. Only the first three keys are required."""
 
@@ -154,6 +161,8 @@ class Order(TypedDict, total=False):
     grace: float  # seconds between SIGTERM and SIGKILL
     retry: int  # restarts after a failure
     hang: float | None  # seconds without progress after which the process is killed
+    hang_factor: float  # the limit is at least so many times the longest computation of the process so far
+    failures: Failures  # with it, `retry` counts the restarts since the last new checkpoint, beginning with these
     final_codes: list[int]  # exit codes after which a restart is pointless
     log_bytes: int
     log_keep: int
@@ -183,6 +192,7 @@ class Identity(_Identity, total=False):
     attempt: int  # proc.json
     started: float  # proc.json
     hung: str  # proc.json: why the agent has last killed an earlier attempt
+    failures: Failures  # proc.json: those before this attempt
     time: float  # job.json: when the submitter recorded itself
 
 

@@ -33,7 +33,7 @@ ELSEWHERE = {
     "hydra": "leave it out: log_path and launcher take the place of Hydra's own settings",
 }
 """Flags of Garfield's trainers, and keys of Hydra, that no key of job_conf replaces."""
-_TABLES = {"limits": schema.LIMITS, "auth": schema.AUTH, "on_failure": schema.ON_FAILURE}
+_TABLES = {"limits": schema.LIMITS, "auth": schema.AUTH, "on_failure": schema.ON_FAILURE, "recover": schema.RECOVER}
 
 
 def for_key(name: str, job_conf: Mapping[str, Any], known: Catalogue, option: bool) -> str:

@@ -26,7 +26,7 @@ from kuiper.config.named_files import resolve_named_files
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
-from kuiper.spec.job import Spec
+from kuiper.spec.job import Recover, Spec
 from kuiper.spec.placement import assign_processes
 from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
@@ -34,6 +34,7 @@ from kuiper.spec.validation import default_of
 from kuiper.spec.weights import weights_record
 
 FORMAT = formats.VERSIONS["config.yaml"]
+CHECKPOINT_SECONDS = 300.0
 
 
 def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> dict[str, Any]:
@@ -63,6 +64,7 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
             "allow": spec.allow,
             "tolerate": spec.on_failure["tolerate"],
             "retry": spec.on_failure["retry"],
+            **({"recover": _recovery(spec, spec.recover, conf)} if spec.recover else {}),
             **({"weights": weights} if weights else {}),
             **({"parent": spec.parent} if spec.parent else {}),
             **({"launcher": spec.launcher} if spec.launcher else {}),
@@ -74,10 +76,20 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
     }
 
 
+def _recovery(spec: Spec, recover: Recover, conf: dict[str, Any]) -> dict[str, Any]:
+    """Return `job.recover`. A part of it is off if the spec sets the option that it stands for."""
+    own = spec.document.data.get("on_failure")
+    return {
+        "every": recover.every or (None if conf["checkpoint_interval"] else CHECKPOINT_SECONDS),
+        "attempts": recover.attempts,
+        "restarts": not isinstance(own, dict) or own.get("retry") is None,
+    }
+
+
 def _new_settings(spec: Spec) -> dict[str, Any]:
     """Return the top-level keys that are newer than 0.3.0 and differ from their defaults, by dotted name."""
     changed = {}
-    for name in sorted(schema.SETTINGS.keys() - RELEASED_SETTINGS):
+    for name in sorted(schema.SETTINGS.keys() - RELEASED_SETTINGS - {f"recover.{key}" for key in schema.RECOVER}):
         value: Any = spec
         for part in name.split("."):
             value = value.get(part) if isinstance(value, dict) else getattr(value, part)

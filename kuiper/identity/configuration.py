@@ -12,8 +12,8 @@ from typing import Any
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, own_groups
 from kuiper.spec.schema import SETTINGS, VALUES
 
-_LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended")
-"""Entries of the `job` section that are not spec keys and only name, locate, display or pause a run."""
+_LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover")
+"""Entries of the `job` section that only name, locate, display, pause or recover a run."""
 
 
 def effective(conf: Mapping[str, Any]) -> dict[str, Any]:

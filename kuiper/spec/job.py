@@ -42,6 +42,18 @@ class Limits:
     grace: Seconds = declare("time between asking a process to end and killing it", default=30.0, low=0, identity=False)
 
 
+@dataclass(frozen=True)
+class Recover:
+    """The keys of `recover`."""
+
+    spares: list[Worker] = declare("hosts that replace dead or failing ones, written as in worker_ips", default=[])
+    every: Seconds | None = declare(
+        "time between checkpoints, longer if they would cost over 2%; empty: 5m, unless checkpoint_interval is set",
+        above=0,
+    )
+    attempts: int = declare("restarts in a row without a new checkpoint", default=5, low=1, high=1000)
+
+
 @dataclass(frozen=True, kw_only=True)
 class Environment:
     """The keys of `environment`, which configure the virtual environments on the hosts.
@@ -164,6 +176,11 @@ class Spec:
         identity=False,
     )
     limits: Limits = declare("duration and grace", default={})
+    recover: Recover | None = declare(
+        "true, or a mapping of options: keep checkpoints, and roll back after any lost or hung process",
+        shape="true, false or a mapping",
+        identity=False,
+    )
     on_failure: dict[str, Any] = declare(
         "{tolerate: n processes, retry: n times, hang: a time}, or stop_all",
         default={},

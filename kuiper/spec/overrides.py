@@ -77,7 +77,7 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
     Raises:
         InvalidSpec: `+key` is set already, or `~key` is not.
     """
-    if edit.path[0] == "labels" and "labels" in choices():  # The user's group is older than the top-level key.
+    if edit.path[0] in ("labels", "recover") and edit.path[0] in choices():  # The user's group is older than the key.
         edit = replace(edit, key=f"job_conf.{edit.key}")
     is_argument = edit.location.startswith(source.ARGUMENT)
     merges = isinstance(edit.value, dict) and (is_argument or edit.prefix == "+")

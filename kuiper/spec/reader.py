@@ -11,7 +11,7 @@ from typing import Any
 from kuiper.files.user_paths import expanded
 from kuiper.spec import entries, hostfile, kuiper_conf, labels_block, launcher_block, provision, schema, study_block
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
-from kuiper.spec.job import Spec, Worker
+from kuiper.spec.job import Recover, Spec, Worker
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import apply, axis, option
 from kuiper.spec.schema import InvalidSpec, Key, Problem
@@ -151,13 +151,15 @@ class _Reader:
                 data[name] = [data[name]]
         if data.get("on_failure") == "stop_all":
             data = {**data, "on_failure": {"tolerate": 0}}
+        if isinstance(data.get("recover"), bool):
+            data = {**data, "recover": {} if data["recover"] else None}
         top = self.table((), schema.SPEC, data)
         study = study_block.read(self, top["study"], top["job_conf"] or {})
         on_workers = bool(study and study.on_workers)
         simulate = simulate or on_workers or top["mode"] == "simulate"
         blocks = {name: self.block(name, key, top[name]) for name, key in schema.SPEC.items() if key.keys}
-        servers = [self.worker("ps_ip", index, entry) for index, entry in enumerate(top["ps_ip"])]
-        workers = [self.worker("worker_ips", index, entry) for index, entry in enumerate(top["worker_ips"])]
+        servers = [self.host_entry(("ps_ip", index), entry) for index, entry in enumerate(top["ps_ip"])]
+        workers = [self.host_entry(("worker_ips", index), entry) for index, entry in enumerate(top["worker_ips"])]
         launcher, launcher_class = launcher_block.read(self, top["launcher"], folder, top["allow"])
         if launcher and (on_workers or not simulate):
             servers, workers = self.login(*launcher.items())
@@ -174,6 +176,7 @@ class _Reader:
             allow=[prefix.rstrip(".") + "." for prefix in top["allow"]],
             mode="simulate" if simulate else "cluster",
             launcher=launcher,
+            recover=None if top["recover"] is None else self.recover(blocks["recover"], bool(launcher)),
             launcher_class=launcher_class,
             job_conf=top["job_conf"] or {},
             study=study,
@@ -190,6 +193,13 @@ class _Reader:
         elif on_workers or not simulate:
             self.hosts(spec, servers=not on_workers)
         return spec
+
+    def recover(self, block: Recover, scheduled: bool) -> Recover:
+        """Read the spare hosts of `recover`."""
+        if block.spares and scheduled:
+            self.problem(("recover", "spares"), "is set, and the scheduler chooses the hosts", "leave it out")
+        spares = [self.host_entry(("recover", "spares", index), entry) for index, entry in enumerate(block.spares)]
+        return replace(block, spares=[spare for spare in spares if spare])
 
     def hosts(self, spec: Spec, servers: bool) -> None:
         """Check the hosts, which a simulation on this machine does not need.
@@ -226,16 +236,16 @@ class _Reader:
     def login(self, launcher: tuple[str, dict[str, Any]]) -> tuple[list[Worker | None], list[Worker | None]]:
         """Return the servers and workers of a batch scheduler: their files are on its login node."""
         name, options = launcher
-        entry = self.worker("launcher", name, options.pop("login") or LOCAL)
+        entry = self.host_entry(("launcher", name), options.pop("login") or LOCAL)
         if entry is None:
             return [], []
         return [replace(entry, processes=options["servers"], gpus=())], [
             replace(entry, processes=options["workers"], gpus=())
         ]
 
-    def worker(self, key: str, index: int | str, given: Any) -> Worker | None:
-        """Return an entry of worker_ips or ps_ip, None where it is wrong."""
-        at, before = (key, index), len(self.problems)
+    def host_entry(self, at: KeyPath, given: Any) -> Worker | None:
+        """Return an entry of a list of hosts, None where it is wrong."""
+        before = len(self.problems)
         try:
             entry = entries.as_mapping(given)
             if isinstance(entry.get("host"), str):

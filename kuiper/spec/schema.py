@@ -22,6 +22,7 @@ __all__ = [
 
 SPEC = keys_of(Spec)
 AUTH, ENVIRONMENT, LIMITS, ON_FAILURE = (SPEC[name].keys for name in ("auth", "environment", "limits", "on_failure"))
+RECOVER = SPEC["recover"].keys
 SETTINGS = {
     f"{name}.{inner}" if inner else name: replace(each, identity=each.identity and key.identity)
     for name, key in SPEC.items()

@@ -197,7 +197,7 @@ def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str]) -> None:
 
 def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> dict[str, Any]:
     """Return a run's configuration for one process on this machine that keeps and uploads nothing."""
-    job = config["job"] | {"mode": "simulate", "retry": 0, "pause_at": None}
+    job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": None}
     conf = config["conf"] | {"tracker": [], "pool": None, "checkpoint_interval": None, "save_model": "none"}
     if conf.get("central_dp", {}).get("randomness") == "system":
         conf["central_dp"] = conf["central_dp"] | {"randomness": "seed"}

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kuiper import registry
 from kuiper.agent.protocol import Order
 from kuiper.cluster.prepare.code import Snapshot
 from kuiper.cluster.prepare.hosts import PreparedHost
@@ -84,7 +85,7 @@ def job_files(
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
     files = attempt_files(job, config, orders, hosts, secrets, snapshot.record, written)
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel")}
-    if config["conf"].get("checkpoint_interval"):  # as YAML, because JSON would turn numeric keys into text
+    if registry.keeps_checkpoints(config):  # as YAML, because JSON would turn numeric keys into text
         about["job_conf"] = source.dump(spec.job_conf)
         about["options"] = [key for key in spec.job_conf if spec.location("job_conf", key).startswith(source.OVERRIDES)]
     return [*files, setup_file(job, spec, about)]

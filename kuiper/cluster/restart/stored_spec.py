@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper import registry
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.ledger import Job
 from kuiper.config.load import load
@@ -55,8 +56,8 @@ def whole_spec(job: Job, config: Mapping[str, Any], overrides: Sequence[str] = (
     Raises:
         SpecError: the run keeps no checkpoints or is too old, or the result is invalid.
     """
-    if config["conf"].get("checkpoint_interval") is None:
-        remedy = "submit it again, with checkpoint_interval in job_conf"
+    if not registry.keeps_checkpoints(config):
+        remedy = "submit it again, with `recover: true` or with checkpoint_interval in job_conf"
         raise SpecError(f"{job.job_name} {job.run_id} keeps no checkpoints", remedy)
     setup, name = setup_of(job), f"the spec of {job.run_id}"
     data = {key: value for key, value in setup["spec"].items() if value != []}
