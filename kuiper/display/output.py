@@ -112,9 +112,8 @@ def exit_code_after(statuses: Sequence[JobStatus], failure: KuiperError | None) 
 
 def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
     """`job_json` with every process."""
-    processes = [
-        {key: value for key, value in asdict(one).items() if key not in ("began", "_cause")} for one in status.processes
-    ]
+    internal = "began", "blamed", "_cause"
+    processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]
     return {**job_json(job, status), "processes": processes}
 
 

@@ -25,6 +25,7 @@ class Changes:
         is_recovery: `wait --recover` asks for the attempt, not a user.
         pause_at: the step at which the next attempt pauses; 0 for none. None keeps the stored one.
         keep_warm: a key that later attempts share if they may be forked from the same process; "" if none follow.
+        reached: by run id, the step that a checkpoint must exceed to refill the attempts of `recover`.
     """
 
     conf: Mapping[str, Any] = field(default_factory=dict)
@@ -34,6 +35,7 @@ class Changes:
     is_recovery: bool = False
     pause_at: int | None = None
     keep_warm: str = ""
+    reached: Mapping[str, int] = field(default_factory=dict)
 
 
 UNCHANGED = Changes()

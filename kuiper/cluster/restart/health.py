@@ -27,14 +27,17 @@ class HostHealth:
 
     Args:
         patience: seconds without a step after which a job's hosts are asked whether they reach its server.
+
+    Attributes:
+        checkpoints: by run id, the highest step at which the job has had a checkpoint.
     """
 
     def __init__(self, patience: float) -> None:
         self._patience = patience
         self._failures: Counter[str] = Counter()
-        self._checkpoints: dict[str, int] = {}
+        self.checkpoints: dict[str, int] = {}
         self._probes: dict[str, tuple[tuple[int, int | None], float]] = {}  # attempt and step; time of the next probe
-        self._cut_off: dict[tuple[str, int], list[str]] = {}
+        self._cut_off: dict[str, list[str]] = {}
 
     @property
     def sick(self) -> set[str]:
@@ -50,24 +53,31 @@ class HostHealth:
         if not (status.processes and status.reached):
             return False
         newest = status.processes[0].checkpoint or 0
-        if newest <= self._checkpoints.setdefault(job.run_id, newest):
+        if newest <= self.checkpoints.setdefault(job.run_id, newest):
             return False
-        self._checkpoints[job.run_id] = newest
+        self.checkpoints[job.run_id] = newest
         for process in job.processes:
             self._failures.pop(process.host, None)
         return True
 
-    def cut_off(self, job: Job, status: JobStatus) -> list[str]:
-        """Return the hosts that the last probe found without a route between a running job's server and the others."""
-        return self._cut_off.get((job.run_id, job.resumes), []) if status.state is State.RUNNING else []
+    def trouble(self, job: Job, status: JobStatus) -> str:
+        """Return why a job that still runs should leave a host; "" if it need not."""
+        if status.state is not State.RUNNING:
+            return ""
+        if hosts := self.sick & _restarted_by(job, status):
+            return f"its processes on {', '.join(sorted(hosts))} keep failing"
+        is_current = self._probes.get(job.run_id, [None])[0] == (job.resumes, status.processes[0].step)
+        hosts = self.sick.intersection(self._cut_off.get(job.run_id, ()) if is_current else ())
+        return f"{', '.join(sorted(hosts))} is cut off from its other processes" if hosts else ""
 
-    def probe(self, job: Job, status: JobStatus) -> None:
-        """If a job makes no steps, let its hosts connect to its server. Its processes would only wait and restart."""
+    def examine(self, job: Job, status: JobStatus) -> None:
+        """Find the sick hosts of a running job: from its restarts, and if it makes no steps, by probing the network."""
         if status.state is not State.RUNNING or not status.reached or job.scheduled:
             return
+        self._failures |= dict.fromkeys(_restarted_by(job, status), FAILURES)
         now, place = time.monotonic(), (job.resumes, status.processes[0].step)
         if self._probes.get(job.run_id, [None])[0] != place:
-            self._cut_off.pop((job.run_id, job.resumes), None)
+            self._cut_off.pop(job.run_id, None)
             is_suspect = place[1] is None and any(one.host in self.sick for one in job.processes)
             self._probes[job.run_id] = place, now + (0.0 if is_suspect else self._patience)
         if now < self._probes[job.run_id][1]:
@@ -77,7 +87,7 @@ class HostHealth:
         failed = [host for host, code in zip(clients, codes, strict=True) if code in (NOT_REACHED, NAME_UNKNOWN)]
         hosts = [job.processes[0].host] if len(failed) == len(clients) > 1 else failed
         self._failures |= dict.fromkeys(hosts, FAILURES)
-        self._cut_off[job.run_id, job.resumes] = hosts
+        self._cut_off[job.run_id] = hosts
         self._probes[job.run_id] = place, time.monotonic() + self._patience
 
 
@@ -85,6 +95,13 @@ def culprits(status: JobStatus) -> set[str]:
     """Return the host on which a job's failure began; none if it began on several."""
     hosts = {process.host for process in status.processes if process.cause not in _CONSEQUENCES}
     return hosts if len(hosts) == 1 else set()
+
+
+def _restarted_by(job: Job, status: JobStatus) -> set[str]:
+    """Return the host whose processes alone have caused the last restarts of a job, if there is one."""
+    last = status.processes[0].blamed[-FAILURES:]
+    hosts = {process.host for process in job.processes if any(process.name in names for names in last)}
+    return hosts if len(hosts) == 1 and len(last) == FAILURES and all(last) else set()
 
 
 def _connect_from(job: Job, process: PlacedProcess) -> int:

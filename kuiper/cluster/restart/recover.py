@@ -46,8 +46,8 @@ BACKOFF = 2.0, 6.0, 20.0, 60.0, 180.0, 600.0
 NO_CHECKPOINT = "no checkpoint of it can be used"
 ON_PURPOSE = ("limits.duration", "diverged at")
 """Parts of the texts of errors, for programs written against earlier releases. Decisions read `Cause` instead."""
-_ASKED_FOR = {Cause.DURATION, Cause.DIVERGED}
-"""The causes of failures that the spec asks for."""
+_FINAL = {Cause.DURATION, Cause.DIVERGED, Cause.REPEATED}
+"""The causes of failures that the spec asks for, or that would only happen again."""
 
 
 class Recovery:
@@ -105,7 +105,7 @@ class Recovery:
                 return True
             batches: dict[str, list[Job]] = {}
             for job, status in sorted(seen, key=lambda pair: pair[0].position):
-                self._health.probe(job, status)
+                self._health.examine(job, status)
                 if self._is_due(job, status) and not self._is_pausing(job):
                     batches.setdefault(job.run_id if job.run_id in self._failed else job.lock, []).append(job)
             for batch in batches.values():  # after an error, a job no longer holds up the others
@@ -146,15 +146,15 @@ class Recovery:
 
     def _is_open(self, job: Job, status: JobStatus) -> bool:
         """Tell if a job may still need a recovery."""
-        if job.paths.stopped.exists() or status.causes & _ASKED_FOR or is_held(status.early_end):
+        if job.paths.stopped.exists() or status.causes & _FINAL or is_held(status.early_end):
             return False
         if status.state is State.SUCCEEDED:
             is_here = job.processes[0].host == LOCAL or not status.evaluation
             is_complete = not status.degraded or (job.final is not None and State.LOST not in job.seen.values())
             if not job.paths.setup.exists() or (is_complete and (is_here or watch.has_results(job, status.evaluation))):
                 return False
-        if job.recoveries >= self._attempts and status.state.final:
-            self._warn(f"{job.job_name} is {status.state} after {job.recoveries} recoveries: no attempt is left")
+        if (used := _used(job, status)) >= self._attempts and status.state.final:
+            self._warn(f"{job.job_name} is {status.state} after {used} recoveries: no attempt is left")
             return False
         return True
 
@@ -163,7 +163,7 @@ class Recovery:
 
     def _cause(self, job: Job, status: JobStatus) -> str:
         """Return why a job has to be recovered; "" if it need not be, or not yet."""
-        if is_alive(job.submitter) or job.recoveries >= self._attempts:
+        if is_alive(job.submitter) or _used(job, status) >= self._attempts:
             return ""
         if job.scheduled:  # a scheduler requeues by itself, and its stops are deliberate
             return status.reason if status.over and status.state in (State.FAILED, State.LOST) else ""
@@ -176,8 +176,8 @@ class Recovery:
         if lost:
             why = GIVEN_UP if lost[0].host in job.given_up else lost[0].reason or "it was not started"
             return f"{lost[0].name} on {lost[0].host}: {why}"
-        if hosts := self._health.cut_off(job, status):
-            return f"the network between {', '.join(hosts)} and the job's other hosts is cut"
+        if (trouble := self._health.trouble(job, status)) and self._can_move(job):
+            return trouble
         if status.state is State.FAILED or (job.failure == INTERRUPTED and job.recoveries):
             return status.reason if status.settled else ""
         return ""
@@ -221,15 +221,16 @@ class Recovery:
                     return
                 waited = _uncounted(seen)
                 for job, status in seen:
-                    count = "it had not started" if job.run_id in waited else f"{job.recoveries + 1} of {self._attempts}"
+                    number = _used(job, status) + 1
+                    count = "it had not started" if job.run_id in waited else f"{number} of {self._attempts}"
                     self._tell(f"recovering {job.job_name} ({count}): {self._cause(job, status).splitlines()[0]}")
-                    ledger.update([job], recoveries=job.recoveries + 1, final=None)
+                    ledger.update([job], recoveries=number, final=None)
                 self._health.blame(host for job, status in seen if not job.scheduled for host in culprits(status))
                 stop_remaining(seen)
                 steps = self._restore(seen, watched)
                 going_on = [job for job, status in seen if not _stays_paused(job, status)]
             if going_on:
-                resume(going_on, changes=Changes(accept_loss=True, is_recovery=True))
+                resume(going_on, changes=Changes(accept_loss=True, is_recovery=True, reached=self._health.checkpoints))
         except HostError:
             _refund([job for job, _ in seen])
             raise
@@ -260,10 +261,12 @@ class Recovery:
         if job.stranded or State.PLANNED in job.seen.values():  # its files are gone
             return True
         sick = sorted(self._health.sick.intersection(process.host for process in job.processes))
-        if not (sick and job.paths.setup.exists() and self._usable(host_spec(job), self._health.sick)):
-            return False
-        self._tell(f"{job.job_name} keeps failing on {', '.join(sick)}: moving it")
-        return True
+        if moves := bool(sick) and self._can_move(job):
+            self._tell(f"{job.job_name} leaves {', '.join(sick)} after repeated failures")
+        return moves
+
+    def _can_move(self, job: Job) -> bool:
+        return job.paths.setup.exists() and bool(self._usable(host_spec(job), self._health.sick))
 
     def _move(self, jobs: Sequence[Job], watched: Sequence[Job], choose: Choice) -> None:
         old = {run.address for job in jobs for run in job.host_runs if run.address.host in job.given_up}
@@ -321,6 +324,12 @@ class Recovery:
 def _settings(job: Job) -> dict[str, Any]:
     """Return `job.recover` of a run's configuration; empty if its spec lacks the key."""
     return config_of(job)["job"].get("recover") or {}
+
+
+def _used(job: Job, status: JobStatus) -> int:
+    """Return the attempts that a job has used, including its agents' restarts. One that still waits to begin is free."""
+    counts = (len(first.blamed) - (first.alive and bool(first.starting)) for first in status.processes[:1])
+    return max([job.recoveries, *counts])
 
 
 def _refund(jobs: Sequence[Job]) -> None:

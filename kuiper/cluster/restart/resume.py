@@ -103,6 +103,8 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
             for process in job.processes:
                 run.orders[process.name] |= run.overrides(process.name)
                 run.orders[process.name]["series"] = places.get((job.run_id, process.host))
+            if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
+                first["failures"] = {"checkpoint": changes.reached.get(job.run_id, 0), "blamed": [[]] * job.recoveries}
             code = run.record if run.restaged or run.config != stored[job.run_id] else None
             resumes = job.run_id not in again
             files += attempt_files(

@@ -100,4 +100,6 @@ def _orders(again: Job, run: EarlierRun) -> dict[str, Order]:
         order = run.orders[process.name]
         queued = turn(again, run.hosts[process.host], order["env"])
         orders[process.name] = {**order, **queued, "process": process.name, **run.overrides(process.name)}
+        if "failures" in order:
+            orders[process.name]["failures"] = {"checkpoint": 0, "blamed": []}
     return orders

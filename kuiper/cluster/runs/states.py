@@ -87,6 +87,8 @@ class ProcessStatus:
         caveats: those that it has recorded.
         _cause: None if only `reason` tells. Not part of the JSON.
         began: True if it was started in this attempt, and not only queued. Not part of the JSON.
+        blamed: of rank 0 under `recover`: for each restart since the newest checkpoint, the names of the processes
+            that caused it. Not part of the JSON.
     """
 
     name: str
@@ -120,6 +122,7 @@ class ProcessStatus:
     _cause: Cause | None = None
     began: bool = False
     caveats: Caveats = field(default_factory=dict)
+    blamed: Sequence[Sequence[str]] = ()
 
     @property
     def cause(self) -> Cause:
@@ -200,7 +203,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
     if elsewhere:
         reason = f"according to its files: it was started on {elsewhere}, and only that machine can check it"
     beat = (facts["heartbeat"] or {}).get("time")
-    events = parse_events(facts["metrics"])
+    events, failures = parse_events(facts["metrics"]), proc.get("failures") if proc else None
     status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,
@@ -221,6 +224,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         device_warning=(facts.get("device") or {}).get("warning", ""),
         _cause=cause,
         began=proc is not None,
+        blamed=failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
         **_progress(events),
     )
     if state is not State.RUNNING or proc is None:
