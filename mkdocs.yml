@@ -77,6 +77,7 @@ nav:
       - Choices: choices.md
       - Commands: commands.md
       - Python API: api.md
+      - failure-options.md
       - record.md
       - speed.md
       - limits.md

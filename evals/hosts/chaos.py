@@ -1,9 +1,9 @@
-"""Run a study under `wait --recover` while a seeded script kills processes, and reboots and removes hosts.
+"""Run a study with `recover` and no terminal, while a seeded script breaks its processes, hosts, disks and links.
 
     python -m evals.hosts.chaos SEED...
 
-It needs root: the four hosts are namespaces of this machine. Each result is compared with an undisturbed simulation.
-As in the tests, processes are forked from one that has imported PyTorch.
+It needs root: the hosts are namespaces of this machine. Each result is compared with an undisturbed simulation, and with
+what a stand-in for wandb has received. As in the tests, processes are forked from one that has imported PyTorch.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from kuiper.agent import files
+from kuiper.agent import files, processes
 from kuiper.files.degraded import absences_in
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
@@ -34,30 +35,43 @@ from tests.cluster.jobs import begin
 from tests.cluster.lab import Lab
 from tests.cluster.namespaces import NamespaceHost
 from tests.support.fork_server import real_pid
+from tests.wandb_server import KEY, WandbServer
 
-STEPS = 24
-FAULTS = "kill ps", "kill ps", "kill worker", "kill worker", "suspend", "reboot", "remove"
-FAMILIES: dict[str, list[Any]] = {
-    "algorithm": [
-        "all_reduce",
-        "parameter_server",
-        "d_psgd",
-        {"fedavg": {"clients_per_round": 6, "overcommit": 1, "local_steps": 1}},
-    ],
-    "aggregator": [None, "median", None, None],
-    "attack": ["none", "alie", "none", "none"],
-    "num_byzantine": [0, 1, 0, 0],
-    "steps": [STEPS, STEPS, STEPS, None],
-    "rounds": [None, None, None, STEPS],
-}
-SCHEDULE = """
+STEPS, HOSTS, SPARES, TIMEOUT = 24, 6, 2, 900.0
+FAULTS = "kill ps", "kill ps", "kill worker", "kill worker", "suspend", "reboot", "remove", "fill", "cut", "damage"
+CLIENTS = {"clients_per_round": 6, "overcommit": 1, "local_steps": 1}
+OWN_STEPS = {"local_update": {"_target_": "mine.client"}, "server_update": {"_target_": "mine.server"}}
+FAMILIES: dict[str, dict[str, Any]] = {
+    "all_reduce": {"algorithm": "all_reduce", "steps": STEPS},
+    "parameter_server": {
+        "algorithm": "parameter_server", "aggregator": "median", "attack": "alie", "num_byzantine": 1, "steps": STEPS,
+    },
+    "d_psgd": {"algorithm": "d_psgd", "steps": STEPS},
+    "fedavg": {"algorithm": {"fedavg": CLIENTS}, "rounds": STEPS},
+    "scaffold": {"algorithm": {"scaffold": CLIENTS}, "optimizer": {"sgd": {"lr": 0.05}}, "rounds": STEPS},
+    "server_update": {"algorithm": {"fedavg": CLIENTS}, "rounds": STEPS, **OWN_STEPS},
+}  # fmt: skip
+MINE = '''
 import os, time
+import torch
 
 def slowly(step, steps):
+    """A constant learning rate, which leaves the script time to strike in the middle of a job."""
     time.sleep(float(os.environ.get("CHAOS_PAUSE", 0)))
     return 1.0
-"""
-"""A constant learning rate, which leaves the script time to strike in the middle of a job."""
+
+def client(model, batches, optimizer, state):
+    state["rounds"] = state.get("rounds", 0) + 1
+    for x, y in batches:
+        optimizer.zero_grad()
+        (torch.nn.functional.cross_entropy(model(x), y) / state["rounds"] ** 0.5).backward()
+        optimizer.step()
+
+@torch.no_grad()
+def server(model, state):
+    for name, weights in model.named_parameters():
+        state[name] = weights.lerp_(state.get(name, weights), 0.25).clone()
+'''
 
 
 @dataclass
@@ -66,48 +80,46 @@ class Outcome:
 
     Attributes:
         faults: what the script did, in order.
-        equal: the number of results that are bitwise equal to the undisturbed ones.
-        degraded: the reasons of each job that is marked as degraded.
-        wrong: missing results, unmarked differences, processes that are left, and faults that were never applied.
+        equal: the number of results that are bitwise equal to the undisturbed ones, and that wandb shows.
+        wrong: every other result, processes that are left, and faults that were never applied.
     """
 
     seed: int
     faults: list[str] = field(default_factory=list)
     equal: int = 0
-    degraded: dict[str, list[str]] = field(default_factory=dict)
     wrong: list[str] = field(default_factory=list)
     seconds: int = 0
 
 
-def write_spec(lab: Lab, folder: Path, seeds: int) -> Path:
-    """Write a study of four families, with `ps` on the first host and a worker process on each of the others."""
-    (folder / "slowly.py").write_text(SCHEDULE)
+def write_specs(lab: Lab, folder: Path, families: Sequence[str], seeds: int, spares: int) -> None:
+    """Write the study, with `ps` on the first host and the spares last, and its undisturbed simulation."""
+    (folder / "mine.py").write_text(MINE)
     (folder / "groups" / "schedule").mkdir(parents=True)
-    (folder / "groups" / "schedule" / "slowly.yaml").write_text("_target_: slowly.slowly\n_doc_: constant\n")
+    (folder / "groups" / "schedule" / "slowly.yaml").write_text("_target_: mine.slowly\n_doc_: constant\n")
     job_conf = {
         "dataset": "iris", "model": "softmax", "num_workers": 6, "batch_size": 8, "engine": "sequential",
-        "optimizer": {"sgd": {"lr": 0.05, "momentum": 0.9}}, "schedule": "slowly", "eval_interval": 4,
-        "checkpoint_interval": 4, "silence": 6, "join_timeout": 60,
+        "schedule": "slowly", "eval_interval": 4,
     }  # fmt: skip
-    spec = lab.spec(
+    usual = {"attack": "none", "num_byzantine": 0, "optimizer": {"sgd": {"lr": 0.05, "momentum": 0.9}}}
+    chosen = [usual | FAMILIES[name] for name in families]
+    together = {key: [each.get(key) for each in chosen] for each in chosen for key in each}
+    study = {"grid": {"seed": list(range(1, seeds + 1))}, "together": [together]}
+    calm = {"job_name": "calm", "mode": "simulate", "log_path": str(folder / "calm"), "allow": ["mine"]}
+    (folder / "calm.yml").write_text(yaml.safe_dump(calm | {"study": study, "job_conf": job_conf}, sort_keys=False))
+    spec = Lab(lab.folder, lab.hosts[:-spares]).spec(
         "chaos",
         log_path=str(folder / "logs"),
-        allow=["slowly"],
-        setup_commands=["export CHAOS_PAUSE=0.08"],
-        on_failure={"retry": 3, "hang": "15s"},
-        limits={"grace": "3s"},
-        study={"grid": {"seed": list(range(1, seeds + 1))}, "together": [FAMILIES]},
-        job_conf=job_conf,
+        allow=["mine"],
+        setup_commands=["export CHAOS_PAUSE=0.15"],
+        recover={"every": "0.5s", "spares": [host.address for host in lab.hosts[-spares:]]},
+        study=study,
+        job_conf=job_conf | {"tracker": {"wandb": {"mode": "forward"}}},
     )
-    local = {name: spec[name] for name in ("allow", "study", "job_conf")}
-    local |= {"job_name": "calm", "mode": "simulate", "log_path": str(folder / "calm")}
-    (folder / "calm.yml").write_text(yaml.safe_dump(local, sort_keys=False))
     (folder / "chaos.yml").write_text(yaml.safe_dump(spec, sort_keys=False))
-    return folder / "chaos.yml"
 
 
 class Script:
-    """Applies faults when the study has done seeded numbers of steps."""
+    """Applies faults when the study has done seeded numbers of steps. Full disks and cut links are never repaired."""
 
     def __init__(self, hosts: Sequence[NamespaceHost], seed: int, faults: Sequence[str], steps: int) -> None:
         self.hosts = list(hosts)
@@ -115,23 +127,27 @@ class Script:
         moments = sorted(self.draw.sample(range(1, steps - STEPS // 2), len(faults)))
         self.plan = list(zip(moments, self.draw.sample(faults, len(faults)), strict=True))
         self.reached: dict[str, int] = {}
+        self.full: list[NamespaceHost] = []
 
-    def _folders(self) -> Iterator[tuple[NamespaceHost, Path]]:
+    def _running(self) -> Iterator[tuple[NamespaceHost, Path]]:
         for host in self.hosts:
             for proc in sorted(Path(host.home).glob("kuiper/runs/chaos/*/*/*/proc.json")):
-                yield host, proc.parent
+                if _pid(host, proc.parent):
+                    yield host, proc.parent
 
     def strike(self) -> str:
         """Apply the next fault if it is due and a job is training. Return what was done, or an empty string."""
-        training, folders = None, list(self._folders())
-        for _, folder in folders:
-            job = folder.parents[1].name
-            if folder.name == "ps" and self.reached.get(job, 0) < STEPS:
-                lines = read_metrics(folder / "metrics.jsonl") if (folder / "metrics.jsonl").exists() else []
-                step = max((line["step"] for line in lines if line["event"] == "step"), default=0)
-                if step > self.reached.get(job, 0):
-                    self.reached[job] = step
-                    training = folder.parent if step < STEPS else training
+        for host in self.full:
+            _fill(host)
+        training, folders = None, list(self._running())
+        for folder in (folder for _, folder in folders if folder.name == "ps"):
+            job, lines = folder.parents[1].name, []
+            with suppress(OSError):
+                lines = read_metrics(folder / "metrics.jsonl")
+            step = max((line["step"] for line in lines if line["event"] == "step"), default=0)
+            if step > self.reached.get(job, 0):
+                self.reached[job] = step
+                training = folder.parent if step < STEPS else training
         if not self.plan or training is None or sum(self.reached.values()) < self.plan[0][0]:
             return ""
         running = [(host, folder) for host, folder in folders if folder.parent.name == training.name]
@@ -141,101 +157,183 @@ class Script:
         return done and f"{done} at step {self.reached[training.parent.name]} of {_short(training.parent.name)}"
 
     def _apply(self, fault: str, running: list[tuple[NamespaceHost, Path]]) -> str:
-        if fault in ("reboot", "remove"):
-            host = self.draw.choice(self.hosts)
-            if fault == "reboot":
-                host.reboot()
-            else:
-                self.hosts.remove(host)
-                host.off()
-                shutil.rmtree(Path(host.home, "kuiper"))  # the other hosts could still read it
-            return f"{fault} {host.name} ({', '.join(folder.name for at, folder in running if at is host)})"
-        prefix = "" if fault == "suspend" else fault.removeprefix("kill ")
-        victims = [(host, folder) for host, folder in running if folder.name.startswith(prefix)]
+        [server] = (host for host, folder in running if folder.name == "ps")
+        suits: dict[str, Callable[[NamespaceHost, Path], bool]] = {
+            "kill ps": lambda host, folder: folder.name == "ps",
+            "kill worker": lambda host, folder: folder.name != "ps",
+            "cut": lambda host, folder: host is not server,
+            "damage": lambda host, folder: any(folder.glob("checkpoint/*.checkpoint")),
+        }
+        victims = [pair for pair in running if fault not in suits or suits[fault](*pair)]
         if not victims:
             return ""
         host, folder = self.draw.choice(victims)
-        inner = (files.read(str(folder), "proc.json") or {})["pid"]
-        for pid in host.processes:
-            with suppress(OSError):  # it has just ended
-                if re.search(rf"NSpid:.*\s{inner}\n", Path(f"/proc/{pid}/status").read_text()):
-                    os.kill(real_pid(pid), signal.SIGSTOP if fault == "suspend" else signal.SIGKILL)
-                    return f"{fault.split()[0]} {folder.name}"
-        return ""
+        if fault == "reboot":
+            host.reboot()
+        elif fault == "remove":
+            self.hosts.remove(host)
+            host.off()
+        elif fault == "fill":
+            self.full.append(host)
+            _fill(host)
+        elif fault == "cut":
+            subprocess.run(host.inside(["ip", "route", "add", "blackhole", server.address]), check=True)
+        elif pid := _pid(host, folder):
+            os.kill(pid, signal.SIGSTOP)
+            for checkpoint in folder.glob("checkpoint/*.checkpoint") if fault == "damage" else ():
+                os.truncate(checkpoint, checkpoint.stat().st_size // 2)
+            if fault != "suspend":
+                os.kill(pid, signal.SIGKILL)
+        else:
+            return ""
+        return f"{fault.split()[0]} {folder.name} on {host.address}"
 
 
-def _short(job: str) -> str:
-    """Return the algorithm and the seed from the name of a job."""
-    values = dict(pair.split("=") for pair in job.split(","))
-    return f"{values['algorithm'].partition('.')[0]}/{values['seed']}"
+def _pid(host: NamespaceHost, folder: Path) -> int | None:
+    """Return the pid on this machine of the process of a folder, if it runs."""
+    proc = files.read(str(folder), "proc.json")
+    if not proc or (folder / "exit.json").exists() or proc["boot_id"] != Path(host.folder, "boot_id").read_text().strip():
+        return None
+    for pid in host.processes:
+        with suppress(OSError):  # it has just ended
+            if re.search(rf"NSpid:.*\s{proc['pid']}\n", Path(f"/proc/{pid}/status").read_text()):
+                return real_pid(pid)
+    return None
 
 
-def results(log_path: Path) -> dict[str, tuple[list[Any], list[str]]]:
-    """Return the evaluations of each job's newest run as this machine has them, and the reasons why it is degraded."""
-    found = {}
-    for perf in sorted(log_path.glob("*/*/*/ps/training_perf")):
-        run_dir = perf.parents[1]
-        digests = [(e["step"], e["digest"]) for e in read_metrics(run_dir / "ps" / "metrics.jsonl") if "digest" in e]
-        losses = [(step, each["loss"]) for step, each in load_perf(perf)["perf"].items()]
-        found[_short(run_dir.parent.name)] = [digests, losses], [absence["reason"] for absence in absences_in(run_dir)]
-    return found
+def _fill(host: NamespaceHost) -> None:
+    """Take all free space of a host's disk."""
+    with open(Path(host.home, "kuiper", "ballast"), "ab", buffering=0) as ballast, suppress(OSError):
+        while ballast.write(bytes(1 << 20)):
+            pass
 
 
-def run(lab: Lab, folder: Path, seed: int, seeds: int = 3, faults: Sequence[str] = FAULTS) -> Outcome:
-    """Run the study once under faults, with so many seeds of each family. The submitter's state is in `folder`."""
+@contextmanager
+def _small_disk(host: NamespaceHost) -> Iterator[None]:
+    """Give a host a disk for kuiper's folder that can fill up, and that survives its reboots."""
+    disk = Path(host.home, "kuiper")
+    subprocess.run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=48m", "tmpfs", disk], check=True)
+    try:
+        host.reboot()  # it sees the mounts that exist when it boots
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)
+        host.reboot()
+
+
+@contextmanager
+def _submitter(lab: Lab, folder: Path) -> Iterator[tuple[dict[str, str], WandbServer]]:
+    """Yield the environment of a submitter whose state is in `folder`, and the only wandb server that it can reach."""
     known = folder / "state" / "kuiper" / "known_hosts"
     known.parent.mkdir(parents=True, exist_ok=True)
     known.write_text(lab.known_hosts())
-    spec, outcome, jobs = write_spec(lab, folder, seeds), Outcome(seed), seeds * len(FAMILIES["algorithm"])
+    env = {name: value for name, value in os.environ.items() if not re.match(r"WANDB_|.*_proxy$", name, re.IGNORECASE)}
+    env |= {f"WANDB_{kind}_DIR": str(folder / "wandb") for kind in ("CONFIG", "CACHE", "DATA")}
+    env |= {"XDG_STATE_HOME": str(folder / "state"), "NETRC": str(folder / "netrc"), "WANDB_API_KEY": KEY}
+    with WandbServer() as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield env | server.environment(), server
+        finally:
+            for who in processes.marked(XDG_STATE_HOME=env["XDG_STATE_HOME"]):
+                processes.send(who, signal.SIGKILL)
+            server.shutdown()
+
+
+def _short(job: str) -> str:
+    """Return the family and the seed from the name of a job."""
+    family = "server_update" if "mine" in job else next(name for name in FAMILIES if name in job)
+    return f"{family}/{re.findall(r'seed=([0-9]+)', job)[0]}"
+
+
+def _result(run_dir: Path) -> list[Any]:
+    """Return the digests and the test losses of a run, as this machine has them."""
+    if not (run_dir / "ps" / "training_perf").exists():
+        return []
+    digests = [(e["step"], e["digest"]) for e in read_metrics(run_dir / "ps" / "metrics.jsonl") if "digest" in e]
+    return [digests, [(step, each["loss"]) for step, each in load_perf(run_dir / "ps" / "training_perf")["perf"].items()]]
+
+
+def _wandb_agrees(server: WandbServer, run_dir: Path) -> bool:
+    """Tell if a job has one run in wandb that is not superseded, with the losses of its record."""
+    runs = [run for path, run in server.runs.items() if run_dir.name in path and "superseded" not in run.tags]
+    events = read_metrics(run_dir / "ps" / "metrics.jsonl")
+    for name, kind in (("test/loss", "evaluation"), ("train/loss", "step")):
+        recorded = [(e["step"], e["loss"]) for e in events if e["event"] == kind and e.get("loss") is not None]
+        if len(runs) != 1 or (recorded and runs[0].points(name) != recorded):
+            return False
+    return True
+
+
+def run(
+    lab: Lab,
+    folder: Path,
+    seed: int,
+    families: Sequence[str] = tuple(FAMILIES),
+    seeds: int = 2,
+    faults: Sequence[str] = FAULTS,
+    spares: int = SPARES,
+) -> Outcome:
+    """Run the study once under faults, with so many seeds of each family. No command runs after its `submit`."""
+    write_specs(lab, folder, families, seeds, spares)
     hosts = [host for host in lab.hosts if isinstance(host, NamespaceHost)]
-    script = Script(hosts, seed, faults, jobs * STEPS)
-    with open(folder / "output", "w") as output:
-
-        def manager(*words: str) -> subprocess.Popen[bytes]:
-            env = os.environ | {"XDG_STATE_HOME": str(folder / "state")}
-            return begin(*words, cwd=folder, env=env, stdout=output, stderr=output)
-
-        for words in (["calm.yml", "--follow", "--quiet"], [str(spec)]):
-            if manager("submit", *words).wait():
-                raise RuntimeError((folder / "output").read_text())
-        began = time.monotonic()
-        waiting = manager("wait", "chaos", "--recover", "--give-up-after", "15s", "--timeout", "12m")
-        while waiting.poll() is None:
+    outcome, script = Outcome(seed), Script(hosts, seed, faults, seeds * len(families) * STEPS)
+    with ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(_small_disk(host))
+        env, server = stack.enter_context(_submitter(lab, folder))
+        for words in (["calm.yml", "--follow", "--quiet"], ["chaos.yml"]):
+            pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+            submit = begin("submit", *words, cwd=folder, env=env, **pipes)
+            output = submit.communicate()[0]  # returns only if nothing holds the terminal open
+            if submit.returncode:
+                raise RuntimeError(output)
+        (folder / "mine.py").write_text("import a_module_that_no_host_has\n")
+        (folder / "plot.py").write_text("print('saved beside the spec')\n")
+        began, record = time.monotonic(), str(next(folder.glob("logs/chaos/*/*/watcher.json")))
+        while processes.alive((files.read(record) or {})["process"]) and time.monotonic() < began + TIMEOUT:
             if done := script.strike():
-                outcome.faults.append(done)
-                print(f"[script] {done}", file=output, flush=True)
+                outcome.faults.append(f"{time.strftime('%T')} {done}")
             time.sleep(0.1)
-    outcome.seconds = round(time.monotonic() - began)
-    outcome.wrong += [f"wait exited with {waiting.returncode}"] if waiting.returncode else []
-    outcome.wrong += [f"not applied: {fault}" for _, fault in script.plan]
-    _compare(results(folder / "calm"), results(folder / "logs"), jobs, outcome)
-    deadline = time.monotonic() + 30
-    while (left := [pid for host in script.hosts for pid in host.processes]) and time.monotonic() < deadline:
-        time.sleep(0.1)
-    outcome.wrong += [f"left running: {Path(f'/proc/{pid}/cmdline').read_text()[-200:]}" for pid in left]
-    for host in set(hosts) - set(script.hosts):
-        host.reboot()
+        outcome.seconds = round(time.monotonic() - began)
+        outcome.wrong += [] if (files.read(record) or {}).get("ended") else ["the watcher has not ended with the study"]
+        outcome.wrong += [f"not applied: {fault}" for _, fault in script.plan]
+        outcome.wrong += [f"wandb was asked for {address}" for address in server.elsewhere]
+        outcome.wrong += [f"left running: {command}" for command in _left_running(script.hosts, env)]
+        _compare(folder, server, seeds * len(families), outcome)
+        for host in hosts if outcome.wrong else ():
+            with suppress(OSError):  # it has never had a job
+                shutil.copytree(Path(host.home, "kuiper", "runs"), folder / host.address)
     return outcome
 
 
-def _compare(
-    expected: dict[str, tuple[list[Any], list[str]]],
-    found: dict[str, tuple[list[Any], list[str]]],
-    jobs: int,
-    outcome: Outcome,
-) -> None:
-    if len(expected) != jobs:
-        raise RuntimeError(f"only {len(expected)} of the {jobs} undisturbed runs have a result")
-    for name, (evaluations, _) in expected.items():
-        result, reasons = found.get(name, ([[], []], []))
-        if [[step for step, _ in part] for part in result] != [[step for step, _ in part] for part in evaluations]:
-            outcome.wrong.append(f"{name}: evaluations are missing or repeated")
-        elif reasons and all(reasons):
-            outcome.degraded[name] = reasons
-        elif result == evaluations:
-            outcome.equal += 1
+def _left_running(hosts: Sequence[NamespaceHost], env: dict[str, str]) -> list[str]:
+    """Return the commands of the processes on the hosts and on the submitter that do not end within seconds."""
+    deadline = time.monotonic() + 20
+    while True:
+        left = [pid for host in hosts for pid in host.processes]
+        left += [who["pid"] for who in processes.marked(XDG_STATE_HOME=env["XDG_STATE_HOME"])]
+        if not left or time.monotonic() > deadline:
+            return [Path(f"/proc/{pid}/cmdline").read_text()[-200:] for pid in left]
+        time.sleep(0.1)
+
+
+def _compare(folder: Path, server: WandbServer, jobs: int, outcome: Outcome) -> None:
+    expected = {path.parents[1].name: _result(path.parent) for path in folder.glob("calm/calm/*/*/job.json")}
+    if len(expected) != jobs or not all(expected.values()):
+        raise RuntimeError(f"not all of the {jobs} undisturbed runs have a result")
+    for cell, result in expected.items():
+        [run_dir] = (folder / "logs" / "chaos" / cell).iterdir()
+        if ((files.read(str(run_dir), "job.json") or {})["final"] or {}).get("state") != "SUCCEEDED":
+            outcome.wrong.append(f"{_short(cell)}: it has not succeeded")
+        elif absences_in(run_dir):
+            outcome.wrong.append(f"{_short(cell)}: it is degraded")
+        elif _result(run_dir) != result:
+            outcome.wrong.append(f"{_short(cell)}: it differs from the undisturbed run")
+        elif not _wandb_agrees(server, run_dir):
+            outcome.wrong.append(f"{_short(cell)}: wandb differs from the record")
         else:
-            outcome.wrong.append(f"{name}: differs, and is not marked as degraded")
+            outcome.equal += 1
 
 
 def main() -> int:
@@ -243,16 +341,13 @@ def main() -> int:
     failed = False
     for seed in map(int, sys.argv[1:]):
         folder = Path(tempfile.mkdtemp(prefix=f"kuiper-chaos-{seed}-"))
-        lab = Lab.up(folder / "lab", 4, namespaces=True)
+        lab = Lab.up(folder / "lab", HOSTS, namespaces=True)
         try:
             lab.share_kernels()
             outcome = run(lab, folder, seed)
-            if outcome.wrong:
-                failed = True
-                for runs in lab.folder.glob("*/home/kuiper/runs"):
-                    runs.rename(folder / runs.parents[2].name)
         finally:
             lab.down()
+        failed |= bool(outcome.wrong)
         print(json.dumps(asdict(outcome) | ({"folder": str(folder)} if outcome.wrong else {})), flush=True)
         if not outcome.wrong:
             shutil.rmtree(folder)

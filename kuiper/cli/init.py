@@ -34,7 +34,7 @@ log_path: logs                       # here: the record of each job, and what `c
 """
 COMMON = """\
 limits: {{duration: 1h, grace: 30s}}   # end after an hour; 30 s from asking a process to end to killing it
-on_failure: {{retry: 1}}               # restart a dead worker process once
+recover: true                        # keep checkpoints, roll back after a crash, and replace dead hosts
 job_conf:
   algorithm: parameter_server        # all_reduce, elastic_gossip, gossiping_sgd, fedavg
   num_workers: {workers}
@@ -49,7 +49,6 @@ job_conf:
   batch_size: 32
   steps: 200                         # or epochs: 5
   eval_interval: 20
-  # checkpoint_interval: 50          # `resume` continues from it
   seed: 1                            # [1, 2, 3]: one job per seed
 """
 

@@ -1,4 +1,4 @@
-"""A short version of evals/hosts/chaos.py: one job of each family, and one fault of each kind."""
+"""A short version of evals/hosts/chaos.py: the two families with client state, and the faults that are noticed soon."""
 
 import pytest
 
@@ -8,9 +8,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_a_study_survives_faults_without_a_command(network, tmp_path):
-    faults = list(dict.fromkeys(chaos.FAULTS))
-    outcome = chaos.run(network, tmp_path, seed=1, seeds=1, faults=faults)
-    assert not outcome.wrong, (tmp_path / "output").read_text()
-    assert len(outcome.faults) == len(faults)
-    assert outcome.equal + len(outcome.degraded) == 4
-    assert not any("all_reduce" in name for name in outcome.degraded)  # it rolls back at any loss
+    faults = "kill worker", "reboot", "fill", "damage"
+    outcome = chaos.run(network, tmp_path, 1, ["scaffold", "server_update"], seeds=1, faults=faults, spares=1)
+    assert not outcome.wrong, (outcome, [log.read_text() for log in tmp_path.glob("logs/*/*/*/watcher.log")])
+    assert (len(outcome.faults), outcome.equal) == (len(faults), 2)
