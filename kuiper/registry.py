@@ -89,6 +89,12 @@ def restarts(config: Mapping[str, Any]) -> int:
     return ANY_RESTARTS if unlimited else config["job"].get("retry") or 0
 
 
+def tolerated(config: Mapping[str, Any]) -> int | None:
+    """Return how many processes a resolved job may go on without; None if its gathers decide."""
+    tolerate: int | None = config["job"].get("tolerate")
+    return (tolerate or 0) if config["job"].get("recover") else tolerate
+
+
 def recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a resolved job goes back to a checkpoint by itself after the loss of rank 0."""
     return bool(restarts(config)) and keeps_checkpoints(config)

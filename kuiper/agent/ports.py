@@ -64,6 +64,15 @@ def reach(host: str, port: int) -> None:
         time.sleep(0.2)
 
 
+def is_refused(host: str, port: int) -> bool:
+    """Tell if a host answers that nothing listens on a port. One that is silent may only be cut off."""
+    try:
+        socket.create_connection((host, port), REACH_SECONDS / 2).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
+
+
 def socket_folder() -> str:
     """Return a folder for Unix sockets that only this user can enter.
 

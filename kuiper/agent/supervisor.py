@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+from .budget import Budget
 from .files import first_error, has, read, remove, rotate, say, write
 from .folders import Taken, claim, markers_of, read_order, refusal, reserve_space, sign, take_resources, write_end
 from .hang import HangWatch
@@ -116,6 +117,8 @@ class Supervisor:
         self._followed = 0
         self._pulse = os.path.join(folder, "pulse")
         self._hung = ""
+        self._budget = Budget(folder, order) if "failures" in order else None
+        self._has_trained = False
 
     def run(self) -> None:
         """Run the process, restart it as often as `retry` allows, and write exit.json."""
@@ -126,19 +129,48 @@ class Supervisor:
                 say("it ended with %d after it had finished" % code)
                 code, error = 0, None
             failed = not self.interrupted and code != 0 and code not in self.order.get("final_codes", ())
-            retry = self.order.get("retry", 0)
-            self._followed = min(self._followed + (code == FOLLOWS), retry)  # as often as the server can be restarted
-            if not failed or self.pid is None or self.attempts - self._followed > retry:
+            if not failed or self.pid is None or not self._may_restart(code):
                 break
-            time.sleep(RETRY_PAUSE)
-            if has(self.folder, os.pardir, "ps", FINISHED):  # no job is left to join
+            self._pause(self._budget.pause if self._budget else RETRY_PAUSE)
+            if self.interrupted or self._job_has_ended():
+                error = self._error(0) if self.interrupted == "duration" else error
                 break
         reason = self.interrupted or ("not started" if self.pid is None else "finished" if code == 0 else "failed")
         if reason != "again":
             write_end(self.folder, reason, code, error, self.attempts, started, cause=self.interrupted)
         _report_ready()
-        if reason == "failed" and code not in SERVER_KNOWS and self.order.get("server"):
+        is_news = reason == "failed" and code not in SERVER_KNOWS
+        is_awaited = self._budget and reason in ("failed", "not started") and not self._has_trained
+        if (is_news or is_awaited) and self.order.get("server") and not self._job_has_ended():
             self._notify_server()
+
+    def _may_restart(self, code: int | None) -> bool:
+        """Count a failed attempt, and return True if a restart is left."""
+        retry = self.order.get("retry", 0)
+        if self._budget is None:
+            self._followed = min(self._followed + (code == FOLLOWS), retry)  # as often as the server can be restarted
+            return self.attempts - self._followed <= retry
+        if not (is_left := self._budget.spend(code, self._has_trained)):
+            say("no restart is left: %d in a row have led to no new checkpoint (recover.attempts)" % retry)
+        return is_left
+
+    def _pause(self, seconds: float) -> None:
+        """Wait between two attempts, unless the process is asked to end."""
+        pid, self.pid, deadline = self.pid, None, time.monotonic() + seconds  # it is reaped, and must get no signal
+        while not self.interrupted and time.monotonic() < deadline:
+            if next_signal([signal.SIGTERM], TICK) == signal.SIGTERM:
+                self._interrupt(self._after_sigterm())
+            self._tick()
+        self.pid = pid
+
+    def _job_has_ended(self) -> bool:
+        """Tell if rank 0 has ended for good. Its agent holds its port open until then, also between two attempts."""
+        first, server = os.path.join(self.folder, os.pardir, "ps"), self.order.get("server")
+        if endpoint := server and read(server):
+            from .ports import is_refused  # socket is slow to import
+
+            return has(first, FINISHED) or is_refused(endpoint["host"], endpoint["port"])
+        return has(first, FINISHED) or has(first, "exit.json")
 
     def _notify_server(self) -> None:
         """Tell a server on another host that the process will not return; one on this host reads exit.json."""
@@ -154,7 +186,7 @@ class Supervisor:
     def _attempt(self) -> tuple[int | None, str | None]:
         """Run the process once. Return its exit code or minus its signal, and its first error."""
         self.attempts += 1
-        self.pid = None
+        self.pid, self._has_trained = None, False
         remove(self.folder, "error.json")
         remove(self._pulse)
         logged = os.path.getsize(self.log) if has(self.log) else 0
@@ -172,6 +204,8 @@ class Supervisor:
         proc: Identity = {**full_identity(pid), "attempt": self.attempts, "started": time.time()}
         if self._hung:
             proc["hung"] = self._hung
+        if self._budget:
+            proc["failures"] = self._budget.failures
         try:
             write(os.path.join(self.folder, "proc.json"), proc)
         except OSError as error:  # nobody could find the process again
@@ -207,7 +241,7 @@ class Supervisor:
     def _wait(self, pid: int) -> tuple[int, str]:
         """Wait for the end of the process, and do the periodic work meanwhile. Return its code, and why it hung."""
         limit = self.order.get("hang")
-        watch = HangWatch(self._pulse, pid, limit) if limit else None
+        watch = HangWatch(self._pulse, pid, limit, self.order.get("hang_factor", 0.0)) if limit else None
         code, hung = reap(self.pid), ""
         while code is None:
             self.got_sigterm |= next_signal(AGENT_SIGNALS, TICK) == signal.SIGTERM
@@ -219,6 +253,7 @@ class Supervisor:
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
                 say("the process is killed: %s" % hung)
                 signal_group(pid, signal.SIGKILL)
+        self._has_trained = bool(watch and watch.has_trained)
         return code, hung
 
     def environment(self) -> dict[str, str]:
@@ -255,9 +290,9 @@ class Supervisor:
     def _tick(self) -> None:
         """Write a heartbeat, rotate the log, and interrupt or kill the process, each when it is due."""
         now = time.monotonic()
-        if self.pid and (self.last_beat is None or now - self.last_beat >= HEARTBEAT):
+        if (self.pid and self.last_beat is None) or (self.last_beat and now - self.last_beat >= HEARTBEAT):
             self.last_beat = now
-            beat = Heartbeat(time=time.time(), attempt=self.attempts, suspended=suspended(self.pid))
+            beat = Heartbeat(time=time.time(), attempt=self.attempts, suspended=bool(self.pid and suspended(self.pid)))
             if REQUEUES in os.environ:
                 beat["requeues"] = True
             try:

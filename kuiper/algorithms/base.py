@@ -238,6 +238,7 @@ class Algorithm(ABC):
         if self.job.ending.judges(step):
             with self.job.recorder.phase("wait"):
                 await self.share_verdict(link, step)
+        await self.job.checkpoints.timer.wait_for_plan(step)
 
     async def share_verdict(self, link: Link, step: int) -> None:
         ending = self.job.ending

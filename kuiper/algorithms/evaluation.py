@@ -131,7 +131,7 @@ class Evaluator:
         """Write the model theta (d,) of an evaluation, if the job keeps it."""
         learner, saved = self.training.learner, self.recording.saved
         with self.recording.recorder.phase("evaluate"):
-            saved._provisional = self.recording.ending._is_extra(step) and bool(self.recording.checkpoints._interval)
+            saved._provisional = self.recording.ending._is_extra(step) and self.recording.checkpoints.is_on
             saved.offer(step, self.is_final(step), scores, source, lambda: learner.state(theta, saved.saves))
 
 

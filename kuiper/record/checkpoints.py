@@ -9,6 +9,7 @@ So all have the newest or the one before it, and still have the one before that,
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,21 @@ StoredPart = tuple[Mapping[str, Any], Mapping[str, StoredTensor]]
 _Tensors = Mapping[str, torch.Tensor | TensorRows]
 
 
+class Timer:
+    """Chooses the steps of checkpoints while the job runs, see `kuiper.runtime.timed_checkpoints`. This one has none."""
+
+    def newest(self, step: int) -> int:
+        """Note that a role has finished a step, and return the last chosen step up to it; 0 for none."""
+        return 0
+
+    async def wait_for_plan(self, step: int) -> None:
+        """Wait until it is known whether a step has a checkpoint."""
+
+    def writing(self, step: int) -> AbstractContextManager[None]:
+        """Return the context in which the checkpoint of a step is written."""
+        return nullcontext()
+
+
 class CheckpointManager:
     """Writes <folder>/<step>.checkpoint once each of this process's roles has given its part.
 
@@ -35,9 +51,11 @@ class CheckpointManager:
         interval: steps between them; None: only those that `due` is told to write `now`.
         say: writes a text to the log.
         unit: the name of an iteration, step or round.
+        timer: adds checkpoints by time.
 
     Attributes:
         step: the step that this process goes on from; 0 at the start of a run.
+        is_on: True if the run keeps checkpoints, by steps or by time.
         roles: those of this process that have state; without any, nothing is written.
     """
 
@@ -47,7 +65,9 @@ class CheckpointManager:
         interval: int | None = None,
         say: Callable[[str], None] = lambda text: None,
         unit: str = "step",
+        timer: Timer | None = None,
     ) -> None:
+        self.timer, self.is_on = timer or Timer(), bool(interval or timer)
         self.step = 0
         self.roles: frozenset[str] = frozenset()
         self._folder = folder
@@ -81,13 +101,14 @@ class CheckpointManager:
         Args:
             now: True if this step gets a checkpoint whatever the interval is.
         """
-        if not (self._interval or now) or role not in self.roles:
+        if not (self.is_on or now) or role not in self.roles:
             return None
         if self._rejoined:
             self._given.setdefault(role, step)
         if self._then is not None and role == "serve":
             self._wanted = step
-        newest = step if now or step == self._wanted else step - step % (self._interval or 1)
+        planned = max(self.timer.newest(step), step - step % self._interval if self._interval else 0)
+        newest = step if now or step == self._wanted else planned
         return newest if newest > self._given.get(role, self.step) else None
 
     def give(self, role: str, step: int, values: Mapping[str, Any], tensors: _Tensors) -> None:
@@ -110,14 +131,15 @@ class CheckpointManager:
             folder.mkdir(exist_ok=True)
         except OSError as error:
             raise RecordError(f"cannot make {folder}: {error.strerror or error}", REMEDY) from error
-        save(
-            self._path(step),
-            {role: self._with_mark(values) for role, (values, _) in self._parts.items()},
-            {f"{role}.{name}": each for role, (_, state) in self._parts.items() for name, each in state.items()},
-        )
-        self._parts = {}
-        for old in self._steps()[KEPT:]:
-            self._path(old).unlink()
+        with self.timer.writing(step):
+            save(
+                self._path(step),
+                {role: self._with_mark(values) for role, (values, _) in self._parts.items()},
+                {f"{role}.{name}": each for role, (_, state) in self._parts.items() for name, each in state.items()},
+            )
+            self._parts = {}
+            for old in self._steps()[KEPT:]:
+                self._path(old).unlink()
         if step == self._wanted and self._then is not None:
             self._then()
 
@@ -131,6 +153,10 @@ class CheckpointManager:
     def undamaged(self) -> list[int]:
         """Return the steps of the undamaged checkpoints, the newest first; the log names the others."""
         return [step for step in self._steps() if self.load(step) is not None]
+
+    def count(self) -> int:
+        """Return the number of checkpoints, damaged or not."""
+        return len(self._steps())
 
     def load(self, step: int) -> StoredPart | None:
         """Values by role and tensors of one checkpoint; None for a damaged one, which the log names once."""

@@ -72,6 +72,7 @@ class Recorder:
         self._unit = unit
         self._ended = False
         self._on_progress: Callable[[], None] = lambda: None
+        self._on_phase: Callable[[str, bool], None] = lambda name, is_over: None
         self._began = time.perf_counter()
         self._seconds = dict.fromkeys(PHASES, 0.0)
         self._active: list[tuple[str, object]] = []
@@ -156,9 +157,11 @@ class Recorder:
         block = (name, object())
         self._charge()
         self._active.append(block)
+        self._on_phase(name, False)
         try:
             yield
         finally:
+            self._on_phase(name, True)
             self._charge()
             self._active.remove(block)
 

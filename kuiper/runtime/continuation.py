@@ -81,17 +81,24 @@ class Continuation:
             self._recorder.metrics.event(**event)
         self._recorder.resume(origin.step, origin.record() if self._rank == 0 else None)
 
-    def first_step(self) -> int:
+    def first_step(self, checkpoints: int) -> int:
         """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.
 
         So does one that is rolled back before its second checkpoint: the first may not be whole.
+
+        Args:
+            checkpoints: how many this process has, damaged or not.
 
         Raises:
             JobFailed: the job has trained. Its record stays.
         """
         trained = [event["step"] for event in read_metrics(self._recorder.metrics.path) if event.get("event") == "step"]
         own = trained[-1] - (self._start.origin.step if self._start.origin else 0) if trained else 0
-        if own > 0 and not (self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]):
+        if self._start.is_timed:
+            is_early = checkpoints < 2
+        else:
+            is_early = self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]
+        if own > 0 and not is_early:
             raise JobFailed(
                 f"it ended at {self._unit} {trained[-1]}, and no checkpoint of it can be used: none is there "
                 "and undamaged at every process (see above)",

@@ -82,7 +82,7 @@ class Joining:
         assert self._listener is not None
         self.side = side = Coordinator(self._plan, timeout if conf["quorum"] or conf["deadline"] else None, self._pulse)
         reports = self._data._completed(
-            own | side.collect(self._listener, handshaker, about["retry"], timeout, self._ended)
+            own | side.collect(self._listener, handshaker, registry.restarts(self._config), timeout, self._ended)
         )
         side.share(reports)
         return reports
@@ -97,7 +97,7 @@ class Joining:
         rollback: Rollback,
     ) -> tuple[Link, Mesh]:
         """Build the link to the other processes, and its mesh, which is not connected yet."""
-        conf, about = self._conf, self._config["job"]
+        conf, restarts = self._conf, registry.restarts(self._config)
         clock, collective = builder.clock(), conf["transport"] == "collective"
         channels = network_channels(algorithm.channels, clock, algorithm.several_quorums)
         if collective:
@@ -110,8 +110,8 @@ class Joining:
         patience, reassigns = float(conf["join_timeout"]), self._has_server and algorithm.reassigns
         start = self._start
         attempt = 0 if start.rolls_back and self._rank else start.restarts_used  # with 0 it cannot join a mesh twice
-        retry, awaits = 0 if start.rolls_back else about["retry"], conf["clock"] == "virtual"
-        failures = FailurePolicy(about["tolerate"], retry, patience, self._ended, reassigns, awaits)
+        retry, awaits = 0 if start.rolls_back else restarts, conf["clock"] == "virtual"
+        failures = FailurePolicy(registry.tolerated(self._config), retry, patience, self._ended, reassigns, awaits)
         mesh = Mesh(
             self._rank,
             self._names,
@@ -121,7 +121,7 @@ class Joining:
             mesh_name(self._config),
             self._tls,
             attempt,
-            about["retry"],
+            restarts,
             self._data.holding,
             int(builder.values.silence),
         )

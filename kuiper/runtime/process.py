@@ -48,10 +48,12 @@ from kuiper.runtime.learner_setup import build_learner, configure_torch, pooled,
 from kuiper.runtime.peer_events import PeerEvents
 from kuiper.runtime.pool import Pool
 from kuiper.runtime.pulse import Pulse
+from kuiper.runtime.repeated import RepeatedErrors
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
+from kuiper.runtime.timed_checkpoints import TimedCheckpoints
 
 
 class Process:
@@ -89,12 +91,15 @@ class Process:
         self.placement = Placement.of(self.plan, self.conf["num_workers"], self.has_server)
         self._start = start = plan_start(config, resume, attempt)
         self.resume, self.rolls_back, self.attempt = start.resumes, start.rolls_back, attempt
+        self.folder = run_dir / self.plan[rank]["name"]
         # Until all have agreed on a step, no process can rejoin, so rank 0 begins again at any loss.
-        self.rollback = Rollback(config["job"]["retry"], start.restarts_used, start.rolls_back or rank == 0)
-        self._pulse = Pulse(Path(os.environ[PULSE]) if os.environ.get(PULSE) else None)
+        at_any_loss = start.rolls_back or rank == 0
+        self.rollback = Rollback(registry.restarts(config), start.restarts_used, at_any_loss, self.folder)
+        recover, own_limit = config["job"].get("recover"), "on_failure.hang" in config["job"].get("settings", {})
+        self._pulse = Pulse(Path(os.environ[PULSE]) if os.environ.get(PULSE) else None, adapts=not own_limit)
+        self._errors = RepeatedErrors(self.folder if recover else None)
         self.pool = pool
         self.queued = queued
-        self.folder = run_dir / self.plan[rank]["name"]
         announce(self.folder, "importing your modules, loading data and building the model")
         self.device = device_of(self.plan, rank)
         found = environment(running(), config["job"].get("git")) | {"device": name_of(self.device)}
@@ -109,14 +114,14 @@ class Process:
             self.unit,
             self.builder.leading,
         )
-        self.recorder._on_progress = self._pulse.beat
+        self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._pulse.phase
         warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
         write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
         if warning:
             self.recorder.log.warning("%s", warning)
-        self.checkpoints = CheckpointManager(
-            self.folder / "checkpoint", self.conf["checkpoint_interval"], self.recorder.log.warning, self.unit
-        )
+        interval, log = self.conf["checkpoint_interval"], self.recorder.log
+        self._timer = TimedCheckpoints(recover["every"], self._pulse, log.info) if recover else None
+        self.checkpoints = CheckpointManager(self.folder / "checkpoint", interval, log.warning, self.unit, self._timer)
         self.data = RunData(config, run_dir, rank)
         self._events = PeerEvents(self.recorder, self.unit, held=start.resumes)
         self._continuation = Continuation(
@@ -158,6 +163,10 @@ class Process:
         Raises:
             KuiperError: any problem, with a remedy.
         """
+        with self._errors.watched():
+            self._run()
+
+    def _run(self) -> None:
         builder = self.builder
         configure_torch(builder, self.device)
         if self.rank == 0:
@@ -205,13 +214,13 @@ class Process:
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
         values: dict[str, Any] = {"model_step": job.saved.step}
-        if self.rank == 0 and self.conf["checkpoint_interval"]:
+        if self.rank == 0 and self.checkpoints.is_on:
             values["length_dependence"] = length_dependence(self.builder, job, self._algorithm)
         where = f" in {self.folder.name}" if len(self.plan) > 1 else ""
         self.recorder.set_caveats({NO_EFFECT: attack_without_effect(self.conf, self._adversary, where)})
         self.recorder.end(int(job.ending.last), **{name: value for name, value in values.items() if value})
         write_json(self.folder / "code.json", {"files": imported()})
-        if self.config["job"]["retry"]:
+        if registry.restarts(self.config):
             write_json(self.folder / "finished", {"step": int(job.ending.last)})
 
     def warm_up(self, algorithm: Algorithm) -> None:
@@ -224,17 +233,25 @@ class Process:
     def terminate(self, leave: Callable[[], None]) -> None:
         """End the process; a simulation with checkpoints first writes one, at the end of its step.
 
-        Processes of a mesh would have to agree on a step first: they end at once.
+        Processes of a mesh have to agree on a step first, which they do only under `recover`.
         """
 
         def end() -> None:
             self.recorder.close_trackers()
             leave()
 
-        if self.config["job"]["mode"] == "simulate" and self.conf["checkpoint_interval"]:
+        timer = self._timer if self._timer and self._timer.is_running else None
+        if self.config["job"]["mode"] == "simulate" and (timer or self.conf["checkpoint_interval"]):
             self.checkpoints.ask(end)
+        elif timer and timer.can_stop:
+            timer.stop(end)
         else:
             end()
+
+    def _start_clocks(self) -> None:
+        self._pulse.start()
+        if self._timer:
+            self._timer.start(self.checkpoints.step)
 
     async def simulate(self, builder: Builder, job: JobParts, adversary: Adversary) -> None:
         """Run all nodes in this process, over the local link."""
@@ -245,7 +262,7 @@ class Process:
         job.checkpoints.roles = frozenset({"serve", "work"} if server.stateful else {"serve"})
         if self.resume:
             self.continue_from(job, next(iter(job.checkpoints.undamaged()), None) or self.first_step())
-        self._pulse.start()
+        self._start_clocks()
 
         async def serve() -> None:
             await server.serve(serving)
@@ -263,6 +280,8 @@ class Process:
         if self.rank == 0:  # the submitter must know it when the workers' hosts are gone
             write_json(self.folder / "state.json", {"stateful": bool(algorithm.stateful)})
         link, mesh = self.link(builder, job, algorithm, adversary)
+        if self._timer:
+            self._timer.attach(mesh, self.conf, algorithm)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):
             side.attach(mesh, data.silos)
@@ -294,8 +313,9 @@ class Process:
                 if job.checkpoints.step and job.ending.watched:
                     await algorithm.share_verdict(link, job.checkpoints.step)
             self.rollback.at_any_loss = self.rolls_back
-            self._pulse.start()
-            await (algorithm.serve(link) if serves else algorithm.work(link))
+            self._start_clocks()
+            with self._errors.watched():
+                await (algorithm.serve(link) if serves else algorithm.work(link))
             if self._start.recovers:  # a rollback needs every process: none leaves before rank 0 has finished
                 mesh.handler.shut()
                 await asyncio.to_thread(mesh.wait_gone, 0)
@@ -353,7 +373,7 @@ class Process:
         Raises:
             JobFailed: the job has trained. Its record stays.
         """
-        return self._continuation.first_step()
+        return self._continuation.first_step(self.checkpoints.count())
 
     async def agree(self, link: Link, job: JobParts, stateful: bool) -> int:
         """Agree on the newest step of which every process has an undamaged checkpoint; 0 before the first.

@@ -7,6 +7,7 @@ has a turn, and so does each change of phase within a step. A process that is su
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import time
 from collections.abc import Iterator
@@ -21,11 +22,16 @@ class Pulse:
 
     Args:
         path: of the file; None if the agent does not watch.
+        adapts: True if the limit follows the process: the file holds the longest time between two signs of life, and
+            does not exist during a phase that has never been completed.
     """
 
-    def __init__(self, path: Path | None) -> None:
-        self._path = path
-        self._due = math.inf
+    def __init__(self, path: Path | None, adapts: bool = False) -> None:
+        self._path, self._adapts = path, adapts
+        self._due = self._last = math.inf
+        self._longest = 0.0
+        self._completed: set[str] = set()
+        self._new: set[str] = set()
 
     def start(self) -> None:
         """Begin once the process has started up; to be called in its event loop."""
@@ -35,10 +41,27 @@ class Pulse:
 
     def beat(self) -> None:
         """Note progress."""
-        if self._path is not None and (now := time.monotonic()) >= self._due:
+        if self._path is None or self._due == math.inf:
+            return
+        now = time.monotonic()
+        is_longest = now - self._last > self._longest
+        self._longest, self._last = max(self._longest, now - self._last), now
+        if (now >= self._due or is_longest) and not self._new:
             self._due = now + PULSE_SECONDS / 2
             with suppress(OSError):  # a full disk is reported with a file that matters
-                self._path.touch()
+                self._path.write_text(json.dumps({"longest": self._longest}))
+
+    def phase(self, name: str, is_over: bool) -> None:
+        """Note the beginning or the end of a phase."""
+        if self._path is None or not self._adapts or name in self._completed or self._due == math.inf:
+            return
+        if is_over:
+            self._completed.add(name)
+            self._new.discard(name)
+        else:
+            self._new.add(name)
+            self._due = 0.0
+            self._path.unlink(missing_ok=True)
 
     def stop(self) -> None:
         """End the watch."""

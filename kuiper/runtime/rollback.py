@@ -2,6 +2,7 @@
 
 Every job with `on_failure.retry` and checkpoints rolls back when rank 0 is lost. A job that a restarted process cannot
 join (see `registry.rolls_back`) does so at any loss. A rollback uses a restart of rank 0 and of the lost process only.
+Under `recover`, every job rolls back at any loss, and the agents decide how often (see kuiper/agent/budget.py).
 """
 
 from __future__ import annotations
@@ -9,14 +10,19 @@ from __future__ import annotations
 import json
 import logging
 import os
+import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from kuiper import registry
 from kuiper._base.roles import WORKER
+from kuiper.agent import files
 from kuiper.agent.protocol import FOLLOWS
+from kuiper.errors import Cause
 from kuiper.link.placement import Placement
 from kuiper.link.transport.attendance import FAILED, LEFT, Attendance
 from kuiper.link.transport.inbox import Inbox
@@ -32,17 +38,20 @@ class Rollback:
     Args:
         retry: restarts of each process.
         used: restarts that this process has used.
+        folder: of this process, for an error.json that names the lost one.
 
     Attributes:
         restarts: that this process has left; once all have agreed, the fewest that any has.
         at_any_loss: False if only the loss of rank 0 calls for a rollback.
     """
 
-    def __init__(self, retry: int, used: int, at_any_loss: bool) -> None:
+    def __init__(self, retry: int, used: int, at_any_loss: bool, folder: Path | None = None) -> None:
+        self._folder = folder
         self.restarts: float = retry - used
         self.at_any_loss = at_any_loss
         self._retry = retry
         self._possible = True
+        self._ending = threading.Lock()
 
     def ended(self, mesh: Mesh, name: str, reason: str) -> None:
         """Handle the end of a peer, in a thread of the mesh and before any role learns of it."""
@@ -54,7 +63,13 @@ class Rollback:
         else:
             rolls_back = self.at_any_loss and self._possible and self.restarts > 0
         if rolls_back:
+            self._ending.acquire()  # for good: only the first loss is reported
             log.warning("%s is lost: all processes go back to their last checkpoint", name)
+            cause = Cause.SERVER_GONE if name == mesh.names[0] else Cause.QUORUM_LOST
+            report = {"type": "JobFailed", "message": f"{name} is lost: it {reason}", "cause": cause, "peers": [name]}
+            with suppress(OSError):
+                if self._folder:
+                    files.write(str(self._folder / "error.json"), report, sync=False)
             os._exit(FOLLOWS if mesh.rank else os.EX_TEMPFAIL)
 
 
@@ -75,11 +90,11 @@ def report_failure(config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
     Raises:
         HostError: rank 0 refuses it: it knows of that process and its end already.
     """
-    about, names = config["job"], [process["name"] for process in config["processes"]]
+    last, names = registry.restarts(config), [process["name"] for process in config["processes"]]
     tls = run_dir / names[rank] / "tls" if config["conf"]["security"] == "tls" else None
     endpoint = json.loads((run_dir / "ps" / "endpoint.json").read_text())
     nobody = Placement((np.empty(0, np.int64),) * len(names), (WORKER,) * len(names))
     inbox = Inbox(rank, Attendance(nobody, names), ())
-    mesh = Mesh(rank, names, (), nobody, inbox, mesh_name(config), tls, about["retry"], about["retry"])
+    mesh = Mesh(rank, names, (), nobody, inbox, mesh_name(config), tls, last, last)
     mesh.join(endpoint["host"], endpoint["port"], REPORT_SECONDS)
     mesh.close(failed=True)

@@ -45,6 +45,7 @@ class StartPlan:
         rolls_back: True if it does so when any process is lost.
         parent: the run of which this one is a fork.
         origin: the run that gives the state while this one has no checkpoint: its parent, or the one that it replays.
+        is_timed: True under `recover`, which chooses the steps of checkpoints while the job runs.
     """
 
     kind: Start
@@ -53,6 +54,7 @@ class StartPlan:
     rolls_back: bool
     parent: Inheritance | None
     origin: Inheritance | None
+    is_timed: bool = False
 
     @property
     def resumes(self) -> bool:
@@ -78,5 +80,7 @@ def plan_start(config: Mapping[str, Any], resume: bool, attempt: int) -> StartPl
         kind = Start.RESUME
     else:
         kind = Start.REJOIN if attempt else Start.FRESH
-    rolls_back = recovers and len(config["processes"]) > 1 and registry.rolls_back(with_defaults(config["conf"]))
-    return StartPlan(kind, int(os.environ.get(RESTARTS_USED, attempt)), recovers, rolls_back, parent, origin)
+    is_timed, used = bool(about.get("recover")), int(os.environ.get(RESTARTS_USED, attempt))
+    rolls_back = recovers and len(config["processes"]) > 1
+    rolls_back &= (is_timed and not registry.tolerated(config)) or registry.rolls_back(with_defaults(config["conf"]))
+    return StartPlan(kind, used, recovers, rolls_back, parent, origin, is_timed)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
@@ -99,7 +99,13 @@ def _with_checkpoints(job: Job) -> Job:
     return job.changed(checkpoint_interval=job.conf.get("checkpoint_interval", 4))
 
 
+def _with_recover(job: Job) -> Job:
+    """Return the job with checkpoints by time, as often as their cost allows."""
+    return replace(job, recover={"every": 1e-9})
+
+
 EXACT = {
+    "rollback": _with_recover,
     "resume": _with_checkpoints,
     "fork": _with_checkpoints,
     "checkpoints": _with_checkpoints,
@@ -161,7 +167,7 @@ INTENDED = [
     Intended(("more evaluations",), lambda job: True, ("diverged *", "* diverged"), "an evaluation may notice a divergence first"),
     Intended(("fork",), lambda job: job.has("save_model=best", "patience", "stop_at"), ALL,
              "a fork looks for its own best model, and goes on where a result has ended its parent"),
-    Intended(("resume", "fork", "checkpoints", *STEPS), lambda job: True, ("end length_dependence",),
+    Intended((*STOPS, "checkpoints", *STEPS), lambda job: True, ("end length_dependence",),
              "only a run with checkpoints can be made longer, and a step may take its number"),
     Intended(tuple(STEPS), lambda job: job.has(*_OORT, "selector=power_of_choice"), ALL,
              "these selectors use the loss of each sample, and the user's step gives that of a batch"),

@@ -14,7 +14,7 @@ from kuiper import registry
 from kuiper.config import targets
 from kuiper.config.compose import problems
 from kuiper.config.load import load
-from kuiper.spec.job import Spec
+from kuiper.spec.job import Recover, Spec
 from tests.combinations import own
 from tests.combinations.features import DERIVED, LARGE, PARAMETERS, choices
 from tests.combinations.files import SHIPPED, SIZES, WORKERS
@@ -56,6 +56,7 @@ class Job:
         loss: a key of `own.LOSSES`.
         data: its built-in dataset as a spec writes it, also where it runs as the user's own; None for masks.
         model: its built-in model likewise, or the arguments of `own.Net`.
+        recover: the top-level key of that name.
     """
 
     ids: tuple[str, ...]
@@ -64,6 +65,7 @@ class Job:
     loss: str
     data: dict[str, Any] | None
     model: dict[str, Any]
+    recover: dict[str, Any] | None = None
 
     def changed(self, **settings: Any) -> Job:
         """Return the job with other settings; None removes one."""
@@ -106,7 +108,7 @@ class Job:
 
     def spec(self, root: Path, **keys: Any) -> dict[str, Any]:
         conf = json.loads(json.dumps(self.conf).replace("ROOT", json.dumps(str(root))[1:-1]))
-        return {"job_name": "job", "log_path": str(root / "logs"), "allow": [__package__], "job_conf": conf, **keys}
+        return {"job_name": "job", "log_path": str(root / "logs"), "allow": [__package__], "job_conf": conf, "recover": self.recover, **keys}
 
     def __str__(self) -> str:
         return f"{' '.join(self.ids)}\n{json.dumps(self.conf)}"
@@ -315,7 +317,7 @@ def _empty_spec(root: Path) -> Spec:
 
 
 def loaded(job: Job, root: Path) -> Spec:
-    return replace(_empty_spec(root), job_conf=job.spec(root)["job_conf"])
+    return replace(_empty_spec(root), job_conf=job.spec(root)["job_conf"], recover=job.recover and Recover([], attempts=5, **job.recover))
 
 
 def _remembered_refusal(*arguments: Any, **named: Any) -> tuple[str, str]:

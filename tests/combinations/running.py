@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import torch
 import yaml
@@ -20,6 +22,7 @@ from kuiper.errors import JobFailed
 from kuiper.files.phases import PHASES
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf
+from kuiper.runtime import timed_checkpoints
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.process import Process
@@ -28,8 +31,8 @@ from tests.support import forked
 
 MEASURED = {*PHASES, "phases", "cpu", "wall", "time"}
 """The values of a record that are measured in real time."""
-STOPS = {"resume": 1, "fork": 2}
-"""The step during which a run is stopped, for each way to continue it."""
+STOPS = {"resume": 1, "fork": 2, "rollback": 3}
+"""The step during which a run is stopped, for each way to continue it. Before a rollback it dies without warning."""
 
 
 @dataclass
@@ -111,6 +114,8 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
 
     def step(number, **values):
         record(number, **values)
+        if stop == STOPS["rollback"] and number >= stop:
+            leave()
         if stop and number >= stop:
             process.terminate(leave)
 
@@ -123,7 +128,7 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
 
     process.recorder.step, process.builder.module = step, nudged if nudge else build
     try:
-        with process.recorder:
+        with process.recorder, mock.patch.object(timed_checkpoints, "WRITING_SHARE", math.inf):
             process.run()
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None

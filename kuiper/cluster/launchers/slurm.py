@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Any
 
+from kuiper import registry
 from kuiper._base.roles import SERVER
 from kuiper.agent.protocol import REQUEUES
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
@@ -207,7 +208,7 @@ def header(config: Mapping[str, Any], name: str, tasks: int, *more: str) -> list
 
 def _recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a job is requeued after preemption or a lost node."""
-    return bool(config["job"].get("retry") and config["conf"].get("checkpoint_interval"))
+    return registry.recovers(config)
 
 
 def arguments(entry: str) -> list[str]:

@@ -42,6 +42,7 @@ KEEP_MEMORY = {  # bytes; else glibc returns activations to the kernel after eac
     "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
 }
 PRIVATE = 0o600
+HANG_SECONDS, HANG_FACTOR = 600.0, 10.0
 WARM = "kuiper.warm"
 """The module that a process of many has imported before it is forked."""
 
@@ -251,7 +252,18 @@ def agent_order(
         "final_codes": [error.exit_code for error in FINAL],
         "secrets": spec.secrets,
         "log_bytes": 64 << 20, "log_keep": 3,
+        **_recovery(spec, config),
     }  # fmt: skip
+
+
+def _recovery(spec: Spec, config: Mapping[str, Any]) -> Order:
+    """Return what `recover` changes in agent.json."""
+    order, recover = Order(), config["job"].get("recover")
+    if recover and recover["restarts"]:
+        order["retry"], order["failures"] = recover["attempts"], {"checkpoint": 0, "blamed": []}
+    if recover and spec.on_failure["hang"] is None:
+        order["hang"], order["hang_factor"] = HANG_SECONDS, HANG_FACTOR
+    return order
 
 
 def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:

@@ -64,7 +64,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     several = len(jobs) > 1 or changes.pause_at is not None  # a search may continue one run of its study
     stored = {job.run_id: config_of(job) for job, _ in found}
     configs = {job.run_id: changed_config(stored[job.run_id], changes) for job, _ in found}
-    again = {job.run_id for job, status in found if several and _begins_again(status)}
+    again = {job.run_id for job, status in found if _begins_again(status, several, stored[job.run_id])}
     beginnings = [
         f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
         else _start_point(job, status, configs[job.run_id]["conf"], changes.accept_loss) for job, status in found
@@ -212,10 +212,10 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
     return [one.host for one in status.processes if not one.reached or one.host in job.given_up]
 
 
-def _begins_again(status: JobStatus) -> bool:
-    """Tell if a job of a study can only run again from the beginning."""
+def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
+    """Tell if a job of a study, or one with `recover`, can only run again from the beginning."""
     server = status.processes[0]
-    return server.checkpoint is None and server.step is not None
+    return server.checkpoint is None and bool(config["job"].get("recover") or (of_study and server.step is not None))
 
 
 def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any], accept_loss: bool) -> str:

@@ -52,7 +52,7 @@ def clock(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
 def retry(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that there are checkpoints where a restarted process needs them."""
     again = spec.on_failure["retry"]
-    if simulate or not again or conf["checkpoint_interval"] is not None:
+    if simulate or spec.recover or not again or conf["checkpoint_interval"] is not None:
         return
     if registry.rolls_back(conf):
         why = "after a loss all processes of this job go back to a checkpoint"

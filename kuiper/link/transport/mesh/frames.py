@@ -8,7 +8,7 @@ from kuiper.link.transport import wire
 from kuiper.link.transport.attendance import FAILED, LEFT
 from kuiper.link.transport.wire import Header
 
-GOODBYE, DIRECTORY, READY, FAILURE = 1, 2, 3, 4
+GOODBYE, DIRECTORY, READY, FAILURE, TIMING = 1, 2, 3, 4, 5
 """Kinds of control frames, in their header's `flags`."""
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -26,7 +27,7 @@ from kuiper.link.transport.attendance import FAILED, LEFT
 from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.mesh import directory, handshake
 from kuiper.link.transport.mesh.acceptor import Acceptor
-from kuiper.link.transport.mesh.frames import DIRECTORY, READY, Frame, control_frame
+from kuiper.link.transport.mesh.frames import DIRECTORY, READY, TIMING, Frame, control_frame
 from kuiper.link.transport.mesh.handshake import Handshaker, Hello
 from kuiper.link.transport.mesh.holding import Holding
 from kuiper.link.transport.mesh.stream import Peer
@@ -37,6 +38,7 @@ _WATCH_SECONDS = 1.0
 _OTHERS_SECONDS = 5.0
 """How long the others are waited for once one has joined with different data."""
 _ENDED_SECONDS = 0.5
+_TIMING = struct.Struct("<qq")
 log = logging.getLogger(__name__)
 
 
@@ -60,6 +62,7 @@ class Mesh:
     Attributes:
         drained: frames that were received and thrown away, by rank of the peer.
         on_end: called with the name of a peer whose streams have ended, and the reason, before the handler is.
+        on_timing: called with the rank of a peer and the numbers of its `send_timing`; None refuses them.
     """
 
     def __init__(
@@ -84,6 +87,7 @@ class Mesh:
         self.roles = placement.roles
         self.handler = handler
         self.on_end: Callable[[str, str], None] = lambda name, reason: None
+        self.on_timing: Callable[[int, int, int], None] | None = None
         self.drained = dict.fromkeys(range(len(names)), 0)
         for channel in channels:
             wire.dtype_code(channel)
@@ -244,6 +248,13 @@ class Mesh:
         if peer is not None:
             peer.post(Frame((channel.number, other), prefix, wire.byte_view(rows)), keep)
 
+    def send_timing(self, step: int, value: int) -> None:
+        """Send two numbers about a checkpoint from rank 0 to all, or to rank 0. They keep their place among frames."""
+        with self._changed:
+            peers = [peer for peer in self._peers.values() if 0 in (self.rank, peer.rank)]
+        for peer in peers:
+            peer.post(control_frame(TIMING, _TIMING.pack(step, value)))
+
     def close(self, failed: bool = False) -> None:
         """Send what is queued, say goodbye and end all streams.
 
@@ -288,11 +299,14 @@ class Mesh:
             peer.post(control_frame(DIRECTORY, directory.write(endpoints)))
 
     def control(self, peer: Peer, header: wire.Header, read: Callable[[int], bytes]) -> None:
-        """Handle a control frame: the directory from rank 0, or the message of a peer that it is ready."""
+        """Handle a control frame: the directory from rank 0, the message of a peer that it is ready, or timing."""
         plain = header == wire.Header(wire.CONTROL, header.flags, 0, 0, 0, header.length)
         most = directory.longest(len(self.names))
         first = peer.rank not in self._ready and self._directory is None  # each comes once
-        if plain and first and header.flags == DIRECTORY and peer.rank == 0 and header.length <= most:
+        is_timing = (header.flags, header.length) == (TIMING, _TIMING.size) and 0 in (self.rank, peer.rank)
+        if plain and is_timing and self.on_timing:
+            self.on_timing(peer.rank, *_TIMING.unpack(read(header.length)))
+        elif plain and first and header.flags == DIRECTORY and peer.rank == 0 and header.length <= most:
             endpoints = directory.read(read(header.length), len(self.names), self.hosts[0])
             with self._changed:
                 self._directory = endpoints

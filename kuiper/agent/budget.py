@@ -1,0 +1,37 @@
+"""The restarts of a job with `recover`: a number in a row, with growing pauses, until the job gets further."""
+
+from __future__ import annotations
+
+from .files import read
+from .look import newest_checkpoint
+from .protocol import FOLLOWS, Failures, Order
+
+PAUSES = 1.0, 4.0, 16.0, 30.0
+
+
+class Budget:
+    """Counts the failures of one process.
+
+    Every rollback restarts rank 0, so its count is that of the job, and a new checkpoint resets it. Any other process
+    may have no checkpoints. It counts its own failures since it has last trained, which rank 0 may not have seen.
+    """
+
+    def __init__(self, folder: str, order: Order) -> None:
+        self._folder, self._order = folder, order
+        self.failures: Failures = order["failures"]
+
+    def spend(self, code: int | None, has_trained: bool) -> bool:
+        """Count an attempt that has failed with an exit code. Return False if no restart is left."""
+        name, checkpoint = self._order["process"], max(newest_checkpoint(self._folder) or 0, self.failures["checkpoint"])
+        is_further = checkpoint > self.failures["checkpoint"] if name == "ps" else has_trained
+        blamed = [] if is_further else list(self.failures["blamed"])
+        if code != FOLLOWS:
+            blamed.append((read(self._folder, "error.json") or {}).get("peers") or [name])
+        self.failures = {"checkpoint": checkpoint, "blamed": blamed}
+        return len(blamed) <= self._order["retry"]
+
+    @property
+    def pause(self) -> float:
+        """Seconds before the next attempt. The other processes wait only for `join_timeout`."""
+        longest = max(PAUSES[0], self._order.get("join_timeout", 600) / 4)
+        return min(PAUSES[: max(1, len(self.failures["blamed"]))][-1], longest)

@@ -1,0 +1,56 @@
+"""Under `recover`, an exception in the user's code that recurs at the same step ends the job: a restart cannot help."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from kuiper._base import user_code
+from kuiper.errors import Cause, JobFailed, KuiperError, RecordError
+from kuiper.record.atomic import write_json
+from kuiper.record.metrics import read_metrics
+
+
+class RepeatedErrors:
+    """Compares the exception that ends a process with the last one in its folder.
+
+    Args:
+        folder: of the process; None compares nothing.
+    """
+
+    def __init__(self, folder: Path | None) -> None:
+        self._folder = folder
+
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """Replace a repeated exception of a `with` block by JobFailed. Of nested blocks, the innermost one judges."""
+        try:
+            yield
+        except (Exception, SystemExit) as raised:
+            folder, self._folder = self._folder, None
+            error: BaseException = raised
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            error = (isinstance(error, KuiperError) and error.__cause__) or error
+            if folder is None or not _is_repeated(error, folder):
+                raise
+            message = f"the same exception at the same step as before: {type(error).__name__}: {error}"
+            raise JobFailed(message, user_code.REMEDY).because(Cause.REPEATED) from error
+
+
+def _is_repeated(error: BaseException, folder: Path) -> bool:
+    """Store the type, place and step of a user's exception, and return True if they were stored already."""
+    place = [f"{frame.filename}:{frame.lineno}" for frame in user_code.own_frames(error)]
+    if isinstance(error, OSError) or not (place or user_code.failed_call(error)):  # another host may cure an OSError
+        return False
+    path, before = folder / "last_error.json", None
+    with suppress(OSError, ValueError):
+        before = json.loads(path.read_bytes())
+    with suppress(OSError, RecordError):
+        steps = [event["step"] for event in read_metrics(folder / "metrics.jsonl") if event.get("event") == "step"]
+        now = {"type": type(error).__name__, "place": place, "step": steps[-1] if steps else 0}
+        write_json(path, now)
+        return now == before
+    return False
