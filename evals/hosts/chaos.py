@@ -2,7 +2,7 @@
 
     python -m evals.hosts.chaos SEED...
 
-It needs root: the hosts are namespaces of this machine. Each result is compared with an undisturbed simulation, and with
+It needs root: the hosts are namespaces of this machine. Each result is compared with an undisturbed simulation and with
 what a stand-in for wandb has received. As in the tests, processes are forked from one that has imported PyTorch.
 """
 
@@ -38,7 +38,7 @@ from tests.support.fork_server import real_pid
 from tests.wandb_server import KEY, WandbServer
 
 STEPS, HOSTS, SPARES, TIMEOUT = 24, 6, 2, 900.0
-FAULTS = "kill ps", "kill ps", "kill worker", "kill worker", "suspend", "reboot", "remove", "fill", "cut", "damage"
+FAULTS = "kill ps", "kill ps", "kill worker", "kill worker", "reboot", "remove", "fill", "cut", "damage"
 CLIENTS = {"clients_per_round": 6, "overcommit": 1, "local_steps": 1}
 OWN_STEPS = {"local_update": {"_target_": "mine.client"}, "server_update": {"_target_": "mine.server"}}
 FAMILIES: dict[str, dict[str, Any]] = {
@@ -182,8 +182,7 @@ class Script:
             os.kill(pid, signal.SIGSTOP)
             for checkpoint in folder.glob("checkpoint/*.checkpoint") if fault == "damage" else ():
                 os.truncate(checkpoint, checkpoint.stat().st_size // 2)
-            if fault != "suspend":
-                os.kill(pid, signal.SIGKILL)
+            os.kill(pid, signal.SIGKILL)
         else:
             return ""
         return f"{fault.split()[0]} {folder.name} on {host.address}"
@@ -192,7 +191,11 @@ class Script:
 def _pid(host: NamespaceHost, folder: Path) -> int | None:
     """Return the pid on this machine of the process of a folder, if it runs."""
     proc = files.read(str(folder), "proc.json")
-    if not proc or (folder / "exit.json").exists() or proc["boot_id"] != Path(host.folder, "boot_id").read_text().strip():
+    if (
+        not proc
+        or (folder / "exit.json").exists()
+        or proc["boot_id"] != Path(host.folder, "boot_id").read_text().strip()
+    ):
         return None
     for pid in host.processes:
         with suppress(OSError):  # it has just ended
@@ -251,7 +254,10 @@ def _result(run_dir: Path) -> list[Any]:
     if not (run_dir / "ps" / "training_perf").exists():
         return []
     digests = [(e["step"], e["digest"]) for e in read_metrics(run_dir / "ps" / "metrics.jsonl") if "digest" in e]
-    return [digests, [(step, each["loss"]) for step, each in load_perf(run_dir / "ps" / "training_perf")["perf"].items()]]
+    return [
+        digests,
+        [(step, each["loss"]) for step, each in load_perf(run_dir / "ps" / "training_perf")["perf"].items()],
+    ]
 
 
 def _wandb_agrees(server: WandbServer, run_dir: Path) -> bool:

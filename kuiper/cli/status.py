@@ -40,7 +40,9 @@ def status(
             seen = _watch(watcher, console())
         while True:
             if as_json:
-                states = [status_json(one, status) | _watcher_json(one) for one, status in zip(found, seen, strict=True)]
+                states = [
+                    status_json(one, status) | _watcher_json(one) for one, status in zip(found, seen, strict=True)
+                ]
                 print_json(states, None if watch else 2)
             elif quiet:
                 print("\n".join(status.state.value for status in seen), flush=True)
@@ -100,7 +102,9 @@ def _watcher_json(job: Job) -> dict[str, Any]:
     from kuiper.cluster.watch.background import watcher_of
 
     watcher = watcher_of(job)
-    return {"watcher": {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}} if watcher else {}
+    return (
+        {"watcher": {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}} if watcher else {}
+    )
 
 
 def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:

@@ -63,7 +63,11 @@ class Recovery:
     """
 
     def __init__(
-        self, jobs: Sequence[Job], spares: Sequence[str] = (), attempts: int | None = None, patience: float | None = None
+        self,
+        jobs: Sequence[Job],
+        spares: Sequence[str] = (),
+        attempts: int | None = None,
+        patience: float | None = None,
     ) -> None:
         self.busy = False
         own = _settings(jobs[0])
@@ -134,7 +138,7 @@ class Recovery:
         return bool(tries) and time.monotonic() < tries[-1] + BACKOFF[: len(tries)][-1]
 
     def _has_leftovers(self, job: Job, status: JobStatus) -> bool:
-        """Tell if processes of a job that has ended for good are queued or restarting. They would wait for its server."""
+        """Tell if processes of a job that has ended for good still wait for its server, queued or restarted."""
         may_finish = status.state is State.SUCCEEDED and not any(one.starting for one in status.processes)
         return status.settled and status.alive and not may_finish and not self._is_open(job, status)
 
@@ -327,7 +331,7 @@ def _settings(job: Job) -> dict[str, Any]:
 
 
 def _used(job: Job, status: JobStatus) -> int:
-    """Return the attempts that a job has used, including its agents' restarts. One that still waits to begin is free."""
+    """Return the attempts that a job has used, including its agents' restarts. One that is still starting is free."""
     counts = (len(first.blamed) - (first.alive and bool(first.starting)) for first in status.processes[:1])
     return max([job.recoveries, *counts])
 

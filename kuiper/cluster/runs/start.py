@@ -231,7 +231,9 @@ def _check_none_ended(job: Job, processes: Iterable[ProcessStatus]) -> None:
 def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) -> None:
     """Stop the processes of jobs that did not start; an error is shown, not raised."""
     for job in jobs:
-        job.failure = error.message if isinstance(error, KuiperError) and not job.paths.stopped.exists() else INTERRUPTED
+        job.failure = (
+            error.message if isinstance(error, KuiperError) and not job.paths.stopped.exists() else INTERRUPTED
+        )
         with contextlib.suppress(KuiperError):
             job.save()
     try:

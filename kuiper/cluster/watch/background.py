@@ -82,7 +82,9 @@ def _start(jobs: Sequence[Job]) -> subprocess.Popen[bytes]:
     assert child.stdin is not None
     with child.stdin, records_locked():
         in_parallel(
-            lambda job: write_json(job.paths.watcher, {"process": who, "log": os.path.relpath(log, job.paths.log_path)}),
+            lambda job: write_json(
+                job.paths.watcher, {"process": who, "log": os.path.relpath(log, job.paths.log_path)}
+            ),
             jobs,
         )
         child.stdin.write(json.dumps(run_dirs).encode())
@@ -113,6 +115,8 @@ class BackgroundStep:
             tell(f"the watcher of {gone[0].lock} is gone: starting another")
             self._started += [_start([job for job in gone if job.lock == name]) for name in {job.lock for job in gone}]
             self.busy = True
-        for job in self._jobs if was_busy and not self.busy else ():  # it may have changed them since they were observed
+        for job in (
+            self._jobs if was_busy and not self.busy else ()
+        ):  # it may have changed them since they were observed
             vars(job).update(vars(ledger.load(job.run_dir) or job))
         return was_busy and not self.busy
