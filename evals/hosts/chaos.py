@@ -68,7 +68,7 @@ def client(model, batches, optimizer, state):
         optimizer.step()
 
 @torch.no_grad()
-def server(model, state):
+def server(model, clients, state):
     for name, weights in model.named_parameters():
         state[name] = weights.lerp_(state.get(name, weights), 0.25).clone()
 '''
@@ -233,12 +233,13 @@ def _submitter(lab: Lab, folder: Path) -> Iterator[tuple[dict[str, str], WandbSe
     env = {name: value for name, value in os.environ.items() if not re.match(r"WANDB_|.*_proxy$", name, re.IGNORECASE)}
     env |= {f"WANDB_{kind}_DIR": str(folder / "wandb") for kind in ("CONFIG", "CACHE", "DATA")}
     env |= {"XDG_STATE_HOME": str(folder / "state"), "NETRC": str(folder / "netrc"), "WANDB_API_KEY": KEY}
+    env["CHAOS_SUBMITTER"] = str(folder)  # marks the processes that its commands start
     with WandbServer() as server:
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield env | server.environment(), server
         finally:
-            for who in processes.marked(XDG_STATE_HOME=env["XDG_STATE_HOME"]):
+            for who in processes.marked(CHAOS_SUBMITTER=env["CHAOS_SUBMITTER"]):
                 processes.send(who, signal.SIGKILL)
             server.shutdown()
 
@@ -318,7 +319,7 @@ def _left_running(hosts: Sequence[NamespaceHost], env: dict[str, str]) -> list[s
     deadline = time.monotonic() + 20
     while True:
         left = [pid for host in hosts for pid in host.processes]
-        left += [who["pid"] for who in processes.marked(XDG_STATE_HOME=env["XDG_STATE_HOME"])]
+        left += [who["pid"] for who in processes.marked(CHAOS_SUBMITTER=env["CHAOS_SUBMITTER"])]
         if not left or time.monotonic() > deadline:
             return [Path(f"/proc/{pid}/cmdline").read_text()[-200:] for pid in left]
         time.sleep(0.1)
