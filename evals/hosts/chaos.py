@@ -28,6 +28,7 @@ from typing import Any
 import yaml
 
 from kuiper.agent import files, processes
+from kuiper.errors import RecordError
 from kuiper.files.degraded import absences_in
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
@@ -142,7 +143,7 @@ class Script:
         training, folders = None, list(self._running())
         for folder in (folder for _, folder in folders if folder.name == "ps"):
             job, lines = folder.parents[1].name, []
-            with suppress(OSError):
+            with suppress(RecordError):  # it has just started
                 lines = read_metrics(folder / "metrics.jsonl")
             step = max((line["step"] for line in lines if line["event"] == "step"), default=0)
             if step > self.reached.get(job, 0):
