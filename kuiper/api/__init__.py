@@ -154,7 +154,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
-    from kuiper.cluster.watch.background import start_watchers
+    from kuiper.cluster.watch.background import start_watcher
     from kuiper.config.load import load as read
 
     whole = read(spec, simulate=simulate)
@@ -170,7 +170,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         elif study := of_spec(whole, reused):
             record_study(study, absolute(whole.log_path))
         jobs = ledger.find(whole.job_name)
-    start_watchers(jobs)
+    start_watcher(jobs)
     save_labels(whole)
     return Submitted(whole.job_name, jobs)
 
@@ -189,10 +189,10 @@ def fork(job: str, overrides: Sequence[str] = (), from_step: int | None = None, 
     """
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import start_watchers
+    from kuiper.cluster.watch.background import start_watcher
 
     jobs = fork_job(find(job), overrides, from_step, simulate)
-    start_watchers(jobs)
+    start_watcher(jobs)
     return Submitted(jobs[0].job_name, jobs)
 
 

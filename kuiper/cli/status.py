@@ -113,7 +113,8 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     from kuiper.display.called import as_called
     from kuiper.display.output import short
 
-    for watcher in {one.log: one for one in map(watcher_of, jobs) if one}.values():
+    unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]
+    for watcher in {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values():
         about = {
             RUNNING: f" on {watcher.process['node']}, pid {watcher.process['pid']}",
             GONE: f", so no host is replaced; `kuiper wait {jobs[0].lock}` starts another",

@@ -198,7 +198,7 @@ def show(
         devices: knows the warnings of the submit.
     """
     from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.watch.background import start_watchers
+    from kuiper.cluster.watch.background import start_watcher
     from kuiper.cluster.watch.dashboards import forecast
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import is_study
@@ -206,7 +206,7 @@ def show(
     from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
 
-    start_watchers(jobs)
+    start_watcher(jobs)
     wandb = forecast(jobs[0])
     url = wandb.url(jobs[0]) if len(jobs) == 1 else wandb.project_url
     if wandb.advice and not (quiet or as_json):

@@ -103,7 +103,9 @@ class Recovery:
             ended = [job for job, status in open_jobs if not status.processes]
             seen = [pair for pair in open_jobs if pair[1].processes]
             seen += zip(ended, watch.observe(ended, detailed=True), strict=True)
-            self._stop_leftovers([job for job, status in pairs if self._has_leftovers(job, status)])
+            left = [(job, one) for job, one in pairs if one.settled and one.alive and one.state is not State.SUCCEEDED]
+            if spent := [pair for pair in left if not self._is_open(*pair)]:  # queued ones would wait for its server
+                stop_remaining(spent)
             self._call_old_hosts(watched)
             if self._give_up_hosts(seen, watched):
                 return True
@@ -136,17 +138,6 @@ class Recovery:
     def _is_pausing(self, job: Job) -> bool:
         tries = self._tries.get(job.run_id, [])
         return bool(tries) and time.monotonic() < tries[-1] + BACKOFF[: len(tries)][-1]
-
-    def _has_leftovers(self, job: Job, status: JobStatus) -> bool:
-        """Tell if processes of a job that has ended for good still wait for its server, queued or restarted."""
-        may_finish = status.state is State.SUCCEEDED and not any(one.starting for one in status.processes)
-        return status.settled and status.alive and not may_finish and not self._is_open(job, status)
-
-    def _stop_leftovers(self, jobs: Sequence[Job]) -> None:
-        with names_locked({job.lock for job in jobs}):
-            pairs = zip(jobs, watch.observe(jobs, detailed=True), strict=True)
-            if seen := [pair for pair in pairs if self._has_leftovers(*pair) and not is_alive(pair[0].submitter)]:
-                stop_remaining(seen)
 
     def _is_open(self, job: Job, status: JobStatus) -> bool:
         """Tell if a job may still need a recovery."""
@@ -198,6 +189,7 @@ class Recovery:
                 self._warn(f"{job.lock} is from a release before 0.4.0 and cannot be moved: waiting for {host}")
             elif not self._usable(host_spec(job), unreached):  # this machine may be the one that is offline
                 self._warn(f"{host} is silent, and no other host answers: waiting")
+                del self._silent_since[host]
             else:
                 with names_locked({one.lock for one in jobs}):
                     if not ledger.follow_moves(jobs):  # else another watcher may have been faster

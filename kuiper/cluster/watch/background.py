@@ -58,36 +58,27 @@ def watcher_of(job: Job) -> WatcherStatus | None:
     return WatcherStatus(ENDED if has_ended else GONE, who, log)
 
 
-def start_watchers(jobs: Sequence[Job]) -> list[subprocess.Popen[bytes]]:
-    """Start a background watcher for each job or study among these that has `recover`."""
-    groups: dict[str, list[Job]] = {}
-    for job in jobs:
-        recovers = (read_json(job.paths.setup) or {}).get("spec", {}).get("recover") not in (None, False)
-        if recovers and (job.final or {}).get("state") != "SUCCEEDED":
-            groups.setdefault(job.lock, [])
-    for job in (job for job in jobs if job.lock in groups):  # a search needs its finished runs too
-        groups[job.lock].append(job)
-    return list(map(_start, groups.values()))
+def start_watcher(jobs: Sequence[Job]) -> None:
+    """Start a background watcher for those jobs of one command that have `recover`, if there are any."""
+    name = max(jobs, key=lambda job: job.created).lock if jobs else ""  # reused runs belong to other studies
+    setups = ((job, read_json(job.paths.setup) or {}) for job in jobs if job.lock == name)
+    if own := [job for job, setup in setups if setup.get("spec", {}).get("recover") not in (None, False)]:
+        _start(own, jobs)
 
 
-def _start(jobs: Sequence[Job]) -> subprocess.Popen[bytes]:
-    """Start one watcher. It inherits the secrets through its environment."""
-    log, paths = jobs[0].paths.watcher_log, [*map(os.path.abspath, sys.path), str(Path(__file__).parents[3])]
+def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
+    """Start the watcher of some of the `known` jobs. It inherits the secrets through its environment."""
+    log, paths = own[0].paths.watcher_log, [*map(os.path.abspath, sys.path), str(Path(__file__).parents[3])]
     with open(log, "ab") as output:
         child = subprocess.Popen(
             [sys.executable, "-c", _PROGRAM, *paths],
             stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
         )  # fmt: skip
-    who, run_dirs = processes.full_identity(child.pid), [str(job.run_dir) for job in jobs]
+    record = {"process": processes.full_identity(child.pid), "log": os.path.relpath(log, own[0].paths.log_path)}
     assert child.stdin is not None
     with child.stdin, records_locked():
-        in_parallel(
-            lambda job: write_json(
-                job.paths.watcher, {"process": who, "log": os.path.relpath(log, job.paths.log_path)}
-            ),
-            jobs,
-        )
-        child.stdin.write(json.dumps(run_dirs).encode())
+        in_parallel(lambda job: write_json(job.paths.watcher, record), own)
+        child.stdin.write(json.dumps([str(job.run_dir) for job in known]).encode())
     return child
 
 
@@ -113,7 +104,8 @@ class BackgroundStep:
             warn(f"warning: the watcher has failed, so nothing recovers {gone[0].lock}")
         elif gone:
             tell(f"the watcher of {gone[0].lock} is gone: starting another")
-            self._started += [_start([job for job in gone if job.lock == name]) for name in {job.lock for job in gone}]
+            own = [job for job in gone if (job.lock, job.paths.log_path) == (gone[0].lock, gone[0].paths.log_path)]
+            self._started.append(_start(own, [job for job, _ in seen]))  # the others follow in the next refreshes
             self.busy = True
         for job in (
             self._jobs if was_busy and not self.busy else ()

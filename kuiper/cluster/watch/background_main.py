@@ -1,4 +1,4 @@
-"""The background watcher: `wait --recover` without a terminal. Its input lists the run directories of its jobs."""
+"""The background watcher: `wait --recover` without a terminal. Its input lists run directories, among them its own."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from kuiper.cluster.files import read_json, records_locked, write_json
 from kuiper.cluster.restart.recover import Recovery
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.study.search.state import searches_among
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.errors import KuiperError
 
@@ -27,9 +28,12 @@ ERRORS = 10
 
 def main() -> None:
     """Watch the jobs until they have ended, or until another watcher has taken their place."""
-    jobs = list(filter(None, (ledger.load(Path(path)) for path in json.load(sys.stdin))))
+    known = list(filter(None, (ledger.load(Path(path)) for path in json.load(sys.stdin))))
+    if not (jobs := [job for job, _ in _own_records(known)]):
+        return
     try:
-        _watch(jobs)
+        of_search = searches_among(known).get(jobs[0].series, set()) - {job.run_id for job in jobs}
+        _watch([*jobs, *(job for job in known if job.run_id in of_search)])  # a search also needs the runs it reuses
     except KuiperError as error:
         _log(f"the watcher has failed: {error}")
         sys.exit(error.exit_code)
