@@ -152,10 +152,10 @@ class Script:
         if not self.plan or training is None or sum(self.reached.values()) < self.plan[0][0]:
             return ""
         running = [(host, folder) for host, folder in folders if folder.parent.name == training.name]
-        done = self._apply(self.plan[0][1], running)
+        name, done = _short(training / "config.yaml"), self._apply(self.plan[0][1], running)
         if done:
             self.plan.pop(0)
-        return done and f"{done} at step {self.reached[training.parent.name]} of {_short(training.parent.name)}"
+        return done and f"{done} at step {self.reached[training.parent.name]} of {name}"
 
     def _apply(self, fault: str, running: list[tuple[NamespaceHost, Path]]) -> str:
         [server] = (host for host, folder in running if folder.name == "ps")
@@ -245,10 +245,10 @@ def _submitter(lab: Lab, folder: Path) -> Iterator[tuple[dict[str, str], WandbSe
             server.shutdown()
 
 
-def _short(job: str) -> str:
-    """Return the family and the seed from the name of a job."""
-    family = "server_update" if "mine" in job else next(name for name in FAMILIES if name in job)
-    return f"{family}/{re.findall(r'seed=([0-9]+)', job)[0]}"
+def _short(config: Path) -> str:
+    """Return the family and the seed of a job, from its config.yaml."""
+    conf = yaml.safe_load(config.read_text())["conf"]
+    return f"{'server_update' if conf.get('server_update') else conf['algorithm']['_name_']}/{conf['seed']}"
 
 
 def _result(run_dir: Path) -> list[Any]:
@@ -332,14 +332,15 @@ def _compare(folder: Path, server: WandbServer, jobs: int, outcome: Outcome) -> 
         raise RuntimeError(f"not all of the {jobs} undisturbed runs have a result")
     for cell, result in expected.items():
         [run_dir] = (folder / "logs" / "chaos" / cell).iterdir()
+        name = _short(run_dir / "config.yaml")
         if ((files.read(str(run_dir), "job.json") or {})["final"] or {}).get("state") != "SUCCEEDED":
-            outcome.wrong.append(f"{_short(cell)}: it has not succeeded")
+            outcome.wrong.append(f"{name}: it has not succeeded")
         elif absences_in(run_dir):
-            outcome.wrong.append(f"{_short(cell)}: it is degraded")
+            outcome.wrong.append(f"{name}: it is degraded")
         elif _result(run_dir) != result:
-            outcome.wrong.append(f"{_short(cell)}: it differs from the undisturbed run")
+            outcome.wrong.append(f"{name}: it differs from the undisturbed run")
         elif not _wandb_agrees(server, run_dir):
-            outcome.wrong.append(f"{_short(cell)}: wandb differs from the record")
+            outcome.wrong.append(f"{name}: wandb differs from the record")
         else:
             outcome.equal += 1
 
