@@ -29,7 +29,7 @@ _Tensors = Mapping[str, torch.Tensor | TensorRows]
 
 
 class Timer:
-    """Chooses the steps of checkpoints while the job runs, see `kuiper.runtime.timed_checkpoints`. This one has none."""
+    """Chooses the steps of checkpoints while the job runs, see `kuiper.runtime.timed_checkpoints`; here none."""
 
     def newest(self, step: int) -> int:
         """Note that a role has finished a step, and return the last chosen step up to it; 0 for none."""
@@ -154,9 +154,9 @@ class CheckpointManager:
         """Return the steps of the undamaged checkpoints, the newest first; the log names the others."""
         return [step for step in self._steps() if self.load(step) is not None]
 
-    def count(self) -> int:
-        """Return the number of checkpoints, damaged or not."""
-        return len(self._steps())
+    def has_at_most_first(self) -> bool:
+        """Return True if there is one checkpoint or none, and none was found damaged."""
+        return len(self._steps()) < 2 and not self._damaged
 
     def load(self, step: int) -> StoredPart | None:
         """Values by role and tensors of one checkpoint; None for a damaged one, which the log names once."""

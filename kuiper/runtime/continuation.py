@@ -9,6 +9,7 @@ from kuiper import registry
 from kuiper.algorithms.base import JobParts
 from kuiper.errors import Cause, JobFailed, SpecError
 from kuiper.record import Recorder
+from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.metrics import read_metrics
 from kuiper.runtime.build import Builder
 from kuiper.runtime.checks.length import schedule_difference
@@ -81,13 +82,10 @@ class Continuation:
             self._recorder.metrics.event(**event)
         self._recorder.resume(origin.step, origin.record() if self._rank == 0 else None)
 
-    def first_step(self, checkpoints: int) -> int:
+    def first_step(self, checkpoints: CheckpointManager) -> int:
         """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.
 
         So does one that is rolled back before its second checkpoint: the first may not be whole.
-
-        Args:
-            checkpoints: how many this process has, damaged or not.
 
         Raises:
             JobFailed: the job has trained. Its record stays.
@@ -95,7 +93,7 @@ class Continuation:
         trained = [event["step"] for event in read_metrics(self._recorder.metrics.path) if event.get("event") == "step"]
         own = trained[-1] - (self._start.origin.step if self._start.origin else 0) if trained else 0
         if self._start.is_timed:
-            is_early = checkpoints < 2
+            is_early = checkpoints.has_at_most_first()
         else:
             is_early = self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]
         if own > 0 and not is_early:

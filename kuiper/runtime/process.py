@@ -240,11 +240,11 @@ class Process:
             self.recorder.close_trackers()
             leave()
 
-        timer = self._timer if self._timer and self._timer.is_running else None
+        timer = self._timer if self._timer and self._timer.can_stop else None
         if self.config["job"]["mode"] == "simulate" and (timer or self.conf["checkpoint_interval"]):
             self.checkpoints.ask(end)
-        elif timer and timer.can_stop:
-            timer.stop(end)
+        elif timer:
+            timer.stop()
         else:
             end()
 
@@ -373,7 +373,7 @@ class Process:
         Raises:
             JobFailed: the job has trained. Its record stays.
         """
-        return self._continuation.first_step(self.checkpoints.count())
+        return self._continuation.first_step(self.checkpoints)
 
     async def agree(self, link: Link, job: JobParts, stateful: bool) -> int:
         """Agree on the newest step of which every process has an undamaged checkpoint; 0 before the first.

@@ -7,7 +7,6 @@ been announced, and rank 0 keeps that far enough ahead that they need not wait.
 
 from __future__ import annotations
 
-import asyncio
 import math
 import os
 import signal
@@ -15,7 +14,7 @@ import threading
 import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 from kuiper._base.roles import SERVER, WORKER
@@ -39,10 +38,14 @@ class TimedCheckpoints(Timer):
     Args:
         every: seconds between checkpoints; None for only the one on `stop`.
         say: writes a text to the log.
+
+    Attributes:
+        can_stop: True while a checkpoint on `stop` is possible and not complete.
     """
 
     def __init__(self, every: float | None, pulse: Pulse, say: Callable[[str], None]) -> None:
         self._every, self._pulse, self._say = every or math.inf, pulse, say
+        self.can_stop = self._is_stopping = False
         self._mesh: Mesh | None = None
         self._rank, self._lead, self._writers = 0, 0.0, {0}
         self._steps = [0]
@@ -51,8 +54,6 @@ class TimedCheckpoints(Timer):
         self._told: frozenset[int] = frozenset()
         self._written: dict[int, tuple[int, float]] = {}
         """By rank, the step of its last checkpoint and the seconds that it took."""
-        self._leave: Callable[[], None] | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._lock, self._signal = threading.Lock(), Signal()
 
     def attach(self, mesh: Mesh, conf: Mapping[str, Any], algorithm: Algorithm) -> None:
@@ -61,24 +62,21 @@ class TimedCheckpoints(Timer):
         self._writers = {rank for rank, role in enumerate(mesh.roles) if role != WORKER or algorithm.stateful}
         if SERVER not in mesh.roles or algorithm.several_quorums:
             self._lead = _LEAD
-        skips_stragglers = conf["quorum"] or conf["deadline"] or conf["algorithm"].get("asynchronous")
+        skips_stragglers = conf.get("quorum") or conf.get("deadline") or conf["algorithm"].get("asynchronous")
         if SERVER not in mesh.roles and skips_stragglers and conf["clock"] == "wall":  # the observer waits for all
             self._lead = max(_LEAD, min(self._every / 2, _LONGEST_LEAD))
 
     def start(self, step: int) -> None:
-        """Begin to train after a step; to be called in the event loop."""
+        """Begin to train after a step."""
         self._first = self._reached = step
         self._began = self._chosen_at = self._reached_at = time.monotonic()
-        self._loop = asyncio.get_running_loop()
+        self.can_stop = self._lead <= 10 * _LEAD
 
-    @property
-    def is_running(self) -> bool:
-        return self._loop is not None and not self._loop.is_closed()
-
-    @property
-    def can_stop(self) -> bool:
-        """False if the horizon is too far away to wait for it."""
-        return self._lead <= 10 * _LEAD
+    def stop(self) -> None:
+        """On SIGTERM, have all processes of a mesh write a checkpoint. Rank 0 then ends, and the others follow it."""
+        self._is_stopping = True
+        if self._rank and self._mesh:  # in a thread, because the signal may have interrupted another message
+            threading.Thread(target=self._mesh.send_timing, args=(_STOP, 0), daemon=True).start()
 
     def newest(self, step: int) -> int:
         with self._lock:
@@ -90,18 +88,16 @@ class TimedCheckpoints(Timer):
 
     def _plan(self, step: int) -> None:
         """On rank 0 after a step, choose the next checkpoint if its time has come, and move the horizon."""
-        now = time.monotonic()
+        now, is_stopping = time.monotonic(), self._is_stopping
         self._longest, self._reached_at = max(self._longest, now - self._reached_at), now
         is_free = self._steps[-1] < step and not self._stop_step
-        if is_due := is_free and (self._leave is not None or now - self._chosen_at >= self._period):
+        if is_due := is_free and (is_stopping or now - self._chosen_at >= self._period):
             self._steps.append(max(step, self._horizon + 1))
             self._chosen_at = now
-        if self._leave and not self._stop_step:
-            self._stop_step = self._steps[-1]
+        self._stop_step = self._steps[-1] if is_stopping else 0
         if self._mesh is None:
             return
-        # The longest step includes an evaluation, during which the others go on.
-        seconds = self._lead and max(self._lead, 2 * self._longest)
+        seconds = self._lead and max(self._lead, 2 * self._longest)  # the others go on during an evaluation
         lead, alive = math.ceil(seconds * (step - self._first) / (now - self._began)), self._mesh.alive
         if is_due or (lead and self._horizon - step <= lead / 2) or alive != self._told:
             self._horizon, self._told = max(self._horizon, self._steps[-1], step + lead), alive
@@ -140,26 +136,12 @@ class TimedCheckpoints(Timer):
                 self._horizon = value
                 return self._signal.set()
             if step == _STOP:
-                return os.kill(os.getpid(), signal.SIGTERM)
+                return None if self._is_stopping else os.kill(os.getpid(), signal.SIGTERM)
             before, self._written[rank] = self._period, (step, value / 1000)
             if self._period > before == self._every:
-                self._say(f"checkpoints are {self._period:.0f} s apart, so that they cost at most 2% of the time")
-            if self._leave and self._mesh and self._stop_step:
+                self._say(f"checkpoints are {self._period:.1f} s apart, so that they cost at most 2% of the time")
+            if self._mesh and self._stop_step and self.can_stop:
                 writers = self._writers & {0, *self._mesh.alive}
                 if all(self._written.get(each, (0,))[0] >= self._stop_step for each in writers):
-                    self._call_soon(self._leave)
-
-    def stop(self, leave: Callable[[], None]) -> None:
-        """Have all processes of a mesh write a checkpoint; a signal handler may call this.
-
-        Rank 0 then calls `leave`, and the others end because it has.
-        """
-        if self._rank and (mesh := self._mesh):
-            self._call_soon(lambda: mesh.send_timing(_STOP, 0))
-        else:
-            self._leave = leave
-
-    def _call_soon(self, function: Callable[[], None]) -> None:
-        with suppress(RuntimeError):  # the job has ended meanwhile
-            if self._loop:
-                self._loop.call_soon_threadsafe(function)
+                    self.can_stop = False
+                    os.kill(os.getpid(), signal.SIGTERM)  # its handler ends the process, in the main thread

@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -159,6 +160,38 @@ def test_retry(case: Case) -> None:
     case.start([*sh('cd "$0"; echo x >> tries; test $(wc -l < tries) = 2')[:3], str(case.folder)], retry=2)
     ended = case.ended()
     assert (ended["code"], ended["attempts"]) == (0, 2)
+
+
+def test_the_limit_of_a_hang_follows_the_longest_computation(case: Case) -> None:
+    case.start([*sh("""echo '{"longest": 0.2}' > "$KUIPER_PULSE"; sleep 600""")], hang=0.1, hang_factor=10)
+    assert case.ended()["first_error"] == "no progress for 2 s (recover)"
+
+
+def test_a_new_checkpoint_refills_the_restarts_of_rank_0(tmp_path) -> None:
+    """The budget comes with its one restart used. Only the first two attempts get further."""
+    case, used = Case(tmp_path / "ps"), {"checkpoint": 5, "blamed": [["worker_1"]]}
+    script = 'mkdir -p "$0/checkpoint"; test $KUIPER_ATTEMPT -gt 1 || touch "$0/checkpoint/1$KUIPER_ATTEMPT.checkpoint"; exit 1'
+    case.start([*sh(script), str(case.folder)], retry=1, failures=used)
+    assert case.ended()["attempts"] == 3 and case.json("proc.json")["failures"] == {"checkpoint": 11, "blamed": [["ps"]]}
+
+
+def test_a_stop_ends_the_pause_between_two_attempts(tmp_path) -> None:
+    case = Case(tmp_path / "ps")
+    case.start(sh("exit 1"), retry=9, failures={"checkpoint": 0, "blamed": [["ps"]] * 4})
+    until(lambda: not processes.alive(case.json("proc.json")))
+    case.stop()
+    assert (case.ended()["reason"], case.ended()["attempts"]) == ("stopped", 1)
+
+
+@pytest.mark.parametrize(("listens", "attempts"), [(True, 2), (False, 1)])
+def test_no_process_restarts_after_a_server_on_another_host_has_ended(listens: bool, attempts: int, case: Case) -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        if listens:
+            server.listen()
+        files.write(endpoint := str(case.folder / "server.json"), {"host": "127.0.0.1", "port": server.getsockname()[1]})
+        case.start(sh("exit 4"), retry=1, server=endpoint)
+        assert case.ended()["attempts"] == attempts
 
 
 @pytest.mark.parametrize(("code", "told"), [(1, True), (3, True), (4, False), (100, False), (0, False)])

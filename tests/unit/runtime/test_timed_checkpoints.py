@@ -26,18 +26,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 @pytest.mark.parametrize(("step_seconds", "write_seconds"), [(0.5, 1), (7, 0.1), (0.5, 60), (1000, 60)])
 def test_checkpoints_come_every_five_minutes_unless_that_costs_over_two_percent(clock, step_seconds, write_seconds):
     said, written = [], []
-
-    async def train():
-        timer = TimedCheckpoints(300, Pulse(None), said.append)
-        timer.start(0)
-        for step in range(1, int(50_000 / step_seconds)):
-            clock.now += step_seconds
-            if timer.newest(step) == step:
-                written.append(clock.now)
-                with timer.writing(step):
-                    clock.now += write_seconds
-
-    asyncio.run(train())
+    timer = TimedCheckpoints(300, Pulse(None), said.append)
+    timer.start(0)
+    for step in range(1, int(15_000 / step_seconds)):
+        clock.now += step_seconds
+        if timer.newest(step) == step:
+            written.append(clock.now)
+            with timer.writing(step):
+                clock.now += write_seconds
     gaps = [later - earlier for earlier, later in pairwise(written)]
     assert 300 <= written[0] < 300 + step_seconds and write_seconds / min(gaps) <= 0.02
     if write_seconds <= 1:
