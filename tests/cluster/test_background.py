@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from kuiper.agent import processes
+from kuiper.cluster.paths import known_hosts
 from kuiper.cluster.runs import ledger
 from tests.cluster.jobs import LONG, begin, few, held, nothing_left, spec, status, step, submit, there
 from tests.cluster.lab import Lab
@@ -157,6 +158,13 @@ def test_tries_that_a_full_disk_prevents_use_no_attempt(network: Lab, tmp_path: 
     done = manager("wait", "cells", "--recover", "--attempts", "1", "--spare", spare.address)
     assert done.returncode == 0 and done.stderr.count("(1 of 1)") == 2 and "continues from step 4" in done.stderr, done.stderr
     assert digests(job["run_dir"]) == expected and status("cells")["processes"][0]["host"] == spare.address
+
+
+def test_trust_accepts_the_keys_of_the_spares(lab: Lab, tmp_path: Path, limit: Path) -> None:
+    spare = lab.hosts[-1]
+    path = spec(few(lab, 2), tmp_path, "job", CONF, recover={"spares": [{"host": spare.address, "port": spare.port}]}, **MORE)
+    known_hosts().unlink()
+    assert manager("trust", str(path), "--yes").returncode == 0 and spare.known_as in known_hosts().read_text()
 
 
 def test_a_stop_during_a_move_is_a_stop(lab: Lab, tmp_path: Path, limit: Path) -> None:

@@ -22,7 +22,7 @@ def has_ended(run_dir: Path) -> bool:
 
 def test_it_drives_a_search_that_reuses_a_run(tmp_path: Path) -> None:
     conf = {**CONF, "validation": 0.2}
-    assert manager("submit", str(write_spec(tmp_path, "earlier", {**conf, "optimizer.lr": 0.3}, 0, mode="simulate")), "--follow").returncode == 0
+    assert manager("submit", str(write_spec(tmp_path, "earlier", {**conf, "optimizer.lr": 0.3, "seed": 0}, 0, mode="simulate")), "--follow").returncode == 0
     study = {"grid": {"seed": [0, 1]}, "search": {"space": {"optimizer.lr": [1e-6, 0.3]}, "race": True, "by": "validation_loss"}}
     done = manager("submit", str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study=study, recover=True)))
     assert done.returncode == 0 and "only while it is watched" not in done.stderr
