@@ -61,25 +61,25 @@ class HostHealth:
         return True
 
     def trouble(self, job: Job, status: JobStatus) -> str:
-        """Return why a job that still runs should leave a host; "" if it need not."""
-        if status.state is not State.RUNNING:
+        """Return why a job that runs or is queued should leave a host; "" if it need not."""
+        if status.state not in (State.RUNNING, State.QUEUED):
             return ""
-        if hosts := self.sick & _restarted_by(job, status):
+        own = self.sick.intersection(process.host for process in job.processes)
+        if hosts := own & _restarted_by(job, status):
             return f"its processes on {', '.join(sorted(hosts))} keep failing"
-        is_current = self._probes.get(job.run_id, [None])[0] == (job.resumes, status.processes[0].step)
-        hosts = self.sick.intersection(self._cut_off.get(job.run_id, ()) if is_current else ())
+        hosts = own.intersection(host for found in self._cut_off.values() for host in found)  # by any job's probe
         return f"{', '.join(sorted(hosts))} is cut off from its other processes" if hosts else ""
 
     def examine(self, job: Job, status: JobStatus) -> None:
         """Find the sick hosts of a running job: from its restarts, and if it makes no steps, by probing the network."""
         if status.state is not State.RUNNING or not status.reached or job.scheduled:
+            self._cut_off.pop(job.run_id, None)
             return
         self._failures |= dict.fromkeys(_restarted_by(job, status), FAILURES)
         now, place = time.monotonic(), (job.resumes, status.processes[0].step)
         if self._probes.get(job.run_id, [None])[0] != place:
             self._cut_off.pop(job.run_id, None)
-            is_suspect = place[1] is None and any(one.host in self.sick for one in job.processes)
-            self._probes[job.run_id] = place, now + (0.0 if is_suspect else self._patience)
+            self._probes[job.run_id] = place, now + self._patience
         if now < self._probes[job.run_id][1]:
             return
         clients = {one.host: one for one in job.processes if server_endpoint(job, one)}
