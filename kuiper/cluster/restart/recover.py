@@ -209,7 +209,7 @@ class Recovery:
 
     def _recover(self, jobs: Sequence[Job], watched: Sequence[Job]) -> None:
         """Start the next attempt of those jobs that still need one. It is not counted if a host prevents its start."""
-        seen: list[Seen] = []
+        counted: list[Job] = []
         try:
             with names_locked({jobs[0].lock}):
                 pairs = zip(jobs, watch.observe(jobs, detailed=True), strict=True)
@@ -221,16 +221,18 @@ class Recovery:
                     count = "it had not started" if job.run_id in waited else f"{number} of {self._attempts}"
                     self._tell(f"recovering {job.job_name} ({count}): {self._cause(job, status).splitlines()[0]}")
                     ledger.update([job], recoveries=number, final=None)
+                    counted.append(job)
                 self._health.blame(host for job, status in seen if not job.scheduled for host in culprits(status))
                 stop_remaining(seen)
                 steps = self._restore(seen, watched)
                 going_on = [job for job, status in seen if not _stays_paused(job, status)]
+                _refund([job for job in counted if job.run_id in waited])
+                counted = [job for job in counted if job.run_id not in waited]
             if going_on:
                 resume(going_on, changes=Changes(accept_loss=True, is_recovery=True, reached=self._health.checkpoints))
         except HostError:
-            _refund([job for job, _ in seen])
+            _refund(counted)
             raise
-        _refund([job for job in going_on if job.run_id in waited])
         for job, status in (pair for pair in seen if pair[0] in going_on):
             self._tell(f"{job.job_name} {_start_text(job, status, steps.get(job.run_id, math.inf))}")
 
