@@ -165,12 +165,13 @@ class Supervisor:
 
     def _job_has_ended(self) -> bool:
         """Tell if rank 0 has ended for good. Its agent holds its port open until then, also between two attempts."""
-        first, server = os.path.join(self.folder, os.pardir, "ps"), self.order.get("server")
-        if endpoint := server and read(server):
-            from .ports import is_refused  # socket is slow to import
+        from .ports import is_refused  # socket is slow to import
 
-            return has(first, FINISHED) or is_refused(endpoint["host"], endpoint["port"])
-        return has(first, FINISHED) or has(first, "exit.json")
+        first, server = os.path.join(self.folder, os.pardir, "ps"), self.order.get("server")
+        if not server:  # else an exit.json there may be a copy from an earlier attempt
+            return has(first, FINISHED) or has(first, "exit.json")
+        endpoint = read(server)
+        return has(first, FINISHED) or bool(endpoint and is_refused(endpoint["host"], endpoint["port"]))
 
     def _notify_server(self) -> None:
         """Tell a server on another host that the process will not return; one on this host reads exit.json."""

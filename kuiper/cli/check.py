@@ -181,6 +181,9 @@ def summary(config: dict[str, Any]) -> list[str]:
     every = f"evaluated every {conf['eval_interval']} {registry.unit(conf)}s"
     rows.append(("length", f"{conf[length]:g} {length}, {every}, seed {conf['seed']}"))
     rows += [("stops at", condition) for condition in conditions(values)]
+    if recover := job.get("recover"):
+        timed = f"checkpoints every {recover['every']:g} s, " if recover["every"] else ""
+        rows.append(("recovery", f"{timed}{recover['attempts']} attempts in a row"))
     clock = f"{conf['clock']} clock"
     if conf["clock"] == "virtual":
         clock += "".join(f", {group} {_call(conf[group])}" for group in ("devices", "availability") if group in conf)

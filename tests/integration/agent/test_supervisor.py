@@ -167,16 +167,15 @@ def test_the_limit_of_a_hang_follows_the_longest_computation(case: Case) -> None
     assert case.ended()["first_error"] == "no progress for 2 s (recover)"
 
 
-def test_a_new_checkpoint_refills_the_restarts_of_rank_0(tmp_path) -> None:
+def test_a_new_checkpoint_refills_the_restarts_of_rank_0(case: Case) -> None:
     """The budget comes with its one restart used. Only the first two attempts get further."""
-    case, used = Case(tmp_path / "ps"), {"checkpoint": 5, "blamed": [["worker_1"]]}
+    used = {"checkpoint": 5, "blamed": [["worker_1"]]}
     script = 'mkdir -p "$0/checkpoint"; test $KUIPER_ATTEMPT -gt 1 || touch "$0/checkpoint/1$KUIPER_ATTEMPT.checkpoint"; exit 1'
     case.start([*sh(script), str(case.folder)], retry=1, failures=used)
     assert case.ended()["attempts"] == 3 and case.json("proc.json")["failures"] == {"checkpoint": 11, "blamed": [["ps"]]}
 
 
-def test_a_stop_ends_the_pause_between_two_attempts(tmp_path) -> None:
-    case = Case(tmp_path / "ps")
+def test_a_stop_ends_the_pause_between_two_attempts(case: Case) -> None:
     case.start(sh("exit 1"), retry=9, failures={"checkpoint": 0, "blamed": [["ps"]] * 4})
     until(lambda: not processes.alive(case.json("proc.json")))
     case.stop()
@@ -185,12 +184,12 @@ def test_a_stop_ends_the_pause_between_two_attempts(tmp_path) -> None:
 
 @pytest.mark.parametrize(("listens", "attempts"), [(True, 2), (False, 1)])
 def test_no_process_restarts_after_a_server_on_another_host_has_ended(listens: bool, attempts: int, case: Case) -> None:
-    with socket.socket() as server:
-        server.bind(("127.0.0.1", 0))
-        if listens:
-            server.listen()
+    with socket.create_server(("127.0.0.1", 0)) as server:
         files.write(endpoint := str(case.folder / "server.json"), {"host": "127.0.0.1", "port": server.getsockname()[1]})
-        case.start(sh("exit 4"), retry=1, server=endpoint)
+        case.start([*sh('until test -e "$0/go"; do sleep 0.05; done; exit 4'), str(case.folder)], retry=1, server=endpoint)
+        if not listens:
+            server.shutdown(socket.SHUT_RD)  # it keeps the port, and refuses connections
+        (case.folder / "go").touch()
         assert case.ended()["attempts"] == attempts
 
 
