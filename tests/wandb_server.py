@@ -31,6 +31,7 @@ class Run:
     lines: list[str] = field(default_factory=list)
     summary: str = "{}"
     exit_code: int | None = None
+    tags: list[str] = field(default_factory=list)
 
     def points(self, name: str) -> list[tuple[int, float]]:
         """Step and value of each row that has a metric."""
@@ -79,6 +80,8 @@ class WandbServer(ThreadingHTTPServer):
             path = given.get("id") or path
             entity, project, run_id = path.split("/")
             run = self.runs.setdefault(path, Run())
+            if given.get("tags") is not None:
+                run.tags = given["tags"]
             return {"upsertBucket": {"bucket": {
                 "id": path, "name": run_id, "displayName": run_id, "historyLineCount": len(run.lines),
                 "project": {"id": "p", "name": project, "entity": {"id": "e", "name": entity}}}}}

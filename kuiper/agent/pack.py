@@ -22,7 +22,7 @@ from .folders import Taken, owner, write_end
 from .look import newest_checkpoint
 from .protocol import CLOSED, REQUEUES, TICKETS
 from .queue import Entry, Queue
-from .slurm import ask, continues, renew, requeue, take_over
+from .slurm import ask, continues, preempted, renew, requeue, take_over
 from .task import OUTLIVED, end_unsupervised, interrupted
 
 
@@ -44,7 +44,7 @@ class Allocation(Queue):
 
     Attributes:
         running: by run id.
-        signals: those that have arrived. USR1 announces the time limit.
+        signals: those that have arrived. USR1 announces the time limit, and at some sites preemption.
         recovers: True if the runs also continue after preemption or a lost node; see slurm.py.
     """
 
@@ -118,7 +118,8 @@ class Allocation(Queue):
             end_unsupervised(folder, signal.SIGTERM in self.signals)
         if interrupted(folder) and not has(folder, "exit.json"):
             checkpoint = newest_checkpoint(folder)
-            if checkpoint != run.checkpoint or not run.is_first or signal.SIGUSR1 not in self.signals:
+            had_all_the_time = run.is_first and signal.SIGUSR1 in self.signals
+            if checkpoint != run.checkpoint or not had_all_the_time or preempted(self.job):
                 return self._put_back(run_id, folder, run.entry.handover["secrets"])
             write_end(folder, "duration", error="Slurm's time limit is over, and no checkpoint is new", attempts=1)
         remove(self._ticket(run_id))

@@ -5,7 +5,7 @@ newest checkpoint. A run without a new checkpoint fails instead, because it woul
 
 With `on_failure.retry` and checkpoints, a job is also requeued after preemption or a lost node. Its script may get no
 chance to act then, so the next start prepares the folders. Agents record no end at SIGTERM: the script does, if the job
-is not requeued.
+is not requeued. A site with `send_user_signal` also sends USR1 at preemption, and SIGTERM only after the grace time.
 """
 
 from __future__ import annotations
@@ -75,19 +75,21 @@ def main(folders: list[str]) -> int:
         os.close(ended)
         if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
-    # Tasks have cleaned up, and Slurm starts nothing more. In the grace time of a preemption only they get SIGTERM.
-    if signal.SIGTERM in signals or (recovers and interrupted(server) and signal.SIGUSR1 not in signals):
-        if recovers and not continues(server, job, restarts):
-            end_all(folders, "stopped")
-        note_cause(server, logged)
-        return 1
-    clean_up(here, job, run_id)
-    if not has(server, "exit.json") and interrupted(server) and signal.SIGTERM not in signals:
-        if (newest_checkpoint(server) or 0) > begun_at:
+    # In the grace time of a preemption only the tasks get SIGTERM. They have then cleaned up themselves.
+    if signal.SIGTERM not in signals and not (recovers and interrupted(server) and signal.SIGUSR1 not in signals):
+        clean_up(here, job, run_id)
+        if has(server, "exit.json") or not interrupted(server):
+            return exit_code(server)
+        if signal.SIGTERM not in signals and (newest_checkpoint(server) or 0) > begun_at:
             renew(folders, secrets)
             return requeue(job, signals)
-        end_all(folders, "duration", "Slurm's time limit is over, and no checkpoint is new")
-    return exit_code(server)
+        if not preempted(job) and signal.SIGTERM not in signals:
+            end_all(folders, "duration", "Slurm's time limit is over, and no checkpoint is new")
+            return exit_code(server)
+    if (recovers and not continues(server, job, restarts)) or (not recovers and interrupted(server)):
+        end_all(folders, "stopped")
+    note_cause(server, job, logged)
+    return 1
 
 
 def end_all(folders: list[str], reason: str, error: str | None = None) -> None:
@@ -101,11 +103,20 @@ def continues(server: str, job: str, restarts: int) -> bool:
     """Return whether a job that Slurm is ending will start again. Requeue it if preemption has cancelled it."""
     if has(server, "exit.json") or (has(server, "stop") and not interrupted(server)):
         return False
-    shown = dict(re.findall(r"\b(Requeue|Restarts|PreemptTime)=(\S+)", output("scontrol", "show", "job", job)))
+    shown = fields_of(job)
     if "Restarts" not in shown or int(shown["Restarts"]) > restarts:  # without an answer, the job's state will tell
         return True
-    preempted = shown.get("PreemptTime", "None") != "None"
-    return preempted and shown["Requeue"] == "1" and not subprocess.call(["scontrol", "requeue", job])
+    return "PreemptTime" in shown and shown["Requeue"] == "1" and not subprocess.call(["scontrol", "requeue", job])
+
+
+def preempted(job: str) -> bool:
+    """Return whether Slurm has selected a job for preemption."""
+    return "PreemptTime" in fields_of(job)
+
+
+def fields_of(job: str) -> dict[str, str]:
+    """Return those of a job's Requeue, Restarts and PreemptTime that are set; none if Slurm does not answer."""
+    return dict(re.findall(r"\b(Requeue|Restarts|PreemptTime)=(?!None\b)(\S+)", output("scontrol", "show", "job", job)))
 
 
 def take_over(folders: list[str], job: str) -> bool:
@@ -129,13 +140,13 @@ def take_over(folders: list[str], job: str) -> bool:
     return True
 
 
-def note_cause(server: str, logged: int) -> None:
-    """Add to the server's end why Slurm has cancelled the job, if its log says so after the first `logged` bytes."""
+def note_cause(server: str, job: str, logged: int) -> None:
+    """Add to the server's end why Slurm ends the job, which its log may say after the first `logged` bytes."""
     path = os.path.join(server, "exit.json")
     with open(os.path.join(os.path.dirname(server), "slurm.log"), "rb") as log:
         found, end = re.search(rb" DUE TO ([A-Z ]+[A-Z])", log.read()[logged:]), read(path)
-    if found and end:
-        write(path, dict(end, cause="ended by Slurm: %s" % found[1].decode().lower()))
+    if end and (found or preempted(job)):
+        write(path, dict(end, cause="ended by Slurm: %s" % (found[1].decode().lower() if found else "preemption")))
 
 
 def exit_code(server: str) -> int:
@@ -213,7 +224,7 @@ def renew(folders: list[str], secrets: dict[str, dict[str, str] | None], resume:
 
 def requeue(job: str, signals: set[int]) -> int:
     """Queue this job again, which ends it; it can start after two minutes. Return 1 if Slurm has not done so."""
-    say("the time limit is near: job %s is queued again and continues from its checkpoints" % job)
+    say("Slurm will end it soon: job %s is queued again and continues from its checkpoints" % job)
     deadline = time.monotonic() + REQUEUE_SECONDS
     while signal.SIGTERM not in signals and time.monotonic() < deadline:  # the controller may be away
         subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=1"])

@@ -172,6 +172,16 @@ def slurm(nodes: SlurmLab, tmp_path: Path, trust: object, monkeypatch: pytest.Mo
 
 
 @pytest.fixture
+def signalling(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
+    """A cluster in which the partition `urgent` preempts jobs by their own signal, with a grace time."""
+    lab = slurm_lab_or_skip(2, settings="SlurmctldParameters=preempt_send_user_signal\nPartitionName=urgent Nodes=ALL PriorityTier=2\n")
+    lab.run("scontrol", "update", "PartitionName=all", "GraceTime=40")
+    monkeypatch.setenv("SLURM_CONF", str(lab.conf))
+    yield lab
+    lab.down()
+
+
+@pytest.fixture
 def accounted(trust: object, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlurmLab]:
     """A cluster of two nodes with a database."""
     lab = slurm_lab_or_skip(2, accounts=True)

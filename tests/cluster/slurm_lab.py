@@ -124,12 +124,14 @@ class SlurmLab:
         cpus: of each node, which may be more than this machine has.
         track: how Slurm finds the processes of a job, linuxproc or cgroup.
         accounts: keep jobs in a database, for `sacct`. `root` is the only account.
+        settings: more lines of slurm.conf.
 
     Raises:
         Unusable: a daemon ends or does not answer, or no job can run.
     """
 
-    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False) -> None:
+    def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False,
+                 settings: str = "") -> None:
         self.folder, self.nodes = folder, [f"n{number}" for number in range(nodes)]
         self.switch = Switch.make()
         self.addresses = {node: self.switch.address(2 + number) for number, node in enumerate(self.nodes)}
@@ -149,7 +151,7 @@ class SlurmLab:
         port = _free_ports(nodes + 2)
         self.conf.write_text(CONF.format(
             folder=folder, port=port, last=nodes - 1, first=port + 1, end=port + nodes, cpus=cpus, track=track,
-            controller=self.switch.address(1), addresses=",".join(self.addresses.values())))
+            controller=self.switch.address(1), addresses=",".join(self.addresses.values())) + settings)
         munge = [f"--{name}={folder}/munge/{file}" for name, file in
                  (("key-file", "key"), ("socket", "sock"), ("pid-file", "pid"), ("log-file", "log"), ("seed-file", "seed"))]
         try:

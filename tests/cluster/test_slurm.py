@@ -265,14 +265,14 @@ def test_ps_shares_a_gpu_and_ranks_survive_export_none(conf: dict, wide: SlurmLa
     nothing_left(job)
 
 
-@pytest.mark.parametrize("limit", [["account", "root", "set", "MaxSubmitJobs=2"], ["qos", "normal", "set", "MaxSubmitJobsPerUser=2"]],
-                         ids=["association", "qos"])
+@pytest.mark.parametrize("limit", [["account", "root", "set", "MaxSubmitJobs=2"], ["qos", "normal", "set", "MaxSubmitJobsPerUser=2"],
+                                   ["qos", "normal", "set", "MaxSubmitJobsPerAccount=2"]], ids=["association", "qos", "qos per account"])
 def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accounted: SlurmLab, tmp_path: Path) -> None:
     def queue() -> list[list[str]]:
         return [line.split("|") for line in accounted.run("squeue", "-h", "-S", "i", "-o", "%i|%j|%E").splitlines()]
 
     accounted.run("sacctmgr", "-i", "modify", *limit)
-    wait_for(lambda: re.search(r"MaxSubmitJobs(PU)?=2\b", accounted.run("scontrol", "show", "assoc_mgr")))
+    wait_for(lambda: re.search(r"MaxSubmitJobs(PU|PA)?=2\b", accounted.run("scontrol", "show", "assoc_mgr")))
     path = write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2, 3]}, 0, ps_ip=[], study={"parallel": 1},
                       launcher={"slurm": {"extra": ["--hold"]}})
     first = manager("submit", str(path))

@@ -19,7 +19,7 @@ from tests.cluster.sites import Slurm
 from tests.cluster.slurm_lab import SECONDS, SlurmLab
 from tests.support import forked
 from tests.support.faults import at_step, wait_for
-from tests.support.jobs import events, manager, trajectory
+from tests.support.jobs import events, manager, trajectory, write_spec
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10}
@@ -121,6 +121,30 @@ def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypa
     before[0].save()
     assert status("job")["state"] == "QUEUED"
     assert manager("stop", "job").returncode == 0
+
+
+@pytest.mark.parametrize("kind", ["retry", "plain", "packed"])
+def test_preemption_by_the_signal_of_the_time_limit_fails_no_job(kind: str, signalling: SlurmLab, tmp_path: Path) -> None:
+    """The job has written no checkpoint when it is preempted."""
+    lab, limit = signalling, held(tmp_path)
+    limit.write_text("5")
+    conf = {**CONF, "steps": 8, "model": "softmax", "schedule": "held"}
+    options = {"allow": ["held"], "on_failure": {"retry": int(kind != "plain")}, "limits": {"grace": "1s"}}
+    if kind == "packed":
+        study = {"on_workers": True, "grid": {"seed": [1]}}
+        job = submit(write_spec(tmp_path, "job", conf, 0, ps_ip=[], study=study, launcher={"slurm": {"pack": 1}}, **options))
+    else:
+        job = submit(Slurm(lab).spec(tmp_path, "job", conf, 1, **options))
+    wait_for(lambda: at_step(job) == 5)
+    number = lab.run("squeue", "-h", "-o", "%i")
+    lab.run("srun", "--partition=urgent", f"--nodes={len(lab.nodes)}", "true")
+    if kind == "plain":
+        assert manager("wait", "job").returncode == 103 and "ended by Slurm: preemption" in manager("status", "job").stdout
+        return
+    wait_for(lambda: lab.run("squeue", "-h", "-o", "%T") == "PENDING", SECONDS)
+    limit.write_text("8")
+    lab.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")
+    assert manager("wait", "job").returncode == 0 and at_step(job) == 8
 
 
 class Recovering:

@@ -4,7 +4,8 @@ The jobs of a study are a group. Each is named after its cell, and has the value
 `attack=alie`, and in its configuration.
 
 A run's history can only grow, so each start of a job skips the steps that the run has already: on the server, or in
-the offline folders of earlier starts. A run that cannot be uploaded is written offline instead.
+the offline folders of earlier starts. If the job has repeated such a step with other values, the run is tagged as
+superseded and a new one gets the whole record. A run that cannot be uploaded is written offline instead.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ from kuiper.files.wandb_run import OFFLINE_RUNS, STATE, WandbRun
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
 from kuiper.record.privacy import epsilon_note
-from kuiper.record.trackers.wandb_log import repair
+from kuiper.record.trackers.points import PointReader
+from kuiper.record.trackers.wandb_log import repair_all
+from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 
 log = logging.getLogger(__name__)
 
@@ -46,40 +49,68 @@ class Wandb:
     """See `kuiper.record.trackers.Tracker`.
 
     Args:
-        first_step: the run has all steps before it.
-        folder: of rank 0, which has degraded.json.
+        folder: of rank 0.
+        first_id: of the job's first run, from which the ids of its successors derive.
+        settings: more arguments of `wandb.Settings`.
     """
 
-    def __init__(self, run: wandb.Run, score: Score, first_step: int = 0, folder: Path | None = None) -> None:
-        self._folder = folder
-        self._run = run
-        self._first_step = first_step
+    def __init__(self, folder: Path, config: Mapping[str, Any], chosen: WandbRun, first_id: str, **settings: Any):
+        self._folder, self._config, self._chosen = folder, config, chosen
+        self._first_id, self._settings = first_id, settings
+        self._score = Score.of(config)
+        self._open(run_ids(folder, first_id)[0])
+
+    def _open(self, run_id: str) -> None:
+        """Start or continue a run, which has all steps before `_first_step`."""
+        first_offline = 0 if self._chosen.uploads else repair_all(self._folder, run_id)
+        self._run = run = _init(self._folder, self._config, self._chosen, run_id, **self._settings)
+        self._first_step = max(first_offline, run.starting_step)
+        self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
+        if self._chosen.uploads:
+            write_json(self._folder / STATE, {"url": run.url})
+            self._tag("degraded", bool(run.summary.get("degraded")))  # `wandb.init` has replaced the tags
         run.define_metric("*", step_metric="step")
-        best = "min" if score.lower_is_better else "max"
-        run.define_metric(f"test/{score.name}", step_metric="step", summary=f"{best},last")
-        self._score = score.name
-        run.define_metric(f"{_BY_TIME}/{score.name}", step_metric="test/clock")
+        best = "min" if self._score.lower_is_better else "max"
+        run.define_metric(f"test/{self._score.name}", step_metric="step", summary=f"{best},last")
+        run.define_metric(f"{_BY_TIME}/{self._score.name}", step_metric="test/clock")
 
     def log(self, step: int, values: Mapping[str, float], time: float) -> None:
+        evaluated = "test/clock" in values  # nothing more comes for this step
+        score = values.get(f"test/{self._score.name}")
+        results = values.get("train/loss"), values.get("test/loss"), score  # times differ in every attempt
+        is_next, self._previous = (step, evaluated) > self._previous, (step, evaluated)
         if step >= self._first_step:
-            evaluated = "test/clock" in values  # nothing more comes for this step
-            score = values.get(f"test/{self._score}")
-            by_time = {} if score is None else {f"{_BY_TIME}/{self._score}": score}
+            by_time = {} if score is None else {f"{_BY_TIME}/{self._score.name}": score}
+            self._sent.add(step, evaluated, results)
             self._run.log({"step": step, **values, **by_time, "_timestamp": time}, step=step, commit=evaluated)
             self._first_step = step + evaluated  # after a rollback, the submitter reads the record again
             if evaluated:
                 self._mark_degraded()
                 self._mark_caveats()
+        elif is_next and not self._sent.has(step, evaluated, results):
+            self._supersede(step)
+
+    def _supersede(self, last_step: int) -> None:
+        """End the run, which has steps that the job has discarded, and send the record up to a step to a new one."""
+        self._tag("superseded", True)
+        self._run.summary["superseded_by"] = successor = run_ids(self._folder, self._first_id)[1]
+        self._run.finish()
+        self._sent.close()
+        self._open(successor)
+        for point in PointReader.of(self._folder, self._config).new():
+            if point.step > last_step:
+                break
+            self.log(*point)
 
     def _mark_degraded(self) -> None:
-        if self._folder is None or not (path := self._folder / degraded.FILE).exists():
+        if not (path := self._folder / degraded.FILE).exists():
             return
         found = json.loads(path.read_bytes())["absences"]
         self._tag("degraded", bool(found))
         self._run.summary["degraded"] = degraded.degraded_text(found).removeprefix("degraded: ")
 
     def _mark_caveats(self) -> None:
-        found = {} if self._folder is None else caveats_in(self._folder.parent)
+        found = caveats_in(self._folder.parent)
         if found or set(LABELS) & set(self._run.tags or ()):
             for label in LABELS:
                 self._tag(label, label in found)
@@ -87,14 +118,16 @@ class Wandb:
 
     def _mark_early_end(self) -> None:
         """Keep the last score of a paused or early ended run from passing for that of a full run."""
-        if self._folder is None or not (path := self._folder / "metrics.jsonl").exists():
-            return
-        marks = [event for event in read_metrics(path) if event["event"] in ("resumed", "end")]
+        marks = self._events("resumed", "end")
         end = early_end_in(marks)
         if end or any(event["event"] == "resumed" for event in marks):  # An earlier attempt may have paused.
             self._tag("paused", is_paused(end))
             self._tag("ended early", end is not None and not is_paused(end))
             self._run.summary["early_end"] = early_end_text(end)
+
+    def _events(self, *kinds: str) -> list[dict[str, Any]]:
+        path = self._folder / "metrics.jsonl"
+        return [event for event in read_metrics(path) if event["event"] in kinds] if path.exists() else []
 
     def _tag(self, name: str, present: bool) -> None:
         tags = tuple(self._run.tags or ())
@@ -103,9 +136,13 @@ class Wandb:
 
     def finish(self, failed: bool) -> None:
         """Upload what is left, and end this run alone."""
+        for end in self._events("end"):
+            if end["step"] + 1 < self._first_step:  # an earlier attempt got further
+                self._supersede(end["step"])
         self._mark_degraded()
         self._mark_caveats()
         self._mark_early_end()
+        self._sent.close()
         self._run.finish(exit_code=int(failed))
 
     def close(self, failed: bool) -> None:
@@ -117,20 +154,17 @@ def start(folder: Path, config: Mapping[str, Any]) -> Wandb:
     chosen = WandbRun.of(config, os.environ)
     if not chosen.uploads:
         return _start_offline(folder, config, chosen)
-    run = _init(folder, config, chosen, config["job"]["run_id"])
-    write_json(folder / STATE, {"url": run.url})
+    tracker = Wandb(folder, config, chosen, config["job"]["run_id"])
     for offline in folder.glob(OFFLINE_RUNS):  # their steps are uploaded now, and `wandb sync` would repeat them
         shutil.rmtree(offline)
-    return Wandb(run, Score.of(config), run.starting_step, folder)
+    return tracker
 
 
 def start_forwarded(folder: Path, config: Mapping[str, Any]) -> Wandb:
     """Open a job's run on the submitter, beside other runs, and without the submitter's own hardware statistics."""
     chosen = WandbRun.of(config, os.environ)._replace(mode="online")
     own = {"reinit": "create_new", "x_disable_stats": True, "x_disable_meta": True, "disable_git": True}
-    run = _init(folder, config, chosen, config["job"]["run_id"], **own)
-    write_json(folder / STATE, {"url": run.url})
-    return Wandb(run, Score.of(config), run.starting_step, folder)
+    return Wandb(folder, config, chosen, config["job"]["run_id"], **own)
 
 
 def fall_back(folder: Path, config: Mapping[str, Any], error: Exception) -> Wandb:
@@ -151,9 +185,7 @@ def _start_offline(folder: Path, config: Mapping[str, Any], chosen: WandbRun) ->
 
     If the job has been online, that run is a complete copy under another id: which steps the server has is unknown.
     """
-    first_step = max(map(repair, list(folder.glob(OFFLINE_RUNS))), default=0)
-    run_id = config["job"]["run_id"] + ("-offline" if "url" in _state(folder) else "")
-    return Wandb(_init(folder, config, chosen, run_id), Score.of(config), first_step, folder)
+    return Wandb(folder, config, chosen, config["job"]["run_id"] + ("-offline" if "url" in _state(folder) else ""))
 
 
 def _state(folder: Path) -> dict[str, str]:

@@ -15,10 +15,19 @@ from pathlib import Path
 
 from wandb.proto import wandb_internal_pb2
 
+from kuiper.files.wandb_run import OFFLINE_RUNS
+
 _FILE_HEADER, _BLOCK = 7, 32768
 _FRAGMENT_HEADER = struct.Struct("<IHB")
 """Checksum, length and type."""
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
+
+
+def repair_all(folder: Path, run_id: str) -> int:
+    """Repair the logs of one run in rank 0's folder, and return the first step after those in them."""
+    runs = folder.glob(OFFLINE_RUNS)
+    own = [run for run in runs if all(path.stem == f"run-{run_id}" for path in run.glob("*.wandb"))]
+    return max(map(repair, own), default=0)
 
 
 def repair(run: Path) -> int:

@@ -48,6 +48,41 @@ def test_an_offline_run_that_was_killed_is_synced_with_each_step_once(tmp_path: 
     assert server.runs[f"ann/kuiper/{ID}"].points("train/loss") == losses(180)
 
 
+@pytest.mark.parametrize("config", [ONLINE, CONFIG], ids=["online", "offline"])
+def test_steps_that_are_repeated_with_other_values_go_to_a_new_run(config: dict, tmp_path: Path, server: WandbServer) -> None:
+    """The job is repaired from step 3, and then repeats step 7 with the same values."""
+    log_in(server)
+    both, absence = ["wandb", "tensorboard"], {"rank": 1, "nodes": [2, 3], "missing_from": 4, "back_at": None, "moved": False}
+    record(tmp_path, both, range(1, 4), config)
+    record(tmp_path, both, range(4, 7), config, scale=2.0,
+           before_end=lambda: (tmp_path / "degraded.json").write_text(json.dumps({"absences": [absence]})))
+    record(tmp_path, both, range(4, 8), config)
+    record(tmp_path, both, range(7, 10), config)
+    if config is CONFIG:
+        sync(*sorted(tmp_path.glob("wandb/offline-run-*")))
+    old, new = server.runs.pop(f"ann/kuiper/{ID}"), server.runs.pop(f"ann/kuiper/{ID}-v2")
+    assert new.points("train/loss") == losses(9) == event_files(tmp_path, "train/loss") and not server.runs
+    assert old.points("train/loss") == [*losses(3), *((step, 2 / step) for step in range(4, 7))]
+    assert "superseded" in old.tags and not {"superseded", "degraded"} & set(new.tags)
+    if config is ONLINE:
+        assert "degraded" in old.tags and json.loads(old.summary)["superseded_by"] == f"{ID}-v2"
+        assert json.loads((tmp_path / "wandb.json").read_text())["url"].endswith("-v2")
+
+
+def test_a_run_that_is_ahead_of_its_record_or_cannot_be_compared_is_superseded(tmp_path: Path, server: WandbServer) -> None:
+    log_in(server)
+    record(tmp_path, ["wandb"], range(1, 4), ONLINE)
+    record(tmp_path, ["wandb"], range(4, 7), ONLINE)
+    (tmp_path / "metrics.jsonl").unlink()  # it begins again, and ends sooner
+    record(tmp_path, ["wandb"], range(1, 4), ONLINE)
+    assert server.runs[f"ann/kuiper/{ID}-v2"].points("train/loss") == losses(3)
+    for lost_with_the_host in tmp_path.glob("wandb-*.sent"):
+        lost_with_the_host.unlink()
+    record(tmp_path, ["wandb"], range(3, 6), ONLINE)
+    [current] = (run for run in server.runs.values() if "superseded" not in run.tags)
+    assert current.points("train/loss") == losses(5) and len(server.runs) == 3
+
+
 def test_an_outage_at_the_start_goes_offline_and_the_next_start_uploads_all(
         tmp_path: Path, server: WandbServer, monkeypatch: pytest.MonkeyPatch) -> None:
     log_in(server)

@@ -28,9 +28,9 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
     return job
 
 
-def record(job: Job, last: int, time: float) -> None:
+def record(job: Job, last: int, time: float, scale: float = 1.0) -> None:
     events = [{"event": "evaluation", "step": 0, "clock": 0.0, "top_1": 10.0}]
-    events += [{"event": "step", "step": step, "loss": 1 / step} for step in range(1, last + 1)]
+    events += [{"event": "step", "step": step, "loss": scale / step} for step in range(1, last + 1)]
     job.at(job.processes[0]).metrics.write_text("".join(json.dumps({**event, "time": time}) + "\n" for event in events))
 
 
@@ -45,6 +45,20 @@ def test_a_rollback_and_a_second_watcher_repeat_no_step(job: Job, server: WandbS
     wait_for(lambda: second.refresh() and first.refresh() and not (first.busy or second.busy))
     assert server.runs[name].points("train/loss") == [(step, 1 / step) for step in range(1, 9)]
     assert server.runs[name].exit_code == 0 and not told
+
+
+def test_a_rollback_to_other_values_is_forwarded_to_a_new_run(job: Job, server: WandbServer) -> None:
+    log_in(server)
+    told, name = list[str](), f"ann/kuiper/{job.run_id}"
+    watcher = Watcher([job], tell=told.append)
+    record(job, 5, time=1.0, scale=2.0)
+    wait_for(lambda: watcher.refresh() and name in server.runs and server.runs[name].points("train/loss"))
+    record(job, 8, time=2.25)
+    end(job)
+    wait_for(lambda: watcher.refresh() and not watcher.busy)
+    old, new = server.runs[name], server.runs[f"{name}-v2"]
+    assert new.points("train/loss") == [(step, 1 / step) for step in range(1, 9)] and new.points("test/top_1") == [(0, 10)]
+    assert "superseded" in old.tags and "superseded" not in new.tags and new.exit_code == 0 and not told
 
 
 def test_without_a_login_the_watch_warns_and_ends(job: Job, server: WandbServer) -> None:

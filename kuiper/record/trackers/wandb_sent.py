@@ -1,0 +1,47 @@
+"""Checksums of the values that a wandb run was sent, by which a repeated step with other values is recognised."""
+
+from __future__ import annotations
+
+import os
+import zlib
+from pathlib import Path
+
+_SIZE = 4
+
+
+class SentValues:
+    """A file in rank 0's folder with two checksums per step: one of its training values, one of its evaluation."""
+
+    def __init__(self, folder: Path, run_id: str) -> None:
+        self._file = open(_path(folder, run_id), "r+b", buffering=0, opener=_create)  # noqa: SIM115 - until `close`
+
+    def add(self, step: int, evaluated: bool, values: object) -> None:
+        """Note that these values were sent."""
+        os.pwrite(self._file.fileno(), _checksum(values), _SIZE * (2 * step + evaluated))
+
+    def has(self, step: int, evaluated: bool, values: object) -> bool:
+        """Return False if other values were sent, or if it is not known which."""
+        return os.pread(self._file.fileno(), _SIZE, _SIZE * (2 * step + evaluated)) == _checksum(values)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def run_ids(folder: Path, first: str) -> tuple[str, str]:
+    """Return the id of the newest run among `first`, `first-v2`, `first-v3`, ..., and that of its successor."""
+    newest, number = first, 2
+    while _path(folder, following := f"{first}-v{number}").exists():
+        newest, number = following, number + 1
+    return newest, following
+
+
+def _path(folder: Path, run_id: str) -> Path:
+    return folder / f"wandb-{run_id}.sent"
+
+
+def _create(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_CREAT, 0o666)
+
+
+def _checksum(values: object) -> bytes:
+    return zlib.crc32(repr(values).encode()).to_bytes(_SIZE)
