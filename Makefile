@@ -17,7 +17,7 @@
 
 PYTHON ?= python3
 BIN := .venv/bin
-PACKAGE := setup.cfg pyproject.toml constraints.txt
+PACKAGE := setup.cfg setup.py pyproject.toml constraints.txt
 # Options for pip install, such as --no-compile.
 INSTALL_OPTIONS ?=
 PIP_INSTALL := pip install -q --disable-pip-version-check $(INSTALL_OPTIONS)
@@ -62,8 +62,8 @@ quickstart: $(or $(wildcard .venv/installed),.venv/runtime)
 	$(BIN)/python manager.py plot quickstart-average quickstart -o logs/quickstart.png
 
 lint: install
-	$(BIN)/ruff format --check kuiper evals examples docs scripts manager.py
-	$(BIN)/ruff check kuiper evals examples docs scripts tests manager.py
+	$(BIN)/ruff format --check kuiper evals examples docs scripts manager.py setup.py
+	$(BIN)/ruff check kuiper evals examples docs scripts tests manager.py setup.py
 	$(BIN)/mypy
 
 .venv/docs: .venv/installed

@@ -1,5 +1,5 @@
 # Get the data first: python manager.py download banking77
-# Install the extra too: .venv/bin/pip install -e '.[pretrained]'
+# Install these libraries too: pip install transformers peft timm
 # Federated LoRA fine-tuning of all-MiniLM-L6-v2 on Banking77 (Casanueva et al. 2020, CC BY 4.0).
 # Each round, 4 of 10 clients train the adapter and the head; only these are sent. See docs/pretrained.md.
 job_name: banking77-lora

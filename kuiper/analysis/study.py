@@ -353,7 +353,7 @@ def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
     from kuiper.cluster.runs.ledger import log_paths
 
     own = [job.paths.log_path for job in jobs if job.series == name]
-    folders = own[:1] or log_paths()
+    folders = own[:1] or [*(job.paths.log_path for job in jobs[:1]), *log_paths()]
     return next(filter(None, (read_json(folder / name / "study.json") for folder in folders)), {})
 
 

@@ -148,6 +148,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs import ledger
+    from kuiper.cluster.runs.project import Project
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.search.submit import submit_search
@@ -166,7 +167,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
             submit_jobs(left, simulate, reused=reused)
         elif study := of_spec(whole, reused):
             record_study(study, absolute(whole.log_path))
-        jobs = ledger.find(whole.job_name)
+        jobs = ledger.find(whole.job_name, Project.of_spec(whole))
     save_labels(whole)
     return Submitted(whole.job_name, jobs)
 

@@ -47,6 +47,7 @@ from kuiper.cli.options import (
     AsJson,
     Checkpoints,
     JobKey,
+    JobKeys,
     Multirun,
     Override,
     Quiet,
@@ -134,15 +135,13 @@ def check(
 
 
 def list_jobs(
-    limit: Annotated[
-        int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show the N newest runs.")
-    ] = list_verb.LIMIT,
+    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show N runs.")] = list_verb.LIMIT,
     every: Annotated[bool, typer.Option("--all", "-a", help="Show all runs.")] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """List jobs, newest first.
+    """List jobs, newest first, and this project's before others.
 
     -q prints only run ids.
     """
@@ -169,7 +168,7 @@ def status(
 
 
 def stop(
-    job: JobKey,
+    job: JobKeys,
     grace: Annotated[
         float | None,
         typer.Option(
@@ -183,7 +182,7 @@ def stop(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Stop a job and verify that all its processes have exited.
+    """Stop jobs and verify that all their processes have exited.
 
     The command is safe to repeat.
     """

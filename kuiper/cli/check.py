@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -173,7 +174,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         rows.append(("privacy", privacy.budget_text(budget)))
     if "selector" in conf:
         sampled = budget and f"each sampled with probability {budget['rate']:.4g}"
-        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}"))
+        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(algorithm, n)}"))
     if "server_optimizer" in conf:
         rows.append(("server", f"optimizer {_call(conf['server_optimizer'])}"))
     rows += [(name, _call(values[f"server_{name}"])) for name in ("message", "update") if values[f"server_{name}"]]
@@ -193,6 +194,15 @@ def summary(config: dict[str, Any]) -> list[str]:
         for process in config["processes"]:
             rows.append((process["name"], f"{process['host']} {process['device']}{_nodes(process['nodes'])}"))
     return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
+
+
+def _overcommit(algorithm: dict[str, Any], clients: int) -> str:
+    """Return a remark if a round selects more clients than it aggregates."""
+    cohort = algorithm.get("clients_per_round", clients)
+    selected = min(clients, math.ceil(round(cohort * algorithm.get("overcommit", 1), 9)))
+    if selected <= cohort:
+        return ""
+    return f": {selected} per round, and the first {cohort} to finish count, as in Oort; McMahan's is `overcommit: 1`"
 
 
 def _study(spec: Spec) -> str:

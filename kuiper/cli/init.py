@@ -1,4 +1,4 @@
-"""kuiper init: write a first job spec."""
+"""kuiper init: start a project with a job spec and the Python files that it needs."""
 
 from __future__ import annotations
 
@@ -9,8 +9,15 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.cli.shipped import copied_text, modules_of, shipped_specs
 
 SCHEMA = Path(__file__).parents[1] / "spec" / "schema.json"
+SIMULATION = """\
+# Simulates all workers in one process; `check` shows a summary, `submit` runs it.
+job_name: {name}
+mode: simulate
+log_path: logs                       # run directories: <log_path>/<job_name>/<run_id>
+"""
 LOCAL = """\
 # Trains on this machine; `check` shows a summary, `submit` runs it.
 job_name: {name}
@@ -62,10 +69,20 @@ def init(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--from", metavar="NAME", help="simulation, study, method, or the name of any example or shipped spec."
+        ),
+    ] = None,
 ) -> None:
     """Write a commented job spec to start from.
 
     The spec is for a cluster, or with --local N for this machine. The job is named after the file.
+
+    With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
+    client's and a server's step, and its spec compares them with FedAvg. Other names copy an example, such as moon, or
+    a shipped spec, such as d_psgd. No file is overwritten.
     """
     from kuiper.cluster.files import make_folder, write_new
     from kuiper.cluster.paths import check_job_name
@@ -80,19 +97,47 @@ def init(
         name = check_job_name(path.stem)
     except SpecError as error:
         raise UsageError(f"the job gets the name of the file, and {error.message}", error.remedy) from error
-    template = (CLUSTER if local is None else LOCAL) + COMMON
-    text = f"# yaml-language-server: $schema={SCHEMA.as_uri()}\n"
-    text += template.format(name=name, processes=local, workers=max(8, 2 * (local or 0)))
+    text, modules = _content(path, local, source)
+    text = f"# yaml-language-server: $schema={SCHEMA.as_uri()}\n{text}"
+    copies = {path.with_name(module.name): module.read_bytes() for module in modules}
+    for copy, content in copies.items():
+        if copy == path or (copy.exists() and copy.read_bytes() != content):
+            elsewhere = shlex.quote(str(path.parent / f"new-{name}" / f"{name}.yml"))
+            remedy = f"that file is kept; use another folder: `kuiper init {elsewhere} --from {source}`"
+            raise ConflictError(f"{source} needs a file {copy} of its own", remedy)
     make_folder(path.absolute().parent)
     try:
         write_new(path, text.encode())
     except ConflictError as error:
         other = shlex.quote(str(path.with_stem(f"{path.stem}-2")))
+        other += f" --from {source}" if source else f" --local {local}" if local else ""
         raise ConflictError(error.message, f"that file is kept; write another: `kuiper init {other}`") from error
+    for copy in (copy for copy in copies if not copy.exists()):
+        write_new(copy, copies[copy])
     if as_json:
-        print_json({"path": str(path.absolute()), "job_name": name})
+        print_json({"path": str(path.absolute()), "job_name": name, "modules": [str(one.absolute()) for one in copies]})
         return
-    print(path)
-    if not quiet:
+    print(path, *copies, sep="\n")
+    if source and not quiet:
+        simulate = "" if "\nmode: simulate" in text else " --simulate"
+        note(f"now `kuiper submit {shlex.quote(str(path))}{simulate} --follow`")
+    elif not quiet:
         first = "edit its addresses, then" if local is None else "now"
         note(f"{first} `kuiper check {shlex.quote(str(path))}`")
+
+
+def _content(path: Path, local: int | None, source: str | None) -> tuple[str, list[Path]]:
+    """Return the text of the new spec, and the Python files to copy beside it."""
+    from kuiper.errors import UsageError
+    from kuiper.files.yaml_text import parse
+
+    name = path.stem if parse(path.stem) == path.stem else f'"{path.stem}"'  # 2024 and null are no text in YAML
+    if source and local:
+        raise UsageError("--local and --from choose different specs", "give one of the two")
+    if source in (None, "simulation"):
+        template = (SIMULATION if source else LOCAL if local else CLUSTER) + COMMON
+        return template.format(name=name, processes=local, workers=max(8, 2 * (local or 0))), []
+    if source not in (specs := shipped_specs()):
+        known = ", ".join(["simulation", *sorted(specs)])
+        raise UsageError(f"--from is {source!r}, and kuiper has no such spec", f"choose one of {known}")
+    return copied_text(specs[source], path, name), modules_of(specs[source])

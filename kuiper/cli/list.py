@@ -6,8 +6,9 @@ LIMIT = 20
 
 
 def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, quiet: bool = False) -> None:
-    """Print the newest jobs."""
+    """Print the newest jobs, first those under the working directory."""
     from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
+    from kuiper.cluster.runs.project import is_here
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.output import (
         COLOURS,
@@ -19,10 +20,12 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
         note,
         print_json,
         score_text,
+        short,
     )
 
     known = jobs()
-    seen = (known if every else known[-limit:])[::-1]
+    elsewhere = {job.run_dir for job in known if not is_here(job.paths)}
+    seen = sorted(known, key=lambda job: job.run_dir not in elsewhere)[::-1][: None if every else limit]
     for path in damaged(known):
         note(f"{damage_of(path)}: that run is not listed")
     if len(seen) < len(known) and not quiet:
@@ -42,8 +45,9 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
     from kuiper.display.fitted_table import FittedTable
 
     table = FittedTable(box=None, pad_edge=False)
-    for column in ("job", "run id", "state", "submitted", "mode", "score"):
-        table.add_column(column, overflow="fold", no_wrap=column != "job")
+    has_others = seen[-1].run_dir in elsewhere
+    for column in ("job", "run id", "state", "submitted", "mode", "score", *(["project"] if has_others else [])):
+        table.add_column(column, overflow="fold", no_wrap=column not in ("job", "project"))
     for job, status in zip(seen, statuses, strict=True):
         state = Text(status.state.value, COLOURS.get(status.state.value, ""))
         score = score_text(status.evaluation or {})
@@ -51,5 +55,6 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
             from kuiper.cluster.runs.ledger import unit_of
 
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
-        table.add_row(job.job_name, job.run_id, state, age(job.created), mode(job), score)
+        project = [Text(short(job.project.folder))] if job.run_dir in elsewhere else []
+        table.add_row(job.job_name, job.run_id, state, age(job.created), mode(job), score, *project)
     console().print(table)

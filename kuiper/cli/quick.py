@@ -60,6 +60,8 @@ def parse(arguments: Sequence[str]) -> partial[None] | None:
             return None
         else:
             jobs.append(word)
+    if name == "stop" and jobs and None not in values.values():
+        return partial(stop, jobs, **values)
     if None in values.values() or len(jobs) != (0 if name == "list" else 1):
         return None
     return partial(SUBCOMMANDS[name], *jobs, **values)

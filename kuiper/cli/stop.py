@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -9,16 +10,21 @@ if TYPE_CHECKING:
 
 
 def stop(
-    job: str, grace: float | None = None, as_json: bool = False, quiet: bool = False, give_up: str | None = None
+    job: str | Sequence[str],
+    grace: float | None = None,
+    as_json: bool = False,
+    quiet: bool = False,
+    give_up: str | None = None,
 ) -> None:
-    """Stop a job or study, and print its final state."""
+    """Stop jobs or studies, and print their final states. Nothing is stopped unless all names are known."""
     from kuiper.cluster.files import names_locked
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.stop import stop_all
     from kuiper.display.cells import headline, is_study
     from kuiper.display.output import job_json, print_json
 
-    found = find(job)
+    named = [find(name, destructive=True) for name in dict.fromkeys([job] if isinstance(job, str) else job)]
+    found = list({one.run_dir: one for same in named for one in same}.values())
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile
         if give_up is not None:
             found = _give_up(found, give_up)
@@ -32,10 +38,14 @@ def stop(
     except_on = f", except perhaps on {dead} (given up)" if dead else ""
     if as_json:
         print_json([job_json(one, status) for one, status in zip(found, statuses, strict=True)])
-    elif not quiet and is_study(found):
-        print(f"{headline(found, statuses)}; all their processes have exited{except_on}")
-    elif not quiet:
-        for one, status in zip(found, statuses, strict=True):
+    status_of = {one.run_dir: status for one, status in zip(found, statuses, strict=True)}
+    for same in () if as_json or quiet else named:
+        stopped = [one for one in same if one.run_dir in status_of]
+        states = [status_of[one.run_dir] for one in stopped]
+        if stopped and is_study(stopped):
+            print(f"{headline(stopped, states)}; all their processes have exited{except_on}")
+            continue
+        for one, status in zip(stopped, states, strict=True):
             print(f"{one.job_name} {one.run_id} is {status.state}; all its processes have exited{except_on}")
 
 

@@ -261,7 +261,7 @@ def _follow(
 
 def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceWarnings | None) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
-    from kuiper.cluster.runs.ledger import find, study_of
+    from kuiper.cluster.runs.ledger import find, project_of, study_of
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import watch
     from kuiper.display.output import console
@@ -273,7 +273,7 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
     except KeyboardInterrupt:
         return False
     if not as_json:
-        whole = jobs if jobs[0].smoke else find(study_of(jobs))  # with the jobs that had already succeeded
+        whole = jobs if jobs[0].smoke else find(study_of(jobs), project_of(jobs))  # with those that had succeeded
         print("\n".join([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole))))
     return True
 

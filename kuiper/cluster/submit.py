@@ -18,6 +18,7 @@ from kuiper.cluster.prepare.run_files import queue_files, write_files
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
 from kuiper.cluster.runs.states import State
 from kuiper.files.early_end import HELD
@@ -66,7 +67,8 @@ def submit(
     for note in oversubscription(configs[0]):
         progress(f"note: {note}")
     skipped = {f"{spec.job_name}/{cell}" for cell in spec.skip if spec.launcher or record}  # they may still run
-    refuse_duplicates([spec.job_name], skipped)
+    project = Project.of_spec(spec)
+    refuse_duplicates([spec.job_name], skipped, project)
     check_ports(configs[0], len(configs))
 
     with Lease() as lease:
@@ -81,7 +83,9 @@ def submit(
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)
-        with run_directories(jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped):
+        with run_directories(
+            jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped, project
+        ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
                 files += job_files(one, config, job, hosts, snapshot, {} if hold else secrets)

@@ -6,6 +6,7 @@ Processes start from what `compose` returns and never compose themselves. Nothin
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -46,7 +47,7 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
     composer = _Composer(spec, simulate)
     conf = composer.run()
     if composer.problems:
-        raise InvalidSpec(composer.problems)
+        raise InvalidSpec(_with_consequences(spec, simulate, composer.problems))
     servers = registry.servers(conf)
     weights = weights_record(conf["init_from"])
     processes = assign_processes(spec, conf["num_workers"], servers, simulate, default_device(conf))
@@ -91,6 +92,18 @@ def problems(spec: Spec, simulate: bool = False) -> list[Problem]:
     composer = _Composer(spec, simulate or spec.mode == "simulate")
     composer.run()
     return composer.problems
+
+
+def _with_consequences(spec: Spec, simulate: bool, found: list[Problem]) -> list[Problem]:
+    """Add the problems that appear once the overrides of others are applied, so that one error lists every change."""
+    new = found
+    while overrides := [override for problem in new for override in problem.overrides]:
+        changes = {key: yaml.safe_load(value) for key, _, value in (one.partition("=") for one in overrides)}
+        spec = replace(spec, job_conf={**spec.job_conf, **changes})
+        known = {problem.key for problem in found}
+        new = [problem for problem in problems(spec, simulate) if problem.key not in known]
+        found = [*found, *(replace(one, message=f"{one.message} (after the other changes)") for one in new)]
+    return found
 
 
 def dump(config: dict[str, Any]) -> str:
@@ -146,8 +159,8 @@ class _Composer:
         """Groups of which the spec says nothing."""
         self.tracker_options: dict[str, dict[str, Any]] = {}
 
-    def report(self, key: str, message: str, remedy: str) -> None:
-        self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy))
+    def report(self, key: str, message: str, remedy: str, *overrides: str) -> None:
+        self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy, overrides))
 
     def location(self, key: str) -> str:
         """Return the location of "seed", "optimizer" or "optimizer.lr"."""
@@ -197,7 +210,7 @@ class _Composer:
                 values[key] = value
             elif group in known.groups or named_inline:
                 of_lightning = key == "optimizer" and self.spec.job_conf.get("train_step") == "lightning"
-                if value is None and (key not in EVERY_JOB or of_lightning):
+                if value is None and (key not in EVERY_JOB or key == "attack" or of_lightning):
                     continue  # as if it were not there: `-o aggregator=null`
                 self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
                 if group == "algorithm" and (algorithm := self.chosen[group]):  # read first, for its defaults

@@ -21,8 +21,8 @@ def unknown(algorithm: Mapping[str, Any], known: Sequence[str]) -> Iterator[tupl
             yield "_uses_", f"names {name!r}, which is no group that not every job has", schema.nearest(name, known)
 
 
-def unused(name: str, algorithm: Mapping[str, Any], said: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """Yield a problem (key, message, remedy) for each setting that the algorithm does not use.
+def unused(name: str, algorithm: Mapping[str, Any], said: Mapping[str, Any]) -> Iterator[tuple[str, str, str, str]]:
+    """Yield a problem (key, message, remedy, override) for each setting that the algorithm does not use.
 
     Args:
         said: the spec's setting of each optional group and value; None, [] or "" where it has none.
@@ -39,4 +39,5 @@ def unused(name: str, algorithm: Mapping[str, Any], said: Mapping[str, Any]) -> 
             f"is {value}, and algorithm {name} does not use it; "
             + (reason or "it uses " + (", ".join(uses) or f"none of {', '.join(said)}")),
             f"leave it out (on the command line -o {key}=null){instead}",
+            f"{key}=null",
         )

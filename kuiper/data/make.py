@@ -235,7 +235,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KuiperError as error:
         print(error, file=sys.stderr)
         return error.exit_code
-    print(f"train on it with: python manager.py submit {spec}")
+    print(f"train on it with: kuiper submit {spec}")
     return 0
 
 

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+import shlex
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Protocol
 
 from kuiper.errors import SpecError
 
-Report = Callable[[str, str, str], None]
-"""A function that records a problem of job_conf, given its key, message and remedy."""
+
+class Report(Protocol):
+    """A function that records a problem of job_conf; see `Problem`."""
+
+    def __call__(self, key: str, message: str, remedy: str, /, *overrides: str) -> None: ...
 
 
 @dataclass(frozen=True)
@@ -21,12 +26,14 @@ class Problem:
         key: path of the key, "job_conf.seed"; "" when it concerns the whole file.
         message: the value and the constraint that it violates.
         remedy: the suggested fix.
+        overrides: "key=value" settings of job_conf that solve a problem which the choice of algorithm causes.
     """
 
     location: str
     key: str
     message: str
     remedy: str
+    overrides: tuple[str, ...] = ()
 
     @property
     def fault(self) -> str:
@@ -46,7 +53,16 @@ class InvalidSpec(SpecError):
         super().__init__("\n".join(problem.fault for problem in self.problems), "\n".join(remedies))
 
     def __str__(self) -> str:
-        return "\n\n".join(str(problem) for problem in self.problems)
+        options = " ".join(f"-o {shlex.quote(override)}" for override in self.overrides)
+        count = sum(bool(problem.overrides) for problem in self.problems)
+        solved = "all" if count == len(self.problems) else count
+        summary = [f"These options solve {solved} of these problems: {options}"] if options else []
+        return "\n\n".join([*map(str, self.problems), *summary])
+
+    @property
+    def overrides(self) -> list[str]:
+        """The overrides of all problems."""
+        return list(dict.fromkeys(override for problem in self.problems for override in problem.overrides))
 
 
 def _line(location: str) -> tuple[int, int]:

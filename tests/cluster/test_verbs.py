@@ -131,8 +131,9 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
 def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
     """`pip install .` elsewhere, beside the packages of this interpreter; its groups and its code travel."""
     source, place = tmp_path / "source", tmp_path / "env"
-    shutil.copytree(ROOT / "kuiper", source / "kuiper", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("setup.cfg", "pyproject.toml", "README.md"):
+    for name in ("kuiper", "configs", "examples"):
+        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("setup.cfg", "setup.py", "pyproject.toml", "README.md"):
         shutil.copy(ROOT / name, source)
     pip, quiet = [sys.executable, "-m", "pip"], ["-q", "--no-deps", "--disable-pip-version-check"]
     subprocess.run([*pip, "wheel", *quiet, "--no-build-isolation", "-w", tmp_path, source], check=True)
@@ -146,6 +147,7 @@ def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
     def run(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([kuiper, *words], env=env, capture_output=True, text=True, timeout=120)
 
+    assert run("init", "paper/mine.yml", "--from", "method").returncode == run("check", "paper/mine.yml").returncode == 0
     path = spec(few(lab, 2), tmp_path, "installed", SHORT)
     done = run("submit", str(path), "--json")
     assert done.returncode == 0, done.stderr

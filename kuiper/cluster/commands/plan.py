@@ -24,6 +24,7 @@ from kuiper.cluster.prepare.survey import unguarded
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.project import Project
 from kuiper.config.bounds.privacy import budget
 from kuiper.config.memory.sizes import sizes_of
 from kuiper.errors import SpecError
@@ -67,7 +68,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
     configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate)]
     check_ports(configs[0], len(configs))
     if ask:
-        refuse_duplicates([spec.job_name])
+        refuse_duplicates([spec.job_name], project=Project.of_spec(spec))
     snapshot = snapshot_of(spec)
     if ask:
         prepared_hosts = inspect_hosts(spec, configs[:1], snapshot)
@@ -127,7 +128,7 @@ def _assumed_address(spec: Spec, name: str) -> Address:
 
 def _unasked(spec: Spec, job: Job) -> list[str]:
     """List what the submit will check first."""
-    unfinished = [one for one in ledger.jobs(job.job_name) if one.final is None]
+    unfinished = [one for one in ledger.of_names([job.job_name], Project.of_spec(spec)) if one.final is None]
     lines = [f"whether {one.job_name} {one.run_id}, not known to have ended, still runs" for one in unfinished]
     if spec.launcher or any(process.host != LOCAL for process in job.processes):
         if spec.environment.mode == "auto":

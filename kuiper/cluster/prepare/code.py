@@ -215,7 +215,7 @@ def pack(
     files = {
         f"kuiper/{path.relative_to(PACKAGE).as_posix()}": path
         for path in PACKAGE.rglob("*")
-        if path.suffix in (".py", ".yaml") and path.is_file()
+        if path.suffix in (".py", ".yaml") and path.is_file() and not path.is_relative_to(PACKAGE / "cli/templates")
     }
     files |= weights or {}
     if beside is not None:

@@ -176,7 +176,7 @@ def packages_of(spec: Spec, imports: Imports) -> Packages:
         SpecError: torch is not installed here, or a requirement asks for another version of it.
     """
     if _installed("torch") is None:
-        raise SpecError("torch is not installed here, and hosts get this machine's version", "run `make quickstart`")
+        raise SpecError("torch is not installed here, and hosts get this machine's version", "run `pip install torch`")
     libraries: set[str] = {canonicalize_name(name) for name in LIBRARIES.values()}
     for module in {*imports.required, *imports.optional, *imports.trackers} - LIBRARIES.keys():
         libraries |= set(_providers(module))

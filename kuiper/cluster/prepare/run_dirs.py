@@ -22,6 +22,7 @@ from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
@@ -96,6 +97,7 @@ def run_directories(
     progress: Progress,
     study: StudyRecord | None = None,
     but: Collection[str] = (),
+    project: Project | None = None,
 ) -> Iterator[None]:
     """Create and record the run directories of jobs. They are removed from all hosts if the `with` block fails.
 
@@ -103,6 +105,7 @@ def run_directories(
         config: the configuration of the first job.
         study: the new record of the study that the jobs belong to.
         but: names of the study's other jobs that may be running.
+        project: of the jobs. Other projects may run jobs of the same names.
 
     Raises:
         ConflictError: a job of the same name is running, or the ports are taken.
@@ -111,7 +114,7 @@ def run_directories(
     created: list[Job] = []
     try:
         with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but)
+            refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but, project)
             check_ports(config, len(jobs))
             ledger.register(make_folder(jobs[0].paths.log_path))
             for job in jobs:
@@ -126,7 +129,7 @@ def run_directories(
             _discard(job)
         raise
     if jobs[0].scheduled:  # the new jobs replace those that a submit limit has left over
-        for old in ledger.of_names(job.job_name for job in jobs):
+        for old in ledger.of_names((job.job_name for job in jobs), project):
             if (old.failure or "").startswith(NOT_SUBMITTED) and not old.resumes:
                 _discard(old)
 
@@ -141,11 +144,10 @@ def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent
         progress(left)
 
 
-def refuse_duplicates(names: Sequence[str], but: Collection[str] = ()) -> None:
+def refuse_duplicates(names: Sequence[str], but: Collection[str] = (), project: Project | None = None) -> None:
     """Raise ConflictError if a job or study of one of these names is running. Ignores run ids and names in `but`."""
-    same = [
-        job for job in ledger.of_names(names) if job.final is None and job.run_id not in but and job.job_name not in but
-    ]
+    unfinished = [job for job in ledger.of_names(names, project) if job.final is None]
+    same = [job for job in unfinished if job.run_id not in but and job.job_name not in but]
     for job, status in zip(same, watch.observe(same), strict=True):
         # Until a resume has submitted its job, the scheduler still reports the previous attempt.
         state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state

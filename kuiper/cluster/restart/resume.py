@@ -74,7 +74,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     taken: list[Job] = []
     with Lease() as lease, rollback_on_failure(taken, progress):
         with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([job.job_name for job, _ in found])
+            refuse_duplicates([job.job_name for job, _ in found], project=jobs[0].project)
             unfinished = [job for job, _ in _unfinished([job for job, _ in found], longer=longer)]
             for job in unfinished:
                 if changes.is_recovery and job.paths.stopped.exists():
@@ -140,7 +140,7 @@ def _queued(jobs: Sequence[Job]) -> tuple[list[File], dict[tuple[str, str], Seri
         The files that list the queues, and the places in them by run id and host.
     """
     own, since = {job.run_id for job in jobs}, time.time()
-    others = ledger.of_names([jobs[0].series]) if jobs[0].series else []
+    others = ledger.of_names([jobs[0].series], jobs[0].project) if jobs[0].series else []
     queue = [*(job for job in others if job.final is None and job.run_id not in own), *jobs]
     if len(queue) == 1:
         return [], {}

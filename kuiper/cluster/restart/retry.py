@@ -46,7 +46,7 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
             config["job"]["run_id"] = run_id
             config["job"].pop("lost_state", None)
             new.append(_new_run(job, run_id, prepared_hosts, new, several=len(jobs) > 1))
-        with run_directories(new, configs[0], progress):
+        with run_directories(new, configs[0], progress, project=jobs[0].project):
             files = queue_files(new, prepared_hosts)
             for job, again, run in zip(jobs, new, earlier, strict=True):
                 written = _written(job, again)

@@ -22,11 +22,12 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.project import Project, is_here
 from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
-from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob
-from kuiper.files.messages import FileError
+from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob, UsageError
+from kuiper.files.messages import FileError, warn
 from kuiper.files.text import read_text
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
@@ -144,6 +145,10 @@ class Job:
     def paths(self) -> RunPaths:
         return RunPaths(self.run_dir)
 
+    @property
+    def project(self) -> Project:
+        return Project.of_run(self.paths)
+
     def host_run(self, process: PlacedProcess) -> HostRun:
         """Return the part of the run on that process's host."""
         return next(host_run for host_run in self.host_runs if host_run.address.host == process.host)
@@ -255,13 +260,17 @@ def jobs(name: str = "*") -> list[Job]:
     return sorted(named, key=lambda job: (job.created, job.run_id))
 
 
-def of_names(names: Iterable[str]) -> list[Job]:
-    """List the jobs whose own name or study has one of these names. Each folder is read once."""
+def of_names(names: Iterable[str], project: Project | None = None) -> list[Job]:
+    """List the jobs whose own name or study has one of these names, of one project or of all."""
     wanted = set(names)
     tops = [log_path / name for log_path in log_paths() for name in {name.partition("/")[0] for name in wanted}]
     found = [load(path.parent) for top in tops for run in ("*", "*=*/*") for path in top.glob(f"{run}/job.json")]
     named = [job for job in found if job is not None and wanted & {job.job_name, job.series}]
-    return sorted(named, key=lambda job: (job.created, job.position))
+    return sorted(_within(project, named), key=lambda job: (job.created, job.position))
+
+
+def _within(project: Project | None, found: list[Job]) -> list[Job]:
+    return [job for job in found if project is None or project.has(job.paths)]
 
 
 def damaged(known: Iterable[Job] = ()) -> list[Path]:
@@ -293,24 +302,42 @@ def study_of(jobs: Sequence[Job]) -> str:
     return max(jobs, key=lambda job: job.created).series
 
 
-def find(key: str) -> list[Job]:
+def project_of(jobs: Sequence[Job]) -> Project:
+    """Return the project of a study's jobs. The newest job decides, since reused runs may be of other specs."""
+    return max(jobs, key=lambda job: job.created).project
+
+
+def find(key: str, project: Project | None = None, destructive: bool = False) -> list[Job]:
     """Find the newest run of a job or of each cell of a study, or the job of a run id.
 
     A name means a smoke test only when it has no other run; a run id always finds it. Of a study and a job of one
     name it means the one that was submitted last. Runs of cells that a study no longer has are found by their own
     names.
 
+    Args:
+        project: the only one to search. By default jobs under the working directory come first; if there are none,
+            a warning says where the job is from.
+        destructive: refuse a name that could mean the jobs of several projects.
+
     Raises:
         UnknownJob: there is none.
+        UsageError: the name is ambiguous, and `destructive` is set.
     """
-    found = jobs(key) if _is_name(key) else []
-    if not found and (reused := _only_reused(key)):
+    named = _within(project, jobs(key) if _is_name(key) else [])
+    found = named if project else [job for job in named if job.run_id == key or is_here(job.paths)]
+    folders = [project.log_path] if project else log_paths()
+    near = [folder for folder in folders if project or not named or folder.is_relative_to(Path.cwd())]
+    if not found and (reused := _only_reused(key, near)):
         return reused
+    found = found or named
     if not found:
         raise UnknownJob(f"no job is called {key!r}, nor is that a run id", _suggestion(key))
     found = [job for job in found if not job.smoke or job.run_id == key] or found
     newest = found[-1]
-    last = {job.job_name: job for job in found if job.series == key}
+    if project is None and newest.run_id != key:
+        _tell_origin(key, found, destructive)
+    related = _within(newest.project, named)
+    last = {job.job_name: job for job in related if job.series == key and job.smoke == newest.smoke}
     if newest.series != key and (not last or studies.submitted(newest.paths.log_path / key) < newest.created):
         return [newest]
     study = studies.load(newest.paths.log_path / key)
@@ -329,14 +356,30 @@ def find(key: str) -> list[Job]:
     return [job for job in of_cells if job] or list(last.values())  # theirs may have been removed
 
 
+def _tell_origin(name: str, candidates: list[Job], destructive: bool) -> None:
+    """Say from which project the newest candidate for a name is, unless that is obvious."""
+    newest = candidates[-1]
+    project = newest.project
+    rivals = [job for job in candidates if not project.has(job.paths)]
+    if rivals and destructive and project.folder != Path.cwd():
+        last = {job.project.folder: job.run_id for job in (*rivals, newest)}
+        listed = ", ".join(f"{run_id} in {folder}" for folder, run_id in last.items())
+        raise UsageError(
+            f"{len(last)} projects have a job called {name!r}: {listed}",
+            "give a run id, or run the command in the folder of the job's spec",
+        )
+    if rivals or not is_here(newest.paths):
+        warn(name, f"this is the job of {project.folder}" + (", the newest of several projects" if rivals else ""))
+
+
 def _is_name(key: str) -> bool:
     """Tell if a text may name a job: it is no pattern, and no path from the root."""
     return bool(key) and not set(key) & set("*?[]\0") and not key.startswith("/")
 
 
-def _only_reused(key: str) -> list[Job]:
+def _only_reused(key: str, folders: Iterable[Path]) -> list[Job]:
     """Return the jobs of a study all of which had succeeded under other names when it was submitted."""
-    records = [studies.load(folder / key) for folder in log_paths()] if _is_name(key) else []
+    records = [studies.load(folder / key) for folder in folders] if _is_name(key) else []
     return [job for study in records if study for path in study.reused.values() if (job := load(Path(path)))]
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, try_each
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.runs.ledger import Job, amended, config_of, folders_by_address, follow_moves, study_of
+from kuiper.cluster.runs.ledger import Job, amended, config_of, folders_by_address, follow_moves
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import has_results, observe
 from kuiper.errors import HostError, KuiperError, PartlyDone, Unreachable
@@ -49,7 +49,8 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
     results = try_each(lambda address: launcher_of(address).stop(connect(address), folders[address], wait), folders)
     if failures := [result for result in results if isinstance(result, KuiperError)]:
         remedies = list(dict.fromkeys(filter(None, (failure.remedy for failure in failures))))
-        command = f"kuiper stop {study_of(jobs) if len(jobs) > 1 else jobs[0].run_id}"
+        names = dict.fromkeys(job.series if job.series and len(jobs) > 1 else job.run_id for job in jobs)
+        command = f"kuiper stop {' '.join(names)}"
         again = f"`{command}` again when that is fixed: it is safe to repeat"
         pairs = zip(folders, results, strict=True)
         if dead := [one.host for one, result in pairs if isinstance(result, Unreachable) and not one.launcher]:

@@ -26,6 +26,7 @@ from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
@@ -103,14 +104,15 @@ class Finding:
 def search(
     jobs: Sequence[tuple[Spec, Mapping[str, Any]]], accept_code: bool = False, partial: bool = False
 ) -> list[Finding]:
-    """Return for each job of a submit whether it has succeeded before.
+    """Return for each job of a submit whether it has succeeded before in its project.
 
     Args:
         jobs: the spec of each, and its configuration.
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
-    everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test]
+    project = Project.of_spec(jobs[0][0])
+    everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test and project.has(job.paths)]
     seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     degraded = {job.run_id for job, status in seen if status.degraded}

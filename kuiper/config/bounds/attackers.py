@@ -91,15 +91,15 @@ def attack(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             "attack",
             f"is {attack['_name_']}, which searches against the rule, and {algorithm['_name_']} has none",
             "choose another attack, or an algorithm with a rule",
+            "attack=null",
         )
     if kind not in carried:
         on = ", ".join(carried) or "nothing"
         own = "knowledge" in attack and kind != "batches" and "batches" in carried
         remedy = ("set attack.knowledge to own, or " if own else "") + "choose another attack or another algorithm"
         named = attack["_name_"] + (" with knowledge own" if kind == "batches" else "")
-        report(
-            "attack", f"is {named}, which acts on {kind}; {algorithm['_name_']} carries only attacks on {on}", remedy
-        )
+        message = f"is {named}, which acts on {kind}; {algorithm['_name_']} carries only attacks on {on}"
+        report("attack", message, remedy, "attack.knowledge=own" if own else "attack=null")
 
 
 def own_batches(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

@@ -24,6 +24,7 @@ def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
             "client_holdout",
             f"is 0, and {method} is scored on samples of each client that the client does not train on",
             "write `client_holdout: 0.25` to hold out a quarter of each client's samples",
+            "client_holdout=0.25",
         )
     if scores_held_out(conf) and conf["allow_different_data"]:
         message = "is true, and all processes must agree on the samples that clients hold out"
@@ -38,7 +39,8 @@ def own_models(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
     name, personal = algorithm["_name_"], algorithm.get("_personal_")
     if personal == "statistics" and conf["buffers"] == "reestimate":
         message = f"is reestimate, and the clients of {name} keep their own running statistics"
-        report("buffers", message, "write `buffers: aggregate`; BatchNorm's statistics still stay on the clients")
+        remedy = "write `buffers: aggregate`; BatchNorm's statistics still stay on the clients"
+        report("buffers", message, remedy, "buffers=aggregate")
     if "client_models" in conf["scores"] and not personal and algorithm["_target_"].startswith("kuiper."):
         report("scores", f"has client_models, and {name} keeps no personal models on clients", "leave it out")
     if not personal:

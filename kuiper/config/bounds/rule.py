@@ -58,6 +58,7 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
         f"{fault} {composed}, which needs {needs} inputs for f = {f}{part}, "
         f"and {arriving.rows} arrive ({arriving.why})",
         remedy,
+        *([f"num_workers={enough}"] if arriving.key == "num_workers" else []),
     )
 
 

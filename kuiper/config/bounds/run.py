@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from kuiper import registry
+from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS, shown
@@ -16,10 +18,12 @@ def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
     name = conf["algorithm"]["_name_"]
     allowed = ("rounds",) if conf["algorithm"].get("_unit_") == "round" else ("steps", "epochs")
     given = [key for key in LENGTHS if conf[key] is not None]
+    fitting = [key for key in given if key in allowed]
     for key in given:
         if key not in allowed:
-            report(key, f"is set, and {name} counts in {' or '.join(allowed)}", f"write `{allowed[0]}: ...` instead")
-    fitting = [key for key in given if key in allowed]
+            length = [] if fitting or key != given[0] else [f"{allowed[0]}={math.ceil(conf[key])}"]
+            message = f"is set, and {name} counts in {' or '.join(allowed)}"
+            report(key, message, f"write `{allowed[0]}: ...` instead", f"{key}=null", *length)
     if len(fitting) > 1:
         remedy = f"keep one: on the command line, -o {fitting[0]}=null"
         report(fitting[1], f"is set, and so is {fitting[0]}", remedy)
@@ -40,6 +44,7 @@ def cohort(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
                 f"algorithm.{parameter}",
                 f"is {algorithm[parameter]}, and num_workers is {n}",
                 f"write at most {n}, or more num_workers",
+                f"algorithm.{parameter}={n}",
             )
 
 
@@ -60,8 +65,10 @@ def retry(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         why = "peers join again at a checkpoint"
     else:
         return
-    remedy = "write one, such as `checkpoint_interval: 100`"
-    report("checkpoint_interval", f"is empty, and on_failure.retry is {again}: {why}", remedy)
+    interval = synchronization_period(conf["algorithm"]) or 100
+    message = f"is empty, and on_failure.retry is {again}: {why}"
+    remedy = f"write one, such as `checkpoint_interval: {interval}`"
+    report("checkpoint_interval", message, remedy, f"checkpoint_interval={interval}")
 
 
 def buffers(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

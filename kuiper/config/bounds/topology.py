@@ -52,7 +52,8 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
     except SpecError as error:
         message, remedy = error.message.removeprefix("topology: "), error.remedy
     if message:
-        report("topology", f"is {name}, and {message}", remedy)
+        needs_tree = "tree" in (algorithm.get("_graph_") or ()) and name == "complete"
+        report("topology", f"is {name}, and {message}", remedy, *(["topology=tree"] if needs_tree else []))
 
 
 def deadline(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

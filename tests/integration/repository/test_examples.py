@@ -327,6 +327,23 @@ def test_zeno(tmp_path):
     assert [(line["server_rejected"], line["attackers_rejected"], line["honest_rejected"]) for line in events(tmp_path, "step")] == [([1], 100, 0)] * 3
 
 
+def test_method(tmp_path):
+    functions = ["local_update={_target_: method.client, mu: 0.5}", "server_update={_target_: method.server}"]
+    job = Job("method", tmp_path, [*FEDERATED, "~study", "~validation", "num_byzantine=0", "optimizer.lr=0.3", *functions])
+    server = initial(mlp)
+    for number, cohort in enumerate(COHORTS):
+        before, updates = nn.utils.parameters_to_vector(server.parameters()).detach(), []
+        for client in cohort:
+            model = copy.deepcopy(server)
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
+                distance = (nn.utils.parameters_to_vector(model.parameters()) - before).square().sum()
+                descend(optim.SGD(model.parameters(), 0.3), F.cross_entropy(model(x), y) + 0.25 * distance)
+            updates.append(nn.utils.parameters_to_vector(model.parameters()).detach() - before)
+        radius = sorted(float(update.norm()) for update in updates)[1]
+        nn.utils.vector_to_parameters(before + torch.stack(updates).renorm(2, 0, radius).mean(0), server.parameters())
+    job.assert_saved(server.state_dict())
+
+
 def test_gan(tmp_path):
     job = Job("gan", tmp_path, FEDERATED)
     server = initial(job.code.GAN, shape=DIGITS["shape"])

@@ -7,18 +7,22 @@ from collections.abc import Callable, Sequence
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import Job, project_of
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.watch import Seen
 from kuiper.cluster.study.search.state import record_of, searches_among, state_of
 from kuiper.errors import ConflictError, Unreachable, UsageError
 from kuiper.files.early_end import is_held
 
 
-def advance(name: str, progress: Progress = silent, force: bool = False) -> list[Job] | None:
+def advance(
+    name: str, progress: Progress = silent, force: bool = False, project: Project | None = None
+) -> list[Job] | None:
     """Continue the runs that the search of a study waits for, up to their next rung.
 
     Args:
         force: also continue interrupted runs.
+        project: of the search; see `ledger.find`.
 
     Returns:
         The continued runs; [] if a run has to end first. None if the search has ended, or is held up by a run that was
@@ -28,7 +32,7 @@ def advance(name: str, progress: Progress = silent, force: bool = False) -> list
     from kuiper.cluster.restart.resume import resume
 
     with names_locked({f"{name}+search"}):  # Several commands may drive one search.
-        jobs = ledger.find(name)
+        jobs = ledger.find(name, project)
         statuses = watch.observe(jobs)
         running = not all(status.over for status in statuses)
         if running and not _is_race(name, jobs):  # The methods of a race do not wait for each other.
@@ -54,9 +58,9 @@ def _is_race(name: str, jobs: Sequence[Job]) -> bool:
     return bool(record and record.search and record.search.get("race"))
 
 
-def release(name: str) -> None:
+def release(name: str, project: Project | None = None) -> None:
     """Let a search start its held runs again after a `stop`."""
-    for job in ledger.find(name):
+    for job in ledger.find(name, project):
         if is_held((job.final or {}).get("early_end")):
             job.paths.stopped.unlink(missing_ok=True)
 
@@ -107,7 +111,7 @@ class SearchStep:
         }
         for name, resumes in due.items():
             try:
-                started = advance(name, lambda line, host="": tell(line))
+                started = advance(name, lambda line, host="": tell(line), project=project_of(self._jobs[name]))
                 self._running |= {job.run_id for job in started or ()}
                 if started is None:
                     self._idle_at[name] = resumes

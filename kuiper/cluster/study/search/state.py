@@ -297,7 +297,7 @@ def edge_warning(key: str, value: Any, tried: Sequence[Any], declared: Any = Non
 def record_of(name: str, jobs: Sequence[Job]) -> studies.StudyRecord | None:
     """Return the record of the study that a name stands for, given its jobs; None unless it has a search."""
     own = [job.paths.log_path for job in jobs if job.series == name]
-    records = (studies.load(folder / name) for folder in own[:1] or ledger.log_paths())
+    records = (studies.load(folder / name) for folder in own[:1] or [jobs[0].paths.log_path, *ledger.log_paths()])
     record = next(filter(None, records), None)
     if record is None or not record.search or any(job.smoke for job in jobs):
         return None
@@ -314,7 +314,8 @@ def searches_among(jobs: Sequence[Job]) -> dict[str, set[str]]:
     """Return the run ids of each study with a search all of whose jobs are among these, by its name."""
     given = {job.run_id for job in jobs}
     names = [name for name in dict.fromkeys(job.series for job in jobs) if name and record_of(name, jobs)]
-    found = {name: {job.run_id for job in ledger.find(name)} for name in names}
+    projects = {name: ledger.project_of([job for job in jobs if job.series == name]) for name in names}
+    found = {name: {job.run_id for job in ledger.find(name, projects[name])} for name in names}
     return {name: runs for name, runs in found.items() if runs <= given}
 
 

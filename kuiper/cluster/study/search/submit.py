@@ -11,6 +11,7 @@ from kuiper.cluster.prepare.run_dirs import record_study
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.study import reuse
 from kuiper.cluster.study.reuse import Need
 from kuiper.cluster.study.search.drive import advance, release
@@ -45,7 +46,8 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
         submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=search.race)
     else:
         record_study(record, absolute(spec.log_path), progress)
+    project = Project.of_spec(spec)
     if search.race or len(kept) == len(found):
-        release(spec.job_name)
-        advance(spec.job_name, progress)
-    return ledger.find(spec.job_name)
+        release(spec.job_name, project)
+        advance(spec.job_name, progress, project=project)
+    return ledger.find(spec.job_name, project)

@@ -1,0 +1,33 @@
+# Compares the method in method.py with FedAvg, with and without an attack. Each gets its best learning rate.
+#   python manager.py submit examples/method/method.yml --follow
+#   python manager.py report my-method --table --rows local_update -o table.tex
+#   python manager.py plot my-method --panels attack -o figure.pdf
+job_name: my-method
+mode: simulate
+allow: [method]
+study:
+  together:                          # null: the step of FedAvg
+    - server_update: [null, {_target_: method.server}]
+      local_update: [null, {_target_: method.client}]
+  grid:
+    attack: [none, {ipm: {eps: 10}}]
+    seed: [1, 2]
+  search:
+    space: {optimizer.lr: {log: [0.1, 3]}}
+    trials: 4
+    race: true                       # skip runs of learning rates that cannot win
+    worst_over: attack
+labels: {local_update: Method, local_update=none: FedAvg, local_update=method.client: Mine}
+job_conf:
+  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 5}}
+  num_workers: 10
+  num_byzantine: 2
+  dataset: digits
+  partition: {dirichlet: {alpha: 0.5}}
+  validation: 0.1                    # held out from training, to choose the learning rate
+  model: mlp
+  task: classification
+  buffers: aggregate                 # BatchNorm's statistics, alike for both methods
+  optimizer: sgd
+  rounds: 20
+  eval_interval: 2

@@ -1,0 +1,61 @@
+"""After a change of the algorithm, one error has all the options that make a spec valid."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import pytest
+
+from kuiper import registry
+from kuiper.cli.check import check
+from kuiper.cli.init import init
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.spec.schema import InvalidSpec
+from tests.support.pages import blocks
+
+
+@pytest.fixture
+def readme(tmp_path: Path) -> Path:
+    for _, text in blocks("README.md"):
+        if text.startswith(("# mine.py\n", "# conf.yml\n")):
+            (tmp_path / text.split()[1]).write_text(text)
+    return tmp_path / "conf.yml"
+
+
+def pasted(path: Path, algorithm: str) -> list[str]:
+    """Return the overrides of the first error's last line, and check that they are enough."""
+    chosen = [f"algorithm={algorithm}"]
+    try:
+        compose(load(path, chosen))
+    except InvalidSpec as error:
+        said, _, options = str(error).splitlines()[-1].partition(": ")
+        assert said == "These options solve all of these problems", error
+        chosen += shlex.split(options)[1::2]
+        compose(load(path, chosen))
+    return chosen[1:]
+
+
+@pytest.mark.sampled("all_reduce", "fedavg", "d_psgd")
+@pytest.mark.parametrize("algorithm", registry.table("algorithm"))
+def test_one_error_is_enough(algorithm: str, readme: Path, tmp_path: Path) -> None:
+    pasted(readme, algorithm)
+    init(tmp_path / "first.yml", 2)
+    pasted(tmp_path / "first.yml", algorithm)
+
+
+def test_only_what_must_change_is_changed(readme: Path) -> None:
+    assert pasted(readme, "fedavg") == ["steps=null", "rounds=300"]
+    assert pasted(readme, "all_reduce") == ["aggregator=null", "attack.knowledge=own"]
+
+
+def test_a_null_attack_is_no_attack(readme: Path) -> None:
+    assert compose(load(readme, ["attack=null"]))["conf"] == compose(load(readme, ["attack=none"]))["conf"]
+
+
+@pytest.mark.parametrize(("options", "is_said"), [([], True), (["algorithm.overcommit=1"], False), (["num_workers=10"], False)])
+def test_check_says_when_fedavg_selects_more_than_its_cohort(
+        options: list[str], is_said: bool, readme: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert check(readme, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", *options], simulate=True) == 0
+    assert ("13 per round, and the first 10" in capsys.readouterr().out) is is_said
