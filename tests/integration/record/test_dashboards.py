@@ -52,11 +52,10 @@ def test_an_offline_run_that_was_killed_is_synced_with_each_step_once(tmp_path: 
 def test_steps_that_are_repeated_with_other_values_go_to_a_new_run(config: dict, tmp_path: Path, server: WandbServer) -> None:
     """The job is repaired from step 3, and then repeats step 7 with the same values."""
     log_in(server)
-    both, absence = ["wandb", "tensorboard"], {"rank": 1, "nodes": [2, 3], "missing_from": 4, "back_at": None}
+    both, absence = ["wandb", "tensorboard"], {"rank": 1, "nodes": [2, 3], "missing_from": 4, "back_at": None, "moved": False}
     record(tmp_path, both, range(1, 4), config)
-    (tmp_path / "degraded.json").write_text(json.dumps({"absences": [absence]}))
-    record(tmp_path, both, range(4, 7), config, scale=2.0)
-    (tmp_path / "degraded.json").write_text(json.dumps({"absences": []}))
+    record(tmp_path, both, range(4, 7), config, scale=2.0,
+           before_end=lambda: (tmp_path / "degraded.json").write_text(json.dumps({"absences": [absence]})))
     record(tmp_path, both, range(4, 8), config)
     record(tmp_path, both, range(7, 10), config)
     if config is CONFIG:
