@@ -39,7 +39,7 @@ def test_it_shares_the_attempts_with_the_agent(tmp_path: Path) -> None:
     hangs = [f"test $KUIPER_PROCESS = ps || exit 0; echo >> '{starts}'; sleep 987"]
     job = kuiper.submit(write_spec(tmp_path, "job", CONF, 0, mode="simulate", setup_commands=hangs, recover={"attempts": 2}))
     for number, with_agent in enumerate([False, True, False], 1):
-        wait_for(lambda: starts.exists() and starts.read_text() == "\n" * number and not ledger.find("job")[0].submitter, 60)  # noqa: B023
+        wait_for(lambda: starts.exists() and starts.read_text() == "\n" * number and not ledger.find("job")[0].submitter, 60)
         victims = processes.marked(KUIPER_RUN=job.run_ids[0]) if with_agent else [json.loads((job.run_dirs[0] / "ps" / "proc.json").read_text())]
         for who in victims:
             processes.send(who, signal.SIGKILL)
