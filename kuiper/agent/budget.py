@@ -22,10 +22,8 @@ class Budget:
 
     def spend(self, code: int | None, has_trained: bool) -> bool:
         """Count an attempt that has failed with an exit code. Return False if no restart is left."""
-        name, checkpoint = (
-            self._order["process"],
-            max(newest_checkpoint(self._folder) or 0, self.failures["checkpoint"]),
-        )
+        name = self._order["process"].partition("+")[0]  # without the number of moves
+        checkpoint = max(newest_checkpoint(self._folder) or 0, self.failures["checkpoint"])
         is_further = checkpoint > self.failures["checkpoint"] if name == "ps" else has_trained
         blamed = [] if is_further else list(self.failures["blamed"])
         if code != FOLLOWS:
