@@ -111,7 +111,7 @@ def submit(
             note("the submit was cancelled")
             raise
     save_labels(spec)
-    if searches and not (follow or quiet or as_json):
+    if searches and not (follow or quiet or as_json or spec.recover):
         note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
 
@@ -198,6 +198,7 @@ def show(
         devices: knows the warnings of the submit.
     """
     from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.watch.background import start_watcher
     from kuiper.cluster.watch.dashboards import forecast
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import is_study
@@ -205,6 +206,7 @@ def show(
     from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
 
+    start_watcher(jobs)
     wandb = forecast(jobs[0])
     url = wandb.url(jobs[0]) if len(jobs) == 1 else wandb.project_url
     if wandb.advice and not (quiet or as_json):
@@ -261,7 +263,7 @@ def _follow(
 
 def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceWarnings | None) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
-    from kuiper.cluster.runs.ledger import find, study_of
+    from kuiper.cluster.runs.ledger import find, project_of, study_of
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import watch
     from kuiper.display.output import console
@@ -273,7 +275,7 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
     except KeyboardInterrupt:
         return False
     if not as_json:
-        whole = jobs if jobs[0].smoke else find(study_of(jobs))  # with the jobs that had already succeeded
+        whole = jobs if jobs[0].smoke else find(study_of(jobs), project_of(jobs))  # with those that had succeeded
         print("\n".join([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole))))
     return True
 

@@ -9,6 +9,7 @@ from kuiper import registry
 from kuiper.algorithms.base import JobParts
 from kuiper.errors import Cause, JobFailed, SpecError
 from kuiper.record import Recorder
+from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.metrics import read_metrics
 from kuiper.runtime.build import Builder
 from kuiper.runtime.checks.length import schedule_difference
@@ -81,7 +82,7 @@ class Continuation:
             self._recorder.metrics.event(**event)
         self._recorder.resume(origin.step, origin.record() if self._rank == 0 else None)
 
-    def first_step(self) -> int:
+    def first_step(self, checkpoints: CheckpointManager) -> int:
         """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.
 
         So does one that is rolled back before its second checkpoint: the first may not be whole.
@@ -91,7 +92,11 @@ class Continuation:
         """
         trained = [event["step"] for event in read_metrics(self._recorder.metrics.path) if event.get("event") == "step"]
         own = trained[-1] - (self._start.origin.step if self._start.origin else 0) if trained else 0
-        if own > 0 and not (self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]):
+        if self._start.is_timed:
+            is_early = checkpoints.has_at_most_first()
+        else:
+            is_early = self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]
+        if own > 0 and not is_early:
             raise JobFailed(
                 f"it ended at {self._unit} {trained[-1]}, and no checkpoint of it can be used: none is there "
                 "and undamaged at every process (see above)",

@@ -64,7 +64,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     several = len(jobs) > 1 or changes.pause_at is not None  # a search may continue one run of its study
     stored = {job.run_id: config_of(job) for job, _ in found}
     configs = {job.run_id: changed_config(stored[job.run_id], changes) for job, _ in found}
-    again = {job.run_id for job, status in found if several and _begins_again(status)}
+    again = {job.run_id for job, status in found if _begins_again(status, several, stored[job.run_id])}
     beginnings = [
         f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
         else _start_point(job, status, configs[job.run_id]["conf"], changes.accept_loss) for job, status in found
@@ -74,7 +74,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     taken: list[Job] = []
     with Lease() as lease, rollback_on_failure(taken, progress):
         with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([job.job_name for job, _ in found])
+            refuse_duplicates([job.job_name for job, _ in found], project=jobs[0].project)
             unfinished = [job for job, _ in _unfinished([job for job, _ in found], longer=longer)]
             for job in unfinished:
                 if changes.is_recovery and job.paths.stopped.exists():
@@ -103,6 +103,8 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
             for process in job.processes:
                 run.orders[process.name] |= run.overrides(process.name)
                 run.orders[process.name]["series"] = places.get((job.run_id, process.host))
+            if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
+                first["failures"] = {"checkpoint": changes.reached.get(job.run_id, 0), "blamed": [[]] * job.recoveries}
             code = run.record if run.restaged or run.config != stored[job.run_id] else None
             resumes = job.run_id not in again
             files += attempt_files(
@@ -140,7 +142,7 @@ def _queued(jobs: Sequence[Job]) -> tuple[list[File], dict[tuple[str, str], Seri
         The files that list the queues, and the places in them by run id and host.
     """
     own, since = {job.run_id for job in jobs}, time.time()
-    others = ledger.of_names([jobs[0].series]) if jobs[0].series else []
+    others = ledger.of_names([jobs[0].series], jobs[0].project) if jobs[0].series else []
     queue = [*(job for job in others if job.final is None and job.run_id not in own), *jobs]
     if len(queue) == 1:
         return [], {}
@@ -212,10 +214,10 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
     return [one.host for one in status.processes if not one.reached or one.host in job.given_up]
 
 
-def _begins_again(status: JobStatus) -> bool:
-    """Tell if a job of a study can only run again from the beginning."""
+def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
+    """Tell if a job of a study, or one with `recover`, can only run again from the beginning."""
     server = status.processes[0]
-    return server.checkpoint is None and server.step is not None
+    return server.checkpoint is None and bool(config["job"].get("recover") or (of_study and server.step is not None))
 
 
 def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any], accept_loss: bool) -> str:

@@ -1,0 +1,114 @@
+"""Start and observe the background watcher of jobs with `recover`. It runs kuiper/cluster/watch/background_main.py.
+
+watcher.json in each run directory names the newest watcher of the job and its log. An earlier one ends once no job
+names it, and until then the locks of recovery keep both from acting on the same fault.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from kuiper.agent import processes
+from kuiper.agent.protocol import Identity
+from kuiper.cluster.files import read_json, records_locked, write_json
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.watch import Seen
+
+RUNNING, ENDED, GONE = "running", "ended", "gone"
+_PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from kuiper.cluster.watch.background_main import main; main()"
+
+
+@dataclass(frozen=True)
+class WatcherStatus:
+    """The background watcher of a job.
+
+    Attributes:
+        state: RUNNING; ENDED with its jobs; or GONE, if it was killed or has failed.
+        log: its lines begin with the date and the time.
+    """
+
+    state: str
+    process: Identity
+    log: Path
+
+    def lines(self) -> list[str]:
+        """Return the complete lines of the log."""
+        return self.log.read_text(errors="replace").split("\n")[:-1] if self.log.exists() else []
+
+
+def watcher_of(job: Job) -> WatcherStatus | None:
+    """Return the status of a job's background watcher; None if it never had one."""
+    if not (record := read_json(job.paths.watcher)):
+        return None
+    log, who = job.paths.log_path / record["log"], record["process"]
+    with suppress(OSError):  # another machine can only tell from the log, which the watcher keeps touching
+        who = {**who, "time": log.stat().st_mtime}
+    if ledger.is_alive(who):
+        return WatcherStatus(RUNNING, who, log)
+    has_ended = (read_json(job.paths.watcher) or {}).get("ended")  # read again: it may have ended just now
+    return WatcherStatus(ENDED if has_ended else GONE, who, log)
+
+
+def start_watcher(jobs: Sequence[Job]) -> None:
+    """Start a background watcher for those jobs of one command that have `recover`, if there are any."""
+    name = max(jobs, key=lambda job: job.created).lock if jobs else ""  # reused runs belong to other studies
+    setups = ((job, read_json(job.paths.setup) or {}) for job in jobs if job.lock == name)
+    if own := [job for job, setup in setups if setup.get("spec", {}).get("recover") not in (None, False)]:
+        _start(own, jobs)
+
+
+def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
+    """Start the watcher of some of the `known` jobs. It inherits the secrets through its environment."""
+    log, paths = own[0].paths.watcher_log, [*map(os.path.abspath, sys.path), str(Path(__file__).parents[3])]
+    with open(log, "ab") as output:
+        child = subprocess.Popen(
+            [sys.executable, "-c", _PROGRAM, *paths],
+            stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
+        )  # fmt: skip
+    record = {"process": processes.full_identity(child.pid), "log": os.path.relpath(log, own[0].paths.log_path)}
+    assert child.stdin is not None
+    with child.stdin, records_locked():
+        in_parallel(lambda job: write_json(job.paths.watcher, record), own)
+        child.stdin.write(json.dumps([str(job.run_dir) for job in known]).encode())
+    return child
+
+
+class BackgroundStep:
+    """The step of a `Watcher` in a terminal: it shows what background watchers do, and replaces those that are gone."""
+
+    def __init__(self, jobs: Sequence[Job]) -> None:
+        found = [(job, watcher) for job in jobs if (watcher := watcher_of(job))]
+        self._jobs = [job for job, _ in found]
+        self._shown = {log: len(one.lines()) for log, one in {one.log: one for _, one in found}.items()}
+        self._started: list[subprocess.Popen[bytes]] = []
+        self.busy = bool(found)
+
+    def act(self, seen: Sequence[Seen], tell: Callable[[str], None], warn: Callable[[str], None]) -> bool:
+        found = [(job, watcher) for job in self._jobs if (watcher := watcher_of(job))]
+        for log, watcher in {one.log: one for _, one in found}.items():
+            for line in watcher.lines()[self._shown.setdefault(log, 0) :]:
+                self._shown[log] += 1
+                tell(line)
+        was_busy, self.busy = self.busy, any(watcher.state == RUNNING for _, watcher in found)
+        gone = [job for job, watcher in found if watcher.state == GONE]
+        if gone and any((child.poll() or 0) > 0 for child in self._started):  # another one would fail too
+            warn(f"warning: the watcher has failed, so nothing recovers {gone[0].lock}")
+        elif gone:
+            tell(f"the watcher of {gone[0].lock} is gone: starting another")
+            own = [job for job in gone if (job.lock, job.paths.log_path) == (gone[0].lock, gone[0].paths.log_path)]
+            self._started.append(_start(own, [job for job, _ in seen]))  # the others follow in the next refreshes
+            self.busy = True
+        for job in (
+            self._jobs if was_busy and not self.busy else ()
+        ):  # it may have changed them since they were observed
+            vars(job).update(vars(ledger.load(job.run_dir) or job))
+        return was_busy and not self.busy
