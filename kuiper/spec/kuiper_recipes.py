@@ -89,7 +89,7 @@ class Recipe:
         if self.data_set not in TEXTS:
             return "the dataset is not a folder of texts"
         if not all(map(find_spec, registry.table("model")["pretrained"]["_requires_"])):
-            return "the extra is not installed; run pip install transformers peft timm"
+            return "the extra is not installed; run pip install transformers peft timm, or '.[pretrained]' in a clone"
         return ""
 
     def albert(self) -> dict[str, Any]:
