@@ -10,7 +10,7 @@ study:
     - server_update: [null, {_target_: method.server}]
       local_update: [null, {_target_: method.client}]
   grid:
-    attack: [none, {ipm: {eps: 10}}]
+    attack: [none, {ipm: {eps: 3}}]
     seed: [1, 2]
   search:
     space: {optimizer.lr: {log: [0.1, 3]}}
