@@ -2,11 +2,13 @@
 
 A tensor is on the GPU if its storage is marked, so its views are too. Moving a tensor copies it. The rules also hold
 inside gradient hooks. A layer's weights must be aligned, and `counted` counts the calls that would wait for the GPU.
-CUDA's kernels, rounding and random numbers are not emulated, and all streams run at once.
+Of CUDA's rounding, TF32 in matrix products and truncating division are emulated, and `unordered_convolutions` makes
+gradients nondeterministic. Its kernels and random numbers are not emulated, and all streams run at once.
 """
 
 from __future__ import annotations
 
+import random
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -40,6 +42,7 @@ RECURRENT = {"lstm", "gru", "rnn_tanh", "rnn_relu"}
 LAYERS = RECURRENT | {"batch_norm", "instance_norm", "group_norm", "layer_norm", "linear", "embedding", "conv1d", "conv2d", "conv3d"}
 """Their tensors after the input must be aligned. cuDNN's BatchNorm is the one that is known to fault otherwise."""
 ALIGNMENT = 16
+IN_TF32 = {"matmul", "__matmul__", "mm", "bmm", "linear"}
 _thread = threading.local()
 
 
@@ -117,6 +120,51 @@ def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         raise DeviceError(f"{name} of a tensor on the GPU and an array")
     if name in TAKE_NO_INTEGERS and not args[0].is_floating_point():
         raise DeviceError(f"{name} of integers on the GPU")
+    if name == "batch_norm" and _functorch.is_batchedtensor(args[0]) and args[0].dim() == 4 and args[0].stride(1) < args[0].stride(3):
+        args[0].contiguous(memory_format=torch.channels_last)  # as on the way to cuDNN; vmap refuses it
+    if name == "median" and (args[1:] or kwargs) and torch.get_deterministic_debug_mode() == 2:
+        raise RuntimeError("median CUDA with indices output does not have a deterministic implementation")
+
+
+def _rounded_as_cuda(function: Callable[..., Any], args: Any, kwargs: dict[str, Any]) -> Any:
+    """Call a function on tensors of the GPU."""
+    name = function.__name__
+    if name in IN_TF32 and torch.backends.cuda.matmul.fp32_precision == "tf32":
+        return function(*tree_map_only(Tensor, _in_tf32, args[:2]), *args[2:], **kwargs)
+    if name in ("div", "div_") and kwargs.get("rounding_mode") == "trunc" and args[0].is_floating_point() and np.isscalar(args[1]):
+        result = (args[0] * (args[0].new_ones(()) / args[1])).trunc()
+        return args[0].copy_(result) if name == "div_" else result
+    if name == "conv2d" and (order := getattr(_thread, "order", lambda _: None)(len(args[0]))):
+        return function(args[0][order], *args[1:], **kwargs)[np.argsort(order)]
+    return function(*args, **kwargs)
+
+
+def _in_tf32(tensor: Tensor) -> Tensor:
+    """Keep 10 bits of a float32 mantissa."""
+    if tensor.dtype is not torch.float32:
+        return tensor
+    mantissa, exponent = tensor.detach().frexp()
+    return tensor + (torch.ldexp((mantissa * 2048).round() / 2048, exponent) - tensor.detach())
+
+
+@contextmanager
+def unordered_convolutions(seed: int, share: float = 1.0, always: bool = False) -> Iterator[None]:
+    """Add the samples' terms of a convolution's gradients in random order, in a share of the calls.
+
+    Args:
+        always: also if deterministic kernels are asked for, as an operator does that has none.
+    """
+    draws = random.Random(seed)
+
+    def order(count: int) -> list[int] | None:
+        is_deterministic = torch.backends.cudnn.deterministic or torch.are_deterministic_algorithms_enabled()
+        return draws.sample(range(count), count) if (always or not is_deterministic) and draws.random() < share else None
+
+    _thread.order = order
+    try:
+        yield
+    finally:
+        del _thread.order
 
 
 class _Rules(TorchFunctionMode):
@@ -161,6 +209,8 @@ class _Rules(TorchFunctionMode):
             _copy(name, args[name == "new_tensor"], bool(to_gpu), kwargs.get("non_blocking", False))
         if to_gpu and name in RECURRENT and torch.is_autocast_enabled("cpu"):
             result = _in_float16(function, args)
+        elif to_gpu and not moves:
+            result = _rounded_as_cuda(function, args, kwargs)
         else:
             result = function(*args, **kwargs)
         if moves and _on_gpu(result) != to_gpu:

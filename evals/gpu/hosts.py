@@ -16,7 +16,7 @@ from typing import Any
 import torch
 import yaml
 
-from evals.gpu import plain_loop
+from evals.gpu import own_objects, plain_loop
 from evals.gpu.session import Session
 from kuiper.config.load import load
 from kuiper.errors import UsageError
@@ -70,9 +70,10 @@ class Hosts:
     def __init__(self, session: Session, folder: Path, spec: Spec | None) -> None:
         self._session, self._folder, self.spec = session, folder / "jobs", spec
         self._folder.mkdir()
-        shutil.copy(plain_loop.__file__, self._folder)
+        for module in (plain_loop, own_objects):
+            shutil.copy(module.__file__, self._folder)
         self._variables = dict(os.environ)
-        self._keys: dict[str, Any] = {"allow": ["plain_loop"]}
+        self._keys: dict[str, Any] = {"allow": ["plain_loop", "own_objects"]}
         if spec is None:
             self.workers = max(2, torch.cuda.device_count() if session.device == "cuda" else 0)
             self.data = str(folder / "data")

@@ -55,6 +55,8 @@ class Jobs:
             "mlp": self.mlp,
             "batchnorm-aggregate": lambda: self.batch_norm("aggregate"),
             "batchnorm-reestimate": lambda: self.batch_norm("reestimate"),
+            "batched": self.batched,
+            "server-update": self.server_update,
             "step-time": self.step_time,
             "nccl": self.nccl,
             "pretrained": self.pretrained,
@@ -88,6 +90,18 @@ class Jobs:
         """Check ShuffleNet, whose layers of 58 channels put tensors at odd offsets of the parameter vector."""
         conf = self._images | {"model": {"torchvision": {"name": "shufflenet_v2_x1_0"}}, "buffers": buffers}
         return self._compared(f"batchnorm-{buffers}", conf | {"optimizer": {"sgd": {"lr": 1e-4}}}, TF32)[1]
+
+    def batched(self) -> str:
+        """Check convolutions and BatchNorm under vmap, with two nodes per process."""
+        conf = self._images | {"model": {"convnet": {"norm": "batch", "dropout": 0}}, "engine": "batched"}
+        return self._compared("batched", conf | {"num_workers": 2 * self._hosts.workers}, TF32)[1]
+
+    def server_update(self) -> str:
+        """Check the user's own model and server step, which keeps tensors in its state."""
+        fedavg = {"clients_per_round": self._hosts.workers, "overcommit": 1.0, "local_steps": 2}
+        conf = self._images | {"algorithm": {"fedavg": fedavg}, "rounds": COMPARED, "steps": None}
+        conf |= {key: {"_target_": f"own_objects.{key}"} for key in ("model", "server_update")}
+        return self._compared("server-update", conf, TF32)[1]
 
     def step_time(self) -> str:
         """Time all_reduce over the default transport, and a plain loop with one worker's batch in every worker."""
@@ -163,11 +177,12 @@ class Jobs:
     ) -> tuple[Path, str]:
         """Run a job, and compare the losses of its first steps. If it has no more, compare its test loss too."""
         run_dir, conf = self._run(name, conf, **keys), self._complete(conf)
-        reference = conf | {"device": "cpu", "steps": steps, "transport": "mesh"}
+        length = "rounds" if "rounds" in conf else "steps"
+        reference = conf | {"device": "cpu", length: steps, "transport": "mesh"}
         simulated, _ = simulate(spec(self._folder, f"{name}-on-cpu", **reference))
         found, expected = (
             [event["loss"] for event in events(each, "step")[:steps]]
-            + [event["loss"] for event in events(each, "evaluation")[-1:] if conf["steps"] == steps]
+            + [event["loss"] for event in events(each, "evaluation")[-1:] if conf[length] == steps]
             for each in (run_dir, simulated)
         )
         if None in found:

@@ -16,13 +16,16 @@ from pathlib import Path
 import torch
 
 import kuiper
-from evals.gpu import beside, federated, jobs, rows, training
+from evals.gpu import beside, federated, jobs, rows, self_check, training
 from evals.gpu.hosts import Hosts, private_texts, read_spec
 from evals.gpu.session import Session
 from kuiper.agent.survey import nvidia_driver
 from kuiper.errors import KuiperError
 
-OPTIONAL = ("batchnorm-aggregate", "batchnorm-reestimate", "step-time", "nccl", "pretrained", "benchmarks")
+OPTIONAL = (
+    "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time", "nccl", "pretrained",
+    "benchmarks",
+)  # fmt: skip
 
 
 def this_machine(session: Session) -> str:
@@ -43,6 +46,7 @@ def benchmarks(session: Session, folder: Path) -> None:
     session.show("", "# Benchmarks on this machine", "", this_machine(session))
     for name, measure in (
         ("NCCL on one GPU", jobs.refusal),
+        ("self-check", self_check.measure),
         ("training", training.measure),
         ("federated rounds", federated.measure),
     ):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import statistics
 from collections.abc import Callable
 from contextlib import redirect_stderr
@@ -13,6 +14,7 @@ import numpy as np
 import torch
 import yaml
 
+from evals.gpu import own_objects
 from evals.gpu.plain_loop import CLASSES, LAYOUTS, LR, plain_step
 from evals.gpu.session import Session
 from kuiper import random
@@ -41,8 +43,9 @@ def spec(folder: Path, name: str, **conf: Any) -> Path:
     """A spec file, of a parameter server and two processes, whose job_conf `conf` completes."""
     head = {"job_name": name, "ps_ip": "localhost", "worker_ips": ["localhost:2"], "log_path": str(folder / "logs")}
     job_conf = {"algorithm": "parameter_server", "optimizer": {"sgd": {"lr": LR}}, **conf}
+    shutil.copy(own_objects.__file__, folder)
     path = folder / f"{name}.yml"
-    path.write_text(yaml.safe_dump(head | {"job_conf": job_conf}))
+    path.write_text(yaml.safe_dump(head | {"allow": ["own_objects"], "job_conf": job_conf}))
     return path
 
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from .cards import Claim, Reading, claims, key_of, place, usable
+from .cards import NO_CARD, Claim, Reading, claims, key_of, place, usable
 from .files import read, remove, tail, write
 from .folders import markers_of
 from .protocol import NO_GPU, WAITING, GpuOrder, Handover, Order
@@ -95,6 +95,7 @@ class Ticket:
         self._links: list[Link] = []
         self._round, self._round_end, self._go, self._shown = 0, 0.0, False, ""
         self._complete_at: float | None = None
+        self._fails_since: float | None = None
         remove(folder, WAITING)
 
     def admit(self, run: Sequence[Ticket]) -> bool:
@@ -183,15 +184,19 @@ class Ticket:
         if time.monotonic() > Ticket._read_at + READING_SECONDS:
             Ticket._reading, Ticket._read_at = Reading(ask_smi), time.monotonic()
         waiting, before = "%s on %s: " % (NO_GPU, os.uname().nodename), claims()
-        if Ticket._reading.failed and self.gpu["waits"]:
-            return waiting + "nvidia-smi fails"
+        self._fails_since = (self._fails_since or time.monotonic()) if Ticket._reading.failed else None
+        if self._fails_since and self.gpu["waits"] and time.monotonic() < self._fails_since + self._patience:
+            return waiting + "nvidia-smi fails; if that lasts %g s, the job starts anyway" % self._patience
         cards = usable(Ticket._reading.cards(before), needy[0]._mask)
         if any((ticket.gpu["index"] or 0) >= len(cards) for ticket in needy):  # the process chooses, or says why not
             return ""
         placed = place(cards, [ticket.gpu for ticket in needy])
         if isinstance(placed, str):
             return (waiting + placed)[:REASON_LENGTH]
-        own = [Claim(card["uuid"], os.getuid(), memory, one._key) for one, (card, memory) in zip(needy, placed)]
+        own = [
+            Claim(card["uuid"] if card else NO_CARD, os.getuid(), memory, one._key)
+            for one, (card, memory) in zip(needy, placed)
+        ]
         for ticket, one in zip(needy, own) if claim else ():
             ticket._held, ticket._handover["claim"] = one.hold(), list(one)
         # Of two queues that claim a card at the same time, at least one sees the other's claim here and gives way.

@@ -135,7 +135,9 @@ class Card(TypedDict):
     available: int | None  # `free` without the memory that is claimed and not used yet
     users: list[str]  # the accounts that compute on it or have claimed it
     claims: int  # kuiper's processes
-    exclusive: bool  # the driver admits only one process
+    contexts: int | None  # processes that its compute mode admits; None for any number
+    occupied: bool  # nvidia-smi lists a process on it
+    display: bool
     mig: bool
 
 
@@ -283,7 +285,7 @@ class SurveyOrder(TypedDict):
 
 
 class Survey(TypedDict, total=False):
-    """The answer of `probe`; `survey` adds the last six keys."""
+    """The answer of `probe`; `survey` adds the keys from `missing` on."""
 
     path: str  # the interpreter of the agent
     executable: str  # the interpreter of processes, after the setup commands
@@ -303,10 +305,12 @@ class Survey(TypedDict, total=False):
     gpu_mask: str | None
     runs: list[str]  # thorough: ids of live runs
     capability: str  # thorough: of the CPU
-    memory: list[list[int]]  # thorough: free and total bytes of each GPU
+    architectures: list[str]  # thorough: those that torch has GPU kernels for, such as sm_80
+    slow: bool  # thorough: the import has not ended in time, so the answer is that of a quick survey
     kuiper: str  # thorough: why it cannot be imported, or ""
     missing: list[str]
     cards: list[Card]
+    smi_fails: bool
     environments: dict[str, dict[str, Any]]  # recipes by path
     system: dict[str, str]
     nvidia: dict[str, Any] | None

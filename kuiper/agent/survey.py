@@ -33,10 +33,11 @@ try:
     import kuiper.runtime.process
 except BaseException as error:
     why = "%s: %s" % (type(error).__name__, error)
-gpus = [torch.cuda.mem_get_info(i) for i in range(torch.cuda.device_count())]
-capability = torch.backends.cpu.get_cpu_capability()
-print(json.dumps(dict(torch=torch.__version__, capability=capability, gpus=len(gpus), memory=gpus, kuiper=why)))
+gpus = torch.cuda.device_count() if torch.cuda.is_available() else 0
+builds = dict(capability=torch.backends.cpu.get_cpu_capability(), architectures=torch.cuda.get_arch_list())
+print(json.dumps(dict(torch=torch.__version__, gpus=gpus, kuiper=why, **builds)))
 """
+"""It opens no CUDA context, which would fail on a full or exclusive card."""
 
 
 def probe_command(words: list[str]) -> int:
@@ -51,7 +52,8 @@ def survey_command(words: list[str]) -> int:
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
-    facts["cards"] = Reading(ask_smi).cards(claims()) if smi() else []
+    reading = Reading(ask_smi) if smi() else None
+    facts.update({"cards": reading.cards(claims()) if reading else [], "smi_fails": bool(reading and reading.failed)})
     if order["system"] or facts["environments"]:
         facts.update({"system": _system(), "nvidia": nvidia_driver(), "cuda": torch_cuda()})
     answer(facts)
@@ -99,7 +101,9 @@ def _torch_imported() -> Survey:
             return found
         lines = done.stderr.decode(errors="replace").strip().splitlines()
         return {"torch": None, "why": lines[-1] if lines else "it says nothing"}
-    except (OSError, ValueError, subprocess.TimeoutExpired) as error:
+    except subprocess.TimeoutExpired:
+        return {**torch_installed(), "slow": True}
+    except (OSError, ValueError) as error:
         return {"torch": None, "why": str(error)}
 
 

@@ -165,7 +165,8 @@ def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Ten
         signs_nw = rows_nd[:, columns].sign()
         if left_out:
             signs_nw.index_fill_(0, _indices(left_out, rows_nd), 0)
-        result_d[columns] = signs_nw.sum(0, dtype=torch.float32).div_(margin, rounding_mode="trunc").sign_()
+        # Not a division by the margin: CUDA multiplies with its reciprocal, which makes 41 / 41 less than 1.
+        result_d[columns] = signs_nw.sum(0, dtype=torch.float32).hardshrink(margin - 0.5).sign_()
     return result_d
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from kuiper.agent.cards import visible
+from kuiper.agent.cards import NO_CARD, has_kernels, visible
 from kuiper.agent.protocol import GPU
 from kuiper.agent.survey import has_driver, nvidia_driver
 from kuiper.errors import SpecError
@@ -28,23 +28,42 @@ def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
         processes: of the job by rank, each with `host` and `device`.
 
     Raises:
-        SpecError: the process should have a GPU, and torch finds none.
+        SpecError: the process should have a GPU, and torch finds none that it can use.
     """
     host, wanted = processes[rank]["host"], processes[rank]["device"]
     if GPU in os.environ:
         os.environ[MASK] = os.environ.pop(GPU)
     elif wanted.startswith("cuda:"):
         os.environ[MASK] = _named_gpu(int(wanted.removeprefix("cuda:")), host)
-    found = wanted != "cpu" and torch.cuda.is_available()
-    if wanted == "cpu" or (wanted == "auto" and not found):
+    if found := wanted != "cpu" and torch.cuda.is_available():
+        torch.cuda.set_device(0 if wanted.startswith("cuda:") else _free_gpu(processes, rank))
+    if wanted == "cpu" or (wanted == "auto" and (not found or _obstacle())):
         return "cpu"
+    if obstacle := _obstacle():
+        raise SpecError(f"device: is {wanted}, and on {host} {obstacle[0]}", f"{obstacle[1]}, or write `device: auto`")
     if not found:
         raise SpecError(
             f"device: is {wanted}, and torch {torch.__version__} finds no GPU on {host}",
             "write `device: auto` or `cpu`, or install a CUDA build of torch there",
         )
-    torch.cuda.set_device(0 if wanted.startswith("cuda:") else _free_gpu(processes, rank))
     return "cuda"
+
+
+def _obstacle() -> tuple[str, str] | None:
+    """Return why this process cannot use a GPU although the host has one, and the remedy."""
+    if os.environ.get(MASK) == NO_CARD:
+        cause = "the compute mode of the GPUs, exclusive or prohibited, leaves none for this process"
+        return cause, "start one process per GPU, or reset the mode with `nvidia-smi -c 0`"
+    if torch.cuda.is_available() and (built := torch.cuda.get_arch_list()):
+        capability = float(_capability())
+        if not has_kernels(built, capability):
+            cause = f"torch {torch.__version__} has no kernels for compute capability {capability}"
+            return cause, "install a build that has them, such as cu126 of torch 2.14 or older for a V100"
+    return None
+
+
+def _capability() -> str:
+    return ".".join(map(str, torch.cuda.get_device_capability()))
 
 
 def fallback_warning() -> str:
@@ -53,7 +72,9 @@ def fallback_warning() -> str:
         return ""
     mask = os.environ.get(MASK)
     remedy = "install a CUDA build of torch that fits the driver (`make install`, or `environment.torch` in the spec)"
-    if torch.version.cuda is None:
+    if obstacle := _obstacle():
+        cause, remedy = obstacle
+    elif torch.version.cuda is None:
         cause = f"torch {torch.__version__} is built without CUDA"
     elif mask is not None and not visible(mask):
         cause, remedy = f"{MASK}={mask} hides all GPUs", "correct that variable or ask the scheduler for a GPU"
@@ -108,7 +129,7 @@ def gpu_settings() -> dict[str, Any]:
     cudnn, matmul = torch.backends.cudnn, torch.backends.cuda.matmul
     return {
         "index": torch.cuda.current_device(),
-        "capability": ".".join(map(str, torch.cuda.get_device_capability())),
+        "capability": _capability(),
         "cuda": torch.version.cuda,
         "cudnn": _cudnn_version(),
         "cudnn_enabled": cudnn.enabled,

@@ -169,6 +169,11 @@ def _numbers(losses: list[torch.Tensor]) -> np.ndarray:
     return torch.stack(losses).double().cpu().numpy()
 
 
+def _channels_first(tensor: torch.Tensor) -> torch.Tensor:
+    """Copy a stack of images or convolution weights. Under vmap, cuDNN's BatchNorm fails for channels_last."""
+    return tensor.clone(memory_format=torch.contiguous_format) if tensor.dim() == 5 else tensor
+
+
 class Batched:
     """An engine that computes a block of nodes at once with torch.func.vmap; for small, dense models.
 
@@ -249,6 +254,8 @@ class Batched:
             # A node's loss depends on its own parameters only: the gradient of the sum is all gradients.
             # torch.func.grad would do the same, and import torch._dynamo (2 s) first.
             tensors = parameters | self._statistics(before, count)
+            if not model.theta.is_cpu:
+                tensors, x = tree_map_only(torch.Tensor, _channels_first, (tensors, x))
             values, of_samples, statistics = self._losses(tensors, x, y, per_sample=each is not None)
             if each is not None:
                 each += of_samples

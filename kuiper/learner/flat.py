@@ -14,6 +14,7 @@ from torch.nn.parameter import is_lazy
 from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 
 from kuiper import random
+from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.pieces import Sink, is_aligned
 from kuiper._base.user_code import trial_calls
 from kuiper.compat.names import keeps_old_names
@@ -178,7 +179,7 @@ class FlatModel:
             self.task.check(outputs, targets, classes)
             return self.task.loss(outputs, targets)
 
-        with eager(), recording_calls(self.module, self.calls):
+        with eager(), exact_kernels(torch.device(device)), recording_calls(self.module, self.calls):
             return probe(self.module, loss, inputs, self._own.key if self._own else "")
 
     def _lay_out(

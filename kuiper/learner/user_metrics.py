@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -65,6 +65,16 @@ class FunctionMetric:
         return self._function(targets, predictions) if self._swapped else self._function(predictions, targets)
 
 
+@contextmanager
+def _without_process_group() -> Iterator[None]:
+    """Hide the group of `transport: collective`. One process evaluates, and torchmetrics would wait for the others."""
+    with ExitStack() as stack:
+        if torch.distributed.is_available() and torch.distributed.is_initialized():
+            stack.callback(setattr, torch.distributed, "is_initialized", torch.distributed.is_initialized)
+            torch.distributed.is_initialized = lambda: False
+        yield
+
+
 @dataclass(frozen=True)
 class UserMetrics:
     """The user's ways to score a model.
@@ -114,6 +124,7 @@ class UserMetrics:
             with _blamed(name, given):
                 metric.update(*_copy(given))
 
+    @_without_process_group()
     def compute(self) -> dict[str, float]:
         """Return the metrics of all batches since `reset`."""
         scores: dict[str, float] = {}
@@ -142,6 +153,7 @@ class UserMetrics:
             outputs = outputs.clamp(min=0) if self.binary and self.binary._ends_in_sigmoid else outputs * _CERTAIN
             self._update({name: self.metrics[name]}, outputs.reshape(4, *predictions.shape[1:]), labels)
 
+    @_without_process_group()
     def evaluated(self, module: nn.Module, batches: EvaluationBatches) -> dict[str, float]:
         """Call `evaluate`. The module is in eval mode again afterwards, and has its earlier `.grad`."""
         if self.evaluate is None:

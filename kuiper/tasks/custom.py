@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 from torch._C._functorch import is_batchedtensor
-from torch.utils._pytree import tree_leaves
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
@@ -66,8 +67,8 @@ class Custom(Task):
             self._task.check(predictions(outputs), targets, classes)
 
     def loss(self, outputs: Any, targets: Any) -> Tensor:
-        if isinstance(self._loss, nn.Module) and (device := _first_tensor(targets).device) != self._device:
-            self._loss, self._device = self._loss.to(device), device
+        if isinstance(self._loss, nn.Module | partial) and (device := _device_of(targets, outputs)) != self._device:
+            self._loss, self._device = _moved(self._loss, device), device
         if self._from_torch:
             outputs = predictions(outputs)
             if self._task is not None:
@@ -105,6 +106,18 @@ class Custom(Task):
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         others = {} if self._task is None else self._task.scores(sums)
         return others | {"loss": sums["custom loss"] / sums["custom samples"]}
+
+
+def _moved(loss: nn.Module | partial[Tensor], device: torch.device) -> LossFunction:
+    """Move a module, or the tensors among a function's arguments, such as class weights."""
+    if isinstance(loss, nn.Module):
+        return loss.to(device)
+    args, keywords = tree_map_only(Tensor, lambda each: each.to(device), (loss.args, loss.keywords))
+    return partial(loss.func, *args, **keywords)
+
+
+def _device_of(*batches: Any) -> torch.device:
+    return _first_tensor(batches).device
 
 
 def _first_tensor(batch: Any) -> Tensor:

@@ -149,6 +149,23 @@ def test_a_series_fills_the_cards_and_a_named_card_holds_up_no_other(root: Path,
     assert "GPU 0 is used by an unknown user" in jobs[0].reason
 
 
+def test_an_idle_notebook_in_a_container_holds_up_no_job(root: Path, stage: Callable[..., Process]) -> None:
+    smi = Smi(root / "node")
+    smi.show((0, NO_PID, 420))
+    job = stage(smi, "x").start()
+    until(lambda: "is used by an unknown user" in job.reason)
+    smi.show((0, NO_PID, 420), utilization=0)
+    until(lambda: job.card == smi.uuids[0])
+
+
+def test_a_job_does_not_wait_for_ever_for_nvidia_smi_or_a_prohibited_card(root: Path, stage: Callable[..., Process]) -> None:
+    failing = Smi(root / "a")
+    failing.fail()
+    unchecked, without = stage(failing, "x", join_timeout=0.5).start(), stage(Smi(root / "b", mode="Prohibited"), "y").start()
+    until(lambda: (unchecked.folder / "card").exists() and without.card)
+    assert (unchecked.card, without.card) == ("", "none")
+
+
 def span(stage: Callable[..., Process], job: str, first: Smi, second: Smi, **order: Any) -> list[Process]:
     """Start a job with its server on one host and a worker on another. Each fills a card."""
     order["gpu"] = gpu_order(6000, processes=2)

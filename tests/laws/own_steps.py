@@ -44,6 +44,27 @@ def net(norm=False):
     return nn.Sequential(nn.Conv2d(2, 3, 3, bias=False), *[nn.BatchNorm2d(3)] * norm, nn.Tanh(), nn.Flatten(), nn.Dropout(0.1), nn.Linear(12, CLASSES))
 
 
+def biased_net():
+    return nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.ReLU(), nn.Flatten(), nn.Linear(12, CLASSES))
+
+
+def pointwise_net():
+    return nn.Sequential(nn.Conv2d(2, 3, 1, bias=False), nn.BatchNorm2d(3), nn.Tanh(), nn.Flatten(), nn.Linear(48, CLASSES))
+
+
+def mixed_mean(gradients, f):
+    return (gradients.new_full((2, len(gradients)), 1 / len(gradients)) @ gradients)[0]
+
+
+def evaluate_with_torchmetrics(model, batches):
+    from torchmetrics.classification import MulticlassAccuracy
+
+    accuracy = MulticlassAccuracy(CLASSES, average="micro")
+    for x, y in batches:
+        accuracy.update(model(x), y)
+    return {"accuracy": accuracy.compute()}
+
+
 def mlp(width=8):
     return nn.Sequential(nn.Flatten(), nn.Linear(32, width), nn.ReLU(), nn.Linear(width, width), nn.ReLU(), nn.Linear(width, CLASSES))
 

@@ -10,7 +10,7 @@ from typing import Any
 SCRIPT = """#!/bin/sh
 cd "$(dirname "$0")"
 case "$1 $2" in
-  "--query-gpu=index,uuid,memory.total,memory.used,memory.free,compute_mode,display_active,mig.mode.current $FORMAT") cat cards ;;
+  "--query-gpu=index,uuid,memory.total,memory.used,memory.free,compute_mode,display_active,mig.mode.current,utilization.gpu $FORMAT") cat cards ;;
   "--query-compute-apps=gpu_uuid,pid,used_gpu_memory,process_name $FORMAT") cat processes ;;
   --query-gpu=driver_version*) echo "580.65.06, 8.0" ;;
   *) echo 'Field is not a valid field to query.'; exit 2 ;;
@@ -23,8 +23,8 @@ NO_PID = 2**22 + 1
 class Smi:
     """The cards of one host. Their UUIDs are random, because claims are visible to the whole machine."""
 
-    def __init__(self, folder: Path, count: int = 1, total: int = 10000) -> None:
-        self.folder, self.total = folder, total
+    def __init__(self, folder: Path, count: int = 1, total: int = 10000, mode: str = "Default") -> None:
+        self.folder, self.total, self.mode = folder, total, mode
         self.uuids = [f"GPU-{uuid.uuid4()}" for _ in range(count)]
         folder.mkdir(parents=True)
         (folder / "nvidia-smi").write_text(SCRIPT)
@@ -32,14 +32,19 @@ class Smi:
         self.path = f"{folder}:{os.environ['PATH']}"
         self.show()
 
-    def show(self, *processes: tuple[int, int, int]) -> None:
-        """Report these processes, each as its card, pid and MiB."""
+    def show(self, *processes: tuple[int, int, int], utilization: int = 95) -> None:
+        """Report these processes, each as its card, pid and MiB. Their cards have this utilization."""
         used = [sum(memory for card, _, memory in processes if card == index) for index in range(len(self.uuids))]
         self._write("processes", [f"{self.uuids[card]}, {pid}, {memory}, python" for card, pid, memory in processes])
         self._write("cards", [
-            f"{index}, {name}, {self.total}, {used[index]}, {self.total - used[index]}, Default, Disabled, [N/A]"
+            f"{index}, {name}, {self.total}, {used[index]}, {self.total - used[index]}, {self.mode}, Disabled, [N/A], "
+            f"{utilization if used[index] else 0}"
             for index, name in enumerate(self.uuids)
         ])
+
+    def fail(self) -> None:
+        """Let the query of the cards fail until the next `show`."""
+        (self.folder / "cards").unlink()
 
     def _write(self, name: str, lines: list[str]) -> None:
         (self.folder / "new").write_text("".join(f"{line}\n" for line in lines))

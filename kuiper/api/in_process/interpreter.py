@@ -25,6 +25,9 @@ def borrowed(variables: Mapping[str, str]) -> Iterator[None]:
         import numpy as np
         import torch  # after the variables are set
 
+        from kuiper._base.kernel_settings import settings_restored
+
+        stack.enter_context(settings_restored())
         stack.callback(gc.unfreeze)
         stack.callback(random.setstate, random.getstate())
         stack.callback(np.random.set_state, np.random.get_state())

@@ -90,6 +90,11 @@ def _card(name: str, card: Card, user: str) -> Finding:
     detail += f"; used by {', '.join(card['users']) or 'nobody'}"
     if set(card["users"]) - {user}:
         return Finding(name, subject, "warning", detail, "jobs take another GPU, or wait until it is free")
+    if card["contexts"] is not None:
+        mode = "admits only one process" if card["contexts"] else "admits no process"
+        return Finding(name, subject, "warning", f"{detail}; its compute mode {mode}", "`nvidia-smi -c 0` resets it")
+    if free is not None and 2 * free < (card["total"] or 0):
+        return Finding(name, subject, "warning", detail, "a job that needs more takes another GPU, or waits")
     return Finding(name, subject, "ok", detail)
 
 

@@ -14,8 +14,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.cards import visible
+from kuiper.agent.cards import has_kernels, visible
 from kuiper.agent.protocol import Connected, Listening
+from kuiper.agent.survey import IMPORT_SECONDS
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import MAX_CONCURRENT, combined, in_parallel
 from kuiper.cluster.launchers.choice import request_of
@@ -94,6 +95,7 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         remedy = "install kuiper's requirements there"
         yield finding("packages", "wrong", f"{python} cannot import kuiper: {facts['kuiper']}", remedy)
     yield from _gpus(spec, name, facts)
+    yield from queue_findings(spec, name, facts)
     yield _disk(spec, name, facts)
     if facts["runs"]:
         remedy = "stop them if they are no longer needed"
@@ -107,8 +109,9 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
 def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Warn if `device: auto` would use the CPU although the host has an NVIDIA driver, or the job requests GPUs."""
     has_gpus = request_of(spec.launcher).may_have_gpus if spec.launcher else facts.get("nvidia")
-    if not has_gpus or not facts["torch"] or facts.get("memory"):  # only a torch that finds GPUs reports their memory
+    if not has_gpus or not facts["torch"]:
         return
+    imported = "architectures" in facts
     torch, cuda, mask = f"torch {facts['torch']}", facts.get("cuda"), facts.get("gpu_mask")
     nvidia = None if spec.launcher else facts["nvidia"]  # a login node says nothing about the compute nodes
     builds = cuda_builds(nvidia["driver"], nvidia["capabilities"]) if nvidia else ["cu126"]
@@ -122,12 +125,17 @@ def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         cause, remedy = f"{torch} is built without CUDA", install
     elif not nvidia:
         return
+    elif nvidia["capabilities"] and not any(_supports(facts, one) for one in nvidia["capabilities"]):
+        cause = f"{torch} for CUDA {cuda} has no kernels for compute capability {nvidia['capabilities'][-1]}"
+        remedy = install
+    elif imported and facts["gpus"]:
+        return
     elif mask is not None and not visible(mask):
         cause, remedy = f"{MASK}={mask} hides all GPUs", "unset or correct that variable"
     elif cuda and int(nvidia["driver"].partition(".")[0]) < (oldest := _oldest_driver(cuda)):
         cause = f"{torch} for CUDA {cuda} needs NVIDIA driver {oldest} or newer, and the host has {nvidia['driver']}"
         remedy = install
-    elif facts.get("gpus") == 0 and ("memory" in facts or not nvidia["capabilities"]):
+    elif facts.get("gpus") == 0 and (imported or not nvidia["capabilities"]):
         cause, remedy = f"{torch} finds no GPU with NVIDIA driver {nvidia['driver']}", "check `nvidia-smi` there"
     else:
         return
@@ -135,15 +143,35 @@ def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     yield Finding(name, "device", "warning", f"`device: auto` will use the CPU, because {cause}", remedy)
 
 
+def queue_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
+    """Warn if the host's queue cannot tell which GPUs are free."""
+    if facts.get("smi_fails") and not spec.launcher and spec.job_conf.get("device") != "cpu":
+        detail = "nvidia-smi fails, so jobs start without checking that a GPU is free"
+        yield Finding(name, "device", "warning", detail, "run `nvidia-smi` there to see why")
+
+
+def _supports(facts: Facts, capability: float) -> bool:
+    """Return False if a host's torch has no kernels for a GPU. Unless it was imported, only its CUDA version tells."""
+    if facts.get("architectures"):
+        return has_kernels(facts["architectures"], capability)
+    cuda = facts.get("cuda") or "unknown"
+    _, _, highest = CUDA_BUILDS.get(f"cu{cuda.replace('.', '')}", (0, 0, math.inf))
+    return min((low for _, low, _ in _builds_like(cuda)), default=0) <= capability <= highest
+
+
+def _builds_like(cuda: str) -> list[tuple[int, float, float]]:
+    """Return the limits of the builds with the same major version of CUDA."""
+    return [limits for build, limits in CUDA_BUILDS.items() if build.startswith(f"cu{cuda.partition('.')[0]}")]
+
+
 def _oldest_driver(cuda: str) -> int:
     """Return the oldest driver that runs a version of CUDA; 0 if it is not known."""
-    prefix = f"cu{cuda.partition('.')[0]}"
-    return min((driver for build, (driver, *_) in CUDA_BUILDS.items() if build.startswith(prefix)), default=0)
+    return min((driver for driver, *_ in _builds_like(cuda)), default=0)
 
 
 def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
     """Check a node of a batch scheduler against its login node, `name`, and against the spec."""
-    if not node["torch"]:
+    if not node["torch"] or node.get("slow"):
         yield replace(_torch(name, node), subject="node versions")
         return
     there, here = (f"Python {facts['python']}, torch {facts['torch']}" for facts in (node, login))
@@ -163,6 +191,9 @@ def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[
 
 
 def _torch(name: str, facts: Facts) -> Finding:
+    if facts["torch"] and facts.get("slow"):
+        detail = f"{facts['torch']} is installed, but importing it and kuiper takes more than {IMPORT_SECONDS} s"
+        return Finding(name, "torch", "warning", detail, "try again, as a first import from a network disk can be slow")
     if facts["torch"]:
         return Finding(name, "torch", "ok", f"{facts['torch']} {facts.get('capability', '')}".rstrip())
     remedy = f"write `environment: auto` in the spec, or run `{facts['executable']} -m pip install .` in a clone of "
@@ -192,9 +223,6 @@ def _gpus(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
             f"torch {facts['torch']} there cannot use GPUs",
             "install a CUDA build of it on every host, or ask for no GPUs in worker_ips",
         )
-    for gpu, (free, total) in enumerate(facts.get("memory", ())):
-        if gpu in wanted and free < total / 2:
-            yield Finding(name, "gpus", "warning", f"{free >> 20} of {total >> 20} MiB of GPU {gpu} are free")
 
 
 def _wanted(spec: Spec, name: str) -> list[int]:

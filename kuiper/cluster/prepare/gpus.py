@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.cards import usable
+from kuiper.agent.cards import for_computing, usable
 from kuiper.agent.protocol import Card, GpuOrder
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.memory import Capacity
@@ -45,7 +45,10 @@ def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Pre
     """Return how many such jobs of one process fit on their host when it is idle; 0 if they use no known GPU."""
     for peak in _on_gpus(spec, config, hosts).values():
         host, is_known = hosts[peak.host], sizes_of(config["conf"]).parameters is not None
-        fit = sum((card["total"] or 0) // _claimed(peak) if is_known and card["total"] else 1 for card in _cards(host))
+        fit = sum(
+            card["total"] // _claimed(peak) if is_known and card["total"] and not card["contexts"] else 1
+            for card in for_computing(_cards(host))
+        )
         ram = host.facts.get("ram")
         return max(1, min(fit, int(ram / (MARGIN * together([peak], False) + CUDA_LIBRARIES))) if ram else fit)
     return 0

@@ -30,6 +30,7 @@ from kuiper.cluster.prepare.findings import (
     device_findings,
     host_findings,
     network_findings,
+    queue_findings,
     refuse_wrong,
 )
 from kuiper.cluster.prepare.packages import Packages, import_findings, imports_of, packages_of
@@ -155,7 +156,8 @@ def _inspect_here(spec: Spec, configs: Configs, progress: Progress) -> Facts:
         with suppress(HostError):  # the job reports it when it starts
             ignores_python = spec.mode == "simulate" and spec.python_of(LOCAL) and not spec.runs_on
             facts = first_survey(spec, LOCAL, system=True, python=sys.executable if ignores_python else "")
-            for finding in device_findings(spec, LOCAL, facts) if automatic else ():
+            fallbacks = device_findings(spec, LOCAL, facts) if automatic else ()
+            for finding in (*fallbacks, *queue_findings(spec, LOCAL, facts)):
                 progress(finding.warning)
             return facts
     return Facts()

@@ -85,8 +85,8 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prep
     if len(config["processes"]) > 1:
         return 1
     conf = config["conf"]
-    threads = conf["threads"] * (conf["pool"] or 1)
-    return jobs_that_fit(spec, config, hosts) or max(1, len(usable_cores()) // threads)
+    by_cores = max(1, len(usable_cores()) // (conf["threads"] * (conf["pool"] or 1)))
+    return min(by_cores, jobs_that_fit(spec, config, hosts) or by_cores)
 
 
 @contextmanager

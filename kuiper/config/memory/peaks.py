@@ -11,7 +11,8 @@ from kuiper.config.memory.sizes import FLOAT, SMALL_BYTES, Sizes
 
 KERNELS = 95_000_000
 """Resident bytes of LLVM and the aggregation kernels."""
-CUDA_CONTEXT = 400_000_000
+CUDA_CONTEXT = 800_000_000
+"""A bare context takes about 560 MB on an H100. The rest is assumed for cuBLAS and cuDNN."""
 LOW, LOW_IF_ASSUMED = 0.6, 0.15
 """The low end of an estimate, as a share of it."""
 PRIVATE_LIBRARIES = 20_000_000

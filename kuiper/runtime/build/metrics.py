@@ -72,13 +72,7 @@ def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:
             inspect.signature(make).bind()
         except TypeError:
             return make
-    metric = make()
-    for part in metric.modules() if isinstance(metric, nn.Module) else ():
-        if hasattr(
-            part, "distributed_available_fn"
-        ):  # One process evaluates, so torchmetrics must not wait for others.
-            part.distributed_available_fn = lambda: False  # type: ignore[assignment]
-    return metric
+    return make()
 
 
 def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[Score, str]:

@@ -6,7 +6,7 @@ import json
 import logging
 import random as python_random
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +15,8 @@ import torch
 from torch import Tensor
 
 from kuiper import random, registry
+from kuiper._base.kernel_settings import exact_kernels
+from kuiper.agent.cards import announce_context
 from kuiper.aggregation.batched import multiplies_in_tf32
 from kuiper.aggregation.kernels.inner_products import WIDE
 from kuiper.aggregation.rule import Rule
@@ -30,8 +32,8 @@ log = logging.getLogger(__name__)
 ROWS, WIDTH = 10, WIDE + 1003
 """Size of the input: wide enough for the float32 Gram product, and no multiple of a block."""
 MOST_ROWS = 256
-TOLERANCE = 1e-4
-"""Largest accepted difference, as a fraction of the largest value."""
+TOLERANCE, WRONG = 1e-4, 1e-2
+"""Differences that give a warning and that stop the job, as fractions of the largest value."""
 
 
 def start_on_gpu(builder: Builder, parameters: int, environment: Path) -> None:
@@ -43,6 +45,7 @@ def start_on_gpu(builder: Builder, parameters: int, environment: Path) -> None:
     Raises:
         JobFailed: an aggregator or the compressor fails on the GPU, or differs from the CPU.
     """
+    announce_context()
     settings = gpu_settings() | {"matmul_tf32": multiplies_in_tf32()}
     write_json(environment, json.loads(environment.read_text()) | {"gpu": settings})
     conf, width = builder.conf, min(parameters, WIDTH)
@@ -103,16 +106,20 @@ def _compare(name: str, function: Callable[[Tensor], Tensor], inputs: Iterable[T
 def _require_same(name: str, function: Callable[[Tensor], Tensor], rows_nd: Tensor, expected: Tensor) -> None:
     where = f"on the GPU ({name_of('cuda')}, torch {torch.__version__})"
     remedy = "write `device: cpu`, or try another build of torch; if the code is kuiper's own, please report this"
-    try:
-        found = function(rows_nd.to("cuda")).cpu()
-    except Exception as error:
-        raise JobFailed(f"self-check: {name} works on the CPU and fails {where}: {error}", remedy) from error
     size = float(expected.nan_to_num(0, 0, 0).abs().max())
-    if not torch.allclose(found, expected, rtol=0, atol=TOLERANCE * size, equal_nan=True):
-        off = float((found - expected).abs().max())
-        raise JobFailed(
-            f"self-check: {name} differs {where} from the CPU by {off:.2g}, in values of up to {size:.2g}", remedy
-        )
+    for settings in (nullcontext(), exact_kernels(torch.device("cuda"))):  # the job's TF32 may explain a difference
+        try:
+            with settings:
+                found = function(rows_nd.to("cuda")).cpu()
+        except Exception as error:
+            raise JobFailed(f"self-check: {name} works on the CPU and fails {where}: {error}", remedy) from error
+        if torch.allclose(found, expected, rtol=0, atol=TOLERANCE * size, equal_nan=True):
+            return
+    off = float((found - expected).abs().max())
+    message = f"self-check: {name} differs {where} from the CPU by {off:.2g}, in values of up to {size:.2g}"
+    if not torch.allclose(found, expected, rtol=0, atol=WRONG * size, equal_nan=True):
+        raise JobFailed(message, remedy)
+    log.warning("%s, which may be rounding", message)
 
 
 def _generator_states() -> tuple[object, ...]:

@@ -15,6 +15,7 @@ from torch.nn.parameter import is_lazy
 from torch.utils._pytree import tree_map_only
 
 from kuiper import random, registry
+from kuiper._base.kernel_settings import exact_kernels
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import Batch, to_device
 from kuiper.data.whole_batch import whole_batch
@@ -70,7 +71,7 @@ def plain_loop(
         keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
     if builder._channels_last:
         module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
-    with eager(), restoring(module):
+    with eager(), exact_kernels(batches.device), restoring(module):
         loop = _Loop(builder, module, batches, node)
         for parameter in loop.trainable.values() if nudged else ():
             parameter.detach().mul_(1 + _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))

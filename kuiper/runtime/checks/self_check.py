@@ -24,6 +24,7 @@ import torch
 from torch import Tensor
 
 from kuiper import registry
+from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.targets import mentioned
@@ -91,8 +92,9 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
     if builder.unchecked:
         log.warning(
             "self_check: %s, so the job is not checked. A likely cause is global state in your code, which the nodes "
-            "of a process would share: keep it in a buffer of the model, or in the `state` argument of your function",
+            "of a process would share: keep it in a buffer of the model, or in the `state` argument of your function%s",
             builder.unchecked,
+            "" if device == "cpu" else ". A GPU kernel that has no deterministic form is a harmless cause",
         )
     return builder._learner(batches, device)
 
@@ -153,13 +155,16 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
     name = _first_difference(again, expected, result.initial, _AGREEMENT, result.precision)
     if name := name or next((each for each in wrong_scores if each in unsteady and each == result.primary), ""):
         return _Verdict(unchecked=f"a plain loop does not repeat its own result for {name}")
+    noise = _distances(plain(nudged=True)[0], expected)
     if name := result.leak(_distances(again, expected)):
+        # Some GPU kernels add in random order whatever is asked of them, and one repeat may show none of that noise.
+        if batches.device.type != "cpu" and not (name == result.leak(noise) == through_kuiper(True).leak(noise)):
+            return _Verdict(unchecked=f"two equal steps change {name} slightly differently")
         raise SpecError(
             f"self_check: fails: a node's step changes {name} differently after another node has trained",
             "the loss, the step, the optimizer or the model keeps state that nodes would share; "
             f"keep it in a buffer of the model, or in the `state` argument of a `train_step`; {_SKIP}",
         )
-    noise = _distances(plain(nudged=True)[0], expected)
     if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):
         raise SpecError(
             f"self_check: fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
@@ -238,7 +243,7 @@ class _Trial:
 
     def run(self, node: int, other: int, batches: Batches) -> _Result:
         model, count = self._learner.model, self._learner.trial_batches
-        with eager(), restoring(model.module):
+        with eager(), exact_kernels(self._clean.device), restoring(model.module):
             self._check_labels(node)
             steps = calls_of(model._own, count)
             before, trained, after = self._train(other, 1), self._train(node, steps), self._train(other, 1)

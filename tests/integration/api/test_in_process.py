@@ -26,6 +26,8 @@ import yaml
 import kuiper
 from kuiper.cli.app import run
 from kuiper.errors import JobFailed, UsageError
+from kuiper.learner.device import gpu_settings
+from tests.emulated_gpu import emulated_gpu
 
 MANAGER = Path(kuiper.__file__).parents[1] / "manager.py"
 MINE = """
@@ -197,6 +199,17 @@ def test_a_profiler_sees_the_original_file(project: Path) -> None:
         kuiper.simulate("conf.yml", in_process=True)
     calls = {(file, name): count for (file, _, name), (count, *_) in pstats.Stats(profile).stats.items()}
     assert calls[str(project / "mine.py"), "factor"] >= 12
+
+
+def test_the_settings_of_gpu_kernels_do_not_outlast_a_run(project: Path) -> None:
+    def settings() -> list[Any]:
+        return [gpu_settings(), torch.backends.cuda.matmul.allow_tf32, torch.get_float32_matmul_precision()]
+
+    changed = {"tf32": True, "deterministic": True, "cudnn_benchmark": True}
+    with emulated_gpu():
+        before = settings()
+        kuiper.simulate({**SPEC, "job_conf": SPEC["job_conf"] | changed}, in_process=True)
+        assert settings() == before
 
 
 def test_each_call_runs_the_current_files_and_restores_the_interpreter(project: Path, monkeypatch: Any) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kuiper.agent import processes
+from tests.laws import own_jobs
 from tests.support import forked
 from tests.support.collective import ALL_REDUCE, COMMON, ROBUST
 from tests.support.faults import LONG, await_failure, kill, start, status, wait_for
@@ -27,6 +28,16 @@ def test_gathered_rows_are_the_meshs_bit_for_bit(tmp_path: Path) -> None:
     one, other = (events(run, "step")[-1] for run in (mesh, collective))
     assert {key: one[key] for key in ("bytes_in", "bytes_out", "rows")} == pytest.approx(
         {key: other[key] for key in ("bytes_in", "bytes_out", "rows")}, rel=0.02)
+
+
+@pytest.mark.slow
+def test_torchmetrics_do_not_wait_for_the_process_group(tmp_path: Path) -> None:
+    metric = {"_target_": "torchmetrics.Accuracy", "task": "multiclass", "num_classes": 4}
+    conf = own_jobs.COMMON | {"num_workers": 2, "transport": "collective", "metrics": {"entry": metric},
+                              "evaluate": own_jobs.own("evaluate_with_torchmetrics")}
+    path = write_spec(tmp_path, "scored", conf, 2, allow=["tests.laws.own_steps", "torchmetrics"], limits={"duration": "2m"})
+    last = events(forked.follow(path), "evaluation")[-1]
+    assert last["step"] == 6 and [100 * last["accuracy"], 100 * last["entry"]] == pytest.approx([last["top_1"]] * 2)
 
 
 TWO_BUCKETS = {**COMMON, "algorithm": "all_reduce", "num_workers": 3, "steps": 3, "batch_size": 4, "save_model": "none",

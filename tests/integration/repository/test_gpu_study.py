@@ -30,9 +30,10 @@ def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     results = (tmp_path / "results.md").read_text()
     assert done.returncode == 0, results + done.stderr
     assert "## Failed\n\n- nothing" in results and "s were left" not in results
-    for check in ("mlp", "batchnorm-aggregate", "step-time"):
+    for check in ("mlp", "batchnorm-aggregate", "batched", "server-update", "step-time"):
         assert f"| {check} | passed |" in results
     assert "| nccl | skipped | NCCL needs two GPUs, and the workers have 0 |" in results
+    assert "Self-check of a correct job: 2 passed." in results
     for row in ("| rule | multi_krum |", "| attack | alie, own batches |", "| preact_resnet18 | bfloat16 |", "| 1 | worker | cpu |"):
         assert row in results
     for said in ("Gram products (at", "of the copy's bandwidth", "| plain, channels_last |", "1,300 of 2,600 clients", "NCCL needs"):
@@ -109,4 +110,4 @@ def test_a_worker_that_falls_back_to_the_cpu_fails_the_first_check(session, tmp_
     Jobs(session, Hosts(session, tmp_path, user_spec(tmp_path, ps_ip="localhost", worker_ips=["localhost"])), tmp_path).measure(())
     table = "\n".join(session.lines)
     assert f"| mlp | FAILED | RuntimeError: worker_1 ran on cpu, with torch {torch.__version__}" in table
-    assert table.count("| skipped | the first job failed |") == 5 and "| 1 | worker | cpu |" in table
+    assert table.count("| skipped | the first job failed |") == 7 and "| 1 | worker | cpu |" in table

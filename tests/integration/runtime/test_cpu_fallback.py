@@ -15,7 +15,8 @@ from kuiper.analysis.study import load
 from kuiper.cli.status import _views
 from kuiper.cluster.runs.ledger import find
 from kuiper.cluster.runs.watch import observe
-from kuiper.learner.device import fallback_warning
+from kuiper.errors import SpecError
+from kuiper.learner.device import device_of, fallback_warning
 from tests.support.jobs import manager, only, write_spec
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "all_reduce", "num_workers": 1, "steps": 2}
@@ -80,3 +81,24 @@ def test_following_a_study_warns_once(tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "several", CONF, 0, setup_commands=["export SLURM_JOB_GPUS=0"], study={"grid": {"seed": [1, 2]}})
     followed = manager("submit", str(spec), "--simulate", "--follow")
     assert followed.returncode == 0 and followed.stderr.count("warning on localhost: device: auto fell") == 1, followed.stderr
+
+
+@pytest.mark.parametrize(("capability", "built", "runs"), [
+    ((7, 0), "sm_75 sm_80 sm_86 sm_90 sm_100 sm_120 compute_120", False),
+    ((12, 0), "sm_50 sm_60 sm_70 sm_75 sm_80 sm_86 sm_90", False),
+    ((8, 9), "sm_75 sm_86 sm_90a", True),
+    ((12, 0), "sm_90 compute_90", True),
+    ((9, 4), "gfx90a gfx942", True),
+], ids=["V100", "Blackwell", "a later minor version", "PTX", "ROCm"])
+def test_a_build_without_kernels_for_the_gpu(capability: tuple[int, int], built: str, runs: bool, tmp_path: Path,
+                                             monkeypatch: pytest.MonkeyPatch) -> None:
+    """torch finds such a GPU, and fails at the first kernel."""
+    answers = {"is_available": True, "device_count": 1, "set_device": None, "get_device_capability": capability, "get_arch_list": built.split()}
+    for name, answer in answers.items():
+        monkeypatch.setattr(torch.cuda, name, lambda *_, answer=answer: answer)
+    monkeypatch.setattr(survey, "DRIVER", str(tmp_path))
+    assert device_of([{"host": "node", "device": "auto"}], 0) == ("cuda" if runs else "cpu")
+    if not runs:
+        assert f"has no kernels for compute capability {capability[0]}.0" in fallback_warning()
+        with pytest.raises(SpecError, match="has no kernels"):
+            device_of([{"host": "node", "device": "cuda"}], 0)

@@ -12,9 +12,11 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.prepare.findings import device_findings
+from kuiper.agent import survey
+from kuiper.cluster.prepare.findings import device_findings, host_findings
 from kuiper.cluster.submit import submit
 from kuiper.config.load import load
+from tests.support.cards import Smi
 
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "synthetic", "num_workers": 2, "steps": 1}
 
@@ -48,11 +50,11 @@ def write(folder: Path, device: str = "auto", **keys: Any) -> Path:
     return folder / "conf.yml"
 
 
-def warnings(path: Path) -> list[str]:
+def warnings(path: Path, about: str = "will use the CPU") -> list[str]:
     lines: list[str] = []
     spec = load(path)
     submit(spec, spec.mode == "simulate", lambda line, host="": lines.append(line), start=False)
-    return [line for line in lines if "will use the CPU" in line]
+    return [line for line in lines if about in line]
 
 
 @pytest.mark.sampled
@@ -103,9 +105,51 @@ def test_under_a_scheduler_the_request_counts_and_not_the_login_node(
 @pytest.mark.parametrize(("facts", "cause"), [
     ({"nvidia": None, "cuda": ""}, ""),
     ({"nvidia": {"driver": "580.65", "capabilities": []}}, "finds no GPU with NVIDIA driver 580.65"),
-    ({"nvidia": {"driver": "550.54", "capabilities": [8.0]}, "gpus": 1, "memory": [(1, 1)]}, ""),
-], ids=["no driver", "no card", "doctor has seen torch use an older driver"])
+    ({"nvidia": {"driver": "550.54", "capabilities": [8.0]}, "gpus": 1, "architectures": ["sm_80"]}, ""),
+    ({"nvidia": {"driver": "580.65", "capabilities": [7.0]}, "gpus": 1}, "no kernels for compute capability 7.0"),
+    ({"nvidia": {"driver": "580.65", "capabilities": [12.0]}, "gpus": 1, "cuda": "12.6"}, "no kernels for compute capability 12.0"),
+    ({"nvidia": {"driver": "580.65", "capabilities": [6.1, 8.0]}, "gpus": 2}, ""),
+    ({"nvidia": {"driver": "580.65", "capabilities": [7.0]}, "gpus": 1, "cuda": "12.8"}, ""),
+    ({"nvidia": {"driver": "580.65", "capabilities": [7.0]}, "gpus": 1, "cuda": "12.8", "architectures": ["sm_75"]}, "no kernels"),
+], ids=["no driver", "no card", "doctor has seen torch use an older driver", "V100", "Blackwell", "an old card beside a new one",
+        "older releases for CUDA 12.8 support Volta", "doctor has seen the architectures"])
 def test_other_hosts(facts: dict[str, Any], cause: str, tmp_path: Path) -> None:
     spec = load(write(tmp_path, mode="simulate"))
     found = list(device_findings(spec, "localhost", {"torch": "2.13.0", "cuda": "13.0", "gpus": 0, **facts}))
     assert len(found) == bool(cause) and all(cause in one.detail for one in found)
+
+
+@pytest.mark.parametrize("device", ["auto", "cuda", "cpu"])
+def test_submit_says_that_the_check_is_off_if_nvidia_smi_fails(device: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    smi = Smi(tmp_path / "bin")
+    smi.fail()
+    monkeypatch.setenv("PATH", smi.path)
+    assert len(warnings(write(tmp_path, device, mode="simulate"), "without checking that a GPU is free")) == (device != "cpu")
+
+
+FULL_CARD = """
+from types import SimpleNamespace as Module
+
+def mem_get_info(index):
+    raise RuntimeError("CUDA error: out of memory")
+
+__version__, backends = "2.13.0", Module(cpu=Module(get_cpu_capability=lambda: "AVX2"))
+cuda = Module(is_available=lambda: True, device_count=lambda: 1, get_arch_list=lambda: ["sm_80"], mem_get_info=mem_get_info)
+"""
+
+
+@pytest.mark.parametrize(("source", "seconds", "verdict", "said"), [
+    (FULL_CARD, 60, "ok", "2.13.0 AVX2"),
+    ("import signal; signal.pause()", 0.1, "warning", "is installed, but importing"),
+    ("raise ImportError('libcudnn.so.9')", 60, "wrong", "cannot import torch: ImportError: libcudnn.so.9"),
+], ids=["a full card", "a slow import", "a broken torch"])
+def test_doctor_blames_only_a_torch_that_cannot_be_imported(
+    source: str, seconds: float, verdict: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "torch.py").write_text(source)
+    (tmp_path / "kuiper.py").touch()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(survey, "IMPORT_SECONDS", seconds)
+    facts = survey.probe(sys.executable, str(tmp_path), "thorough") | {"skew": 0.0, "asked": 0.0}
+    [found] = [one for one in host_findings(load(write(tmp_path, mode="simulate")), "localhost", facts) if one.subject == "torch"]
+    assert found.verdict == verdict and said in found.detail

@@ -19,7 +19,7 @@ from kuiper.errors import HostError
 from kuiper.spec.job import Spec
 
 WELL: dict[str, Any] = {
-    "torch": "2.13.0", "why": "", "capability": "AVX2", "gpus": 4, "memory": [], "kuiper": "",
+    "torch": "2.13.0", "why": "", "capability": "AVX2", "gpus": 4, "architectures": [], "kuiper": "",
     "executable": "/opt/python", "python": "3.11.7", "base": "/home/ann/kuiper", "free": 1 << 40, "place": "",
     "user": "ann", "machine": "x86_64", "cores": 2, "runs": [], "skew": 0.0, "asked": 0.1}  # fmt: skip
 FULL = 64 << 10
@@ -33,7 +33,7 @@ OF_ONE: dict[str, tuple[dict[str, Any], str, str]] = {
     "a GPU outside the mask": ({"gpus": 8, "gpu_mask": "4,5"}, "wrong", "there is no GPU 3: CUDA_VISIBLE_DEVICES=4,5 leaves 2"),
     "a mask of UUIDs": ({"gpus": None, "gpu_mask": "GPU-1a,GPU-2b,GPU-3c,GPU-4d"}, "ok", ""),
     "GPUs and a torch for CPUs": ({"torch": "2.13.0+cpu"}, "wrong", "torch 2.13.0+cpu there cannot use GPUs"),
-    "a GPU in use": ({"memory": [(1 << 30, 1 << 30), (0, 1 << 30), (0, 0), (1 << 30, 1 << 30)]}, "warning", "0 of 1024 MiB of GPU 1 are free"),
+    "nvidia-smi fails": ({"smi_fails": True}, "warning", "jobs start without checking that a GPU is free"),
     "GPUs that only torch can count": ({"gpus": None}, "ok", ""),
     "a file in the way": ({"place": "/home/ann/kuiper is not a folder"}, "wrong", "/home/ann/kuiper is not a folder"),
     "no room": ({"free": FULL}, "wrong", "has 64 kB free, less than 1152"),
