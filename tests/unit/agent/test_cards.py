@@ -131,7 +131,8 @@ def test_a_process_that_the_compute_mode_leaves_no_card_says_so(tmp_path: Path, 
 
 def test_a_small_display_card_is_taken_only_by_name_or_alone() -> None:
     small = card(display="Enabled", total=2048)
-    assert placed(cards(small + card(0, 1)), gpu_order(), gpu_order(), gpu_order(index=0)) == [1, 1, 0]
+    assert placed(cards(small + card(0, 1)), gpu_order(), gpu_order()) == [1, 1]
+    assert placed(cards(small + card(0, 1)), gpu_order(index=0)) == [0]
     assert placed(cards(small), gpu_order()) == [0]
     assert sorted(placed(cards(card(display="Enabled") + card(0, 1)), gpu_order(), gpu_order())) == [0, 1]
 
