@@ -123,7 +123,8 @@ class Reading:
         unseen = sorted((claim.memory, claim.key) for claim in claimed if claim.key in started - in_use.keys())
         is_explained = bool(in_use or unseen)  # utilization is not given per process, so it may be all theirs
         in_use.update({key: memory for (_, key), memory in zip(unseen, hidden)})
-        users = {user_name(each.user) for each in (*claimed, *processes) if each.user is not None}
+        users = {user_name(each.user) for each in processes if each.user is not None}
+        users |= {user_name(claim.user) for claim in claimed}
         unlisted = (_number(used) or 0) - sum(each.memory for each in listed)  # some containers list no processes
         has_hidden = hidden or (display != "Enabled" and unlisted > UNLISTED)
         if has_hidden and not is_explained and (_number(utilization) or 0) >= BUSY:
