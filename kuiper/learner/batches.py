@@ -27,6 +27,7 @@ from kuiper.errors import SpecError
 
 _INDICES = 1 << 20  # drawn at once
 _VALUES = 1 << 17  # of inputs copied at once: they are still in the cache when they are used
+_AHEAD = 1 << 15  # indices drawn in advance for nodes that take one batch after the other
 
 
 class Batches:
@@ -66,6 +67,7 @@ class Batches:
         self._orders = np.empty_like(self.samples)  # each shard in the order of its epoch
         self._epochs = np.full(len(shards), -1)  # that `_orders` holds of each node
         self._last_plan = (b"", 0)  # its nodes, and the batch number that follows it
+        self._drawn = (b"", range(0), self.samples[:0])  # nodes, batch numbers and the result of the last `_draw`
         self._cumulative: dict[int, np.ndarray | None] = {}  # sampling weights by node
 
     @property
@@ -112,22 +114,36 @@ class Batches:
         x, y = self._augment(x, self._attack_labels(nodes, y), nodes, number)
         return self._attack_inputs(nodes, x, number), y
 
+    @property
+    def transforms(self) -> bool:
+        """True if the inputs of a batch are changed after they are read."""
+        return bool(self.data.augment or self.data.masked or self.adversary.acts_on == "inputs")
+
+    def stacks(self, nodes: np.ndarray, numbers: range) -> Iterator[Batch]:
+        """Iterate over the batches of all nodes, (k, b, ...) each; for tensors on the CPU, without `transforms`."""
+        index, labels = self._with_labels(nodes, numbers)
+        for part, y in zip(index.split(self.batch_size, 1), labels.split(self.batch_size, 1), strict=True):
+            yield self.data.train_x.index_select(0, part.flatten()).unflatten(0, part.shape), y
+
     def walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """Iterate over nodes, and for each over its batches of consecutive numbers: inputs and targets (b, ...)."""
-        data, at_once = self.data, max(1, _INDICES // (len(numbers) * self.batch_size))
-        plain = not (data.augment or data.masked or self.adversary.acts_on == "inputs")
-        read = self._tensor_walks if data.in_memory else self._source_walks
+        plain, at_once = not self.transforms, max(1, _INDICES // (len(numbers) * self.batch_size))
+        read = self._tensor_walks if self.data.in_memory else self._source_walks
         for start in range(0, len(nodes), at_once):
             block = nodes[start : start + at_once]
             for node, walk in zip(block.tolist(), read(block, numbers), strict=True):
                 yield walk if plain else self._transformed(walk, node, numbers)
 
+    def _with_labels(self, nodes: np.ndarray, numbers: range) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return `indices` into tensors in memory, and their labels as the nodes see them."""
+        index = upload(torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))), self.data.train_x.device)
+        labels = self.data.train_y.index_select(0, index.flatten()).unflatten(0, index.shape)
+        return index, self._attack_labels(nodes, upload(labels, self.device))
+
     def _tensor_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """The fast path for tensors in memory: samples are copied for many batches at once."""
         inputs, size = self.data.train_x, self.batch_size
-        index = upload(torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))), inputs.device)
-        labels = self.data.train_y.index_select(0, index.flatten()).unflatten(0, index.shape)
-        labels = self._attack_labels(nodes, upload(labels, self.device))
+        index, labels = self._with_labels(nodes, numbers)
         at_once = size * max(1, _VALUES // (size * inputs[0].numel()))
 
         def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
@@ -203,16 +219,30 @@ class Batches:
 
     def indices(self, nodes: np.ndarray, number: int, count: int = 1) -> np.ndarray:
         """Return indices (k, count b) int64 into the training set, of `count` batches from `number` on."""
-        wanted = np.arange((number - 1) * self.batch_size, (number - 1 + count) * self.batch_size)
+        whose, numbers, index = self._drawn
+        same, size = whose == nodes.tobytes(), self.batch_size
+        if not (same and number in numbers and number + count <= numbers.stop):
+            ahead = min(4 * len(numbers), _AHEAD // max(1, len(nodes) * size)) if same and number == numbers.stop else 0
+            numbers = range(number, number + count * max(1, ahead // count))
+            index = self._draw(nodes, numbers)
+            self._drawn = nodes.tobytes(), numbers, index
+        return index[:, (number - numbers.start) * size :][:, : count * size].copy()
+
+    def _draw(self, nodes: np.ndarray, numbers: range) -> np.ndarray:
+        """Compute `indices`. Only the first and the last epoch may be used in part, so only these are kept."""
+        wanted = np.arange((numbers.start - 1) * self.batch_size, (numbers.stop - 1) * self.batch_size)
         epochs, positions = np.divmod(wanted, self.sizes[nodes, None])
         positions += self.starts[nodes, None]
-        first, last = epochs[:, 0], epochs[:, -1]
-        index = np.empty_like(positions)
-        for later in range((last - first).max(initial=0) + 1):
-            there = first + later <= last
-            self._shuffle(nodes[there], first[there] + later)
-            now = epochs == first[:, None] + later
-            index[now] = self._orders[positions[now]]
+        first, last = epochs[:, :1], epochs[:, -1:]
+        self._shuffle(nodes, first[:, 0])
+        index = self._orders[positions]
+        if (last > first).any():
+            self._shuffle(nodes, last[:, 0])
+            index = np.where(epochs == last, self._orders[positions], index)
+        if (last > first + 1).any():
+            between = (first < epochs) & (epochs < last)
+            rows, columns = np.nonzero(between & (positions == self.starts[nodes, None]))
+            self._permute(nodes[rows], epochs[rows, columns], index.reshape(-1), rows * len(wanted) + columns)
         for row, node in enumerate(nodes.tolist() if self.data.train_weights is not None else ()):
             if (cumulative := self._cumulative_weights(node)) is not None:
                 draws = random.uniforms(self.seed, "weighted batch", node, wanted)
@@ -229,9 +259,13 @@ class Batches:
         return self._cumulative[node]
 
     def _shuffle(self, nodes: np.ndarray, epochs: np.ndarray) -> None:
-        """Draw the orders of the given epochs, one per node; shards of similar size are drawn as one matrix."""
-        stale = self._epochs[nodes] != epochs
-        nodes, epochs = nodes[stale], epochs[stale]
+        """Let `_orders` hold the given epochs, one per node."""
+        if (stale := self._epochs[nodes] != epochs).any():
+            self._permute(nodes[stale], epochs[stale], self._orders, self.starts[nodes[stale]])
+            self._epochs[nodes] = epochs
+
+    def _permute(self, nodes: np.ndarray, epochs: np.ndarray, out: np.ndarray, offsets: np.ndarray) -> None:
+        """Write each node's shard at its offset, in the order of an epoch. Similar sizes are drawn as one matrix."""
         _, octaves = np.frexp(self.sizes[nodes])
         for octave in np.unique(octaves).tolist():
             similar, at_once = np.flatnonzero(octaves == octave), max(1, _INDICES >> octave)
@@ -240,5 +274,4 @@ class Batches:
                 sizes, starts = self.sizes[nodes[part]], self.starts[nodes[part], None]
                 order = random.permutations(self.seed, "batch", nodes[part], epochs[part], sizes)
                 held = order < sizes[:, None]
-                self._orders[(starts + np.arange(order.shape[1]))[held]] = self.samples[(starts + order)[held]]
-        self._epochs[nodes] = epochs
+                out[(offsets[part, None] + np.arange(order.shape[1]))[held]] = self.samples[(starts + order)[held]]

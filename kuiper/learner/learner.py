@@ -26,6 +26,7 @@ from kuiper.learner.evaluate import evaluate, evaluate_nodes, put, trusted_batch
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.local_samples import local_samples
 from kuiper.learner.poisoned import Poisoned
+from kuiper.learner.stacked import Stacked, chunk_size_of
 from kuiper.learner.training import Columns, LocalTraining
 from kuiper.models.state_file import is_dense
 from kuiper.optim import SGD, Optimizer
@@ -61,7 +62,8 @@ class Learner:
         own, poisoning = model._own, batches.poisoning
         self._updates_only = own is not None and own.key == LOCAL_UPDATE
         own_engine = UpdateEngine if self._updates_only else StepEngine
-        honest = ENGINES[engine](model, batches) if own is None else own_engine(model, batches, own)
+        built_in = Stacked if engine == "sequential" and chunk_size_of(model, batches) > 1 else ENGINES[engine]
+        honest = built_in(model, batches) if own is None else own_engine(model, batches, own)
         self._engine = Poisoned(honest, poisoning) if poisoning and poisoning.triggers else honest
 
     @property

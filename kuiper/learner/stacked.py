@@ -1,0 +1,161 @@
+"""The sequential engine for small MLPs on a CPU, where calling an operation takes longer than its arithmetic.
+
+Each operation computes several nodes. The results must be bitwise identical to those of one node at a time, or they
+would depend on the placement. BLAS does not promise that: it picks kernels by processor, shape and alignment, though
+not by value. So each size of a block is first tried on random numbers, and is computed node by node if any bit differs.
+
+Letters: k nodes, b samples of a batch, d parameters, i inputs and o outputs of a layer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from kuiper import random
+from kuiper._base.memory.buffers import aligned_like
+from kuiper.data.source import are_classes
+from kuiper.learner.batches import Batches
+from kuiper.learner.engines import Sequential, _first_pass, _join
+from kuiper.learner.flat import FlatModel
+from kuiper.learner.training import Columns, LocalTraining, utilities
+from kuiper.optim.in_place import is_elementwise
+from kuiper.tasks.chain import Chain
+
+_IN_CACHE = 1 << 19
+"""Parameters and activations of the nodes that are computed together."""
+_TRIALS = 3
+
+Backpropagate = Callable[[Tensor, Tensor, Tensor, Tensor, list[Tensor] | None], Tensor]
+"""(models (d,) or (k, d), inputs (k, b, ...), labels (k, b), rows (k, d) for the gradients, a list for the losses
+(k, b) of the samples or None) -> losses (k,)."""
+
+
+class Stacked(Sequential):
+    """A `Sequential` engine for a `Chain`, see `chunk_size_of`."""
+
+    def __init__(self, model: FlatModel, batches: Batches) -> None:
+        super().__init__(model, batches)
+        assert isinstance(model._written_out, Chain)
+        self.chunk_size = chunk_size_of(model, batches)
+        self._relus = [layer.relu for layer in model._written_out._layers]
+        self._method = cache(self._fastest_exact_method)
+
+    def gradients(self, thetas: Tensor, nodes: np.ndarray, number: int, rows: Tensor) -> np.ndarray:
+        if not self._applies_to(nodes):
+            return super().gradients(thetas, nodes, number, rows)
+        losses = np.empty(len(nodes))
+        for block in self._blocks(nodes, number):
+            [(inputs, labels)] = self.batches.stacks(nodes[block], range(number, number + 1))
+            models = self._aligned(thetas if thetas.dim() == 1 else thetas[block])
+            backpropagate = self._method(len(inputs), models.dim(), torch.get_num_threads())
+            losses[block] = backpropagate(models, inputs, labels, rows[block], None).numpy()
+        return losses
+
+    def updates(
+        self, theta: Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: Tensor
+    ) -> Columns:
+        if not (self._applies_to(nodes) and is_elementwise(training.optimizer)):
+            return super().updates(theta, nodes, numbers, training, rows)
+        losses, squares = np.empty((len(nodes), len(numbers))), np.empty(len(nodes))
+        samples = _first_pass(self.batches, nodes, numbers)
+        for block in self._blocks(nodes, numbers.start):
+            first, gradients = theta.expand(len(nodes), -1)[block], rows[block]
+            models = self._aligned(first)
+            backpropagate = self._method(len(models), models.dim(), torch.get_num_threads())
+            state = training.initial_state(models, block)
+            each: list[Tensor] | None = [] if training.utility else None
+            for step, (inputs, labels) in enumerate(self.batches.stacks(nodes[block], numbers)):
+                losses[block, step] = backpropagate(models, inputs, labels, gradients, each).numpy()
+                training.add_terms(gradients, models, first, block, self.model.parameters)
+                _, state = training.optimizer.step(models, gradients, state, training.lr_scale, out=models)
+            training.keep_state(state, block)
+            torch.sub(models, first, out=rows[block])
+            if each is not None:
+                of_nodes = zip(torch.cat(each, 1), samples[block], strict=True)
+                squares[block] = [float(own[:count].double().square().sum()) for own, count in of_nodes]
+        columns = {"loss": losses.mean(1)}
+        return columns | {"utility": utilities(squares, samples)} if training.utility else columns
+
+    def _applies_to(self, nodes: np.ndarray) -> bool:
+        return len(nodes) > 1 and type(self.batches) is Batches  # not those of a backdoor
+
+    def _blocks(self, nodes: np.ndarray, number: int) -> Iterator[slice]:
+        """Iterate over the chunks. Like `_walks`, this keys the global generator, which a user's attack may read."""
+        self.model.seed(int(random.keys(self.batches.seed, "dropout", int(nodes[-1]), number)))
+        return (slice(start, start + self.chunk_size) for start in range(0, len(nodes), self.chunk_size))
+
+    def _aligned(self, thetas: Tensor) -> Tensor:
+        """Copy models (d,) or (k, d) to memory that is aligned as in the trial."""
+        return (self.model.theta if thetas.dim() == 1 else aligned_like(thetas)).copy_(thetas)
+
+    def _fastest_exact_method(self, count: int, dimensions: int, threads: int) -> Backpropagate:
+        generator, data = torch.Generator().manual_seed(count), self.batches.data
+        shape, size, kept = (count, self.batches.batch_size), self.model.size, self.model.theta.clone()
+        exact = True
+        for _ in range(_TRIALS):
+            thetas = torch.randn((count, size)[-dimensions:], generator=generator) / data.sample_values**0.5
+            inputs = torch.randn(*shape, data.sample_values, generator=generator)
+            labels = torch.randint(len(self.model.parts[-1]), shape, generator=generator)
+            results = []
+            for method in (self._together, self._one_by_one):
+                rows, each = torch.empty(count, size), list[Tensor]()
+                results.append([method(self._aligned(thetas), inputs, labels, rows, each), rows, *each])
+            exact = exact and all(map(torch.equal, *results))
+        self.model.theta.copy_(kept)
+        return self._together if exact else self._one_by_one
+
+    def _one_by_one(
+        self, models: Tensor, inputs: Tensor, labels: Tensor, rows: Tensor, each: list[Tensor] | None
+    ) -> Tensor:
+        losses, of_samples = [], None if each is None else list[Tensor]()
+        for index, row in enumerate(rows):
+            if models.dim() == 2:
+                self.model.theta.copy_(models[index])
+            loss, gradients = self.model.gradients(inputs[index].clone(), labels[index], of_samples)
+            _join(gradients, row)
+            losses.append(loss)
+        if each is not None and of_samples is not None:
+            each.append(torch.stack(of_samples))
+        return torch.stack(losses)
+
+    def _together(
+        self, models: Tensor, inputs: Tensor, labels: Tensor, rows: Tensor, each: list[Tensor] | None
+    ) -> Tensor:
+        """Do the operations of `Chain.gradients` with one more dimension."""
+        tensors = list(self.model.unflatten(models.expand(len(rows), -1)).values())
+        weights, activations = tensors[::2], [inputs.flatten(2)]
+        for weight_koi, bias_ko, relu in zip(weights, tensors[1::2], self._relus, strict=True):
+            out_kbo = torch.baddbmm(bias_ko[:, None], activations[-1], weight_koi.mT)
+            activations.append(out_kbo.relu_() if relu else out_kbo)
+        logs, picked = functional.log_softmax(activations[-1], 2), labels[:, :, None]
+        losses = torch.stack(list(map(functional.nll_loss, logs, labels)))
+        if each is not None:
+            each.append(logs.gather(2, picked).neg_()[:, :, 0])
+        slope_kbo = logs.exp_().scatter_add_(2, picked, logs.new_full(picked.shape, -1.0)).div_(labels.shape[1])
+        gradients: list[Tensor] = []
+        for index in reversed(range(len(weights))):
+            if self._relus[index]:
+                slope_kbo.mul_(activations[index + 1].sign())
+            gradients += [slope_kbo.sum(1), torch.bmm(slope_kbo.mT, activations[index]).flatten(1)]
+            if index:
+                slope_kbo = torch.bmm(slope_kbo, weights[index])
+        torch.cat(gradients[::-1], 1, out=rows)
+        return losses
+
+
+def chunk_size_of(model: FlatModel, batches: Batches) -> int:
+    """Return how many nodes `Stacked` would compute together; 1 if it cannot compute this model on these batches."""
+    data = batches.data
+    if not (isinstance(model._written_out, Chain) and data.in_memory and not batches.transforms):
+        return 1
+    on_cpu = model.theta.is_cpu and data.train_x.is_cpu
+    if not (on_cpu and data.train_x.dtype == torch.float32 and are_classes(data.train_y)):
+        return 1
+    activations = data.sample_values + sum(len(bias) for bias in model.parts[1::2])
+    return max(1, _IN_CACHE // (model.size + batches.batch_size * activations))
