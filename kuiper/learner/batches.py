@@ -119,11 +119,24 @@ class Batches:
         """True if the inputs of a batch are changed after they are read."""
         return bool(self.data.augment or self.data.masked or self.adversary.acts_on == "inputs")
 
-    def stacks(self, nodes: np.ndarray, numbers: range) -> Iterator[Batch]:
-        """Iterate over the batches of all nodes, (k, b, ...) each; for tensors on the CPU, without `transforms`."""
-        index, labels = self._with_labels(nodes, numbers)
-        for part, y in zip(index.split(self.batch_size, 1), labels.split(self.batch_size, 1), strict=True):
-            yield self.data.train_x.index_select(0, part.flatten()).unflatten(0, part.shape), y
+    def stacks(self, nodes: np.ndarray, numbers: range, count: int) -> Iterator[tuple[slice, Iterator[Batch]]]:
+        """Iterate over blocks of `count` nodes, and for each over its flat inputs (k, b, i) and labels (k, b).
+
+        The samples must be tensors on the CPU, without `transforms`.
+        """
+        inputs, size = self.data.train_x, self.batch_size
+
+        def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
+            for start in range(0, len(numbers) * size, size):
+                part = index.narrow(1, start, size)
+                yield inputs.index_select(0, part.flatten()).reshape(*part.shape, -1), labels.narrow(1, start, size)
+
+        at_once = count * max(1, _INDICES // (count * len(numbers) * size))
+        for first in range(0, len(nodes), at_once):
+            index, labels = self._with_labels(nodes[first : first + at_once], numbers)
+            for start in range(0, index.shape[0], count):
+                block = slice(start, start + count)
+                yield slice(first + start, first + start + count), walk(index[block], labels[block])
 
     def walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """Iterate over nodes, and for each over its batches of consecutive numbers: inputs and targets (b, ...)."""

@@ -9,6 +9,7 @@ Letters: k nodes, b samples of a batch, d parameters, i inputs and o outputs of 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from functools import cache
 
@@ -19,7 +20,7 @@ from torch.nn import functional
 
 from kuiper import random
 from kuiper._base.memory.buffers import aligned_like
-from kuiper.data.source import are_classes
+from kuiper.data.source import Batch, are_classes
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines import Sequential, _first_pass, _join
 from kuiper.learner.flat import FlatModel
@@ -29,10 +30,11 @@ from kuiper.tasks.chain import Chain
 
 _IN_CACHE = 1 << 19
 """Parameters and activations of the nodes that are computed together."""
-_TRIALS = 3
+_COMPARED, _MOST_TRIALS = 1 << 15, 16
+"""A size of a block is tried until so many values of gradients are compared, or so many times."""
 
 Backpropagate = Callable[[Tensor, Tensor, Tensor, Tensor, list[Tensor] | None], Tensor]
-"""(models (d,) or (k, d), inputs (k, b, ...), labels (k, b), rows (k, d) for the gradients, a list for the losses
+"""(models (d,) or (k, d), inputs (k, b, i), labels (k, b), rows (k, d) for the gradients, a list for the losses
 (k, b) of the samples or None) -> losses (k,)."""
 
 
@@ -49,11 +51,10 @@ class Stacked(Sequential):
     def gradients(self, thetas: Tensor, nodes: np.ndarray, number: int, rows: Tensor) -> np.ndarray:
         if not self._applies_to(nodes):
             return super().gradients(thetas, nodes, number, rows)
-        losses = np.empty(len(nodes))
-        for block in self._blocks(nodes, number):
-            [(inputs, labels)] = self.batches.stacks(nodes[block], range(number, number + 1))
-            models = self._aligned(thetas if thetas.dim() == 1 else thetas[block])
-            backpropagate = self._method(len(inputs), models.dim(), torch.get_num_threads())
+        losses, shared = np.empty(len(nodes)), self._aligned(thetas) if thetas.dim() == 1 else None
+        for block, [(inputs, labels)] in self._blocks(nodes, range(number, number + 1)):
+            models = self._aligned(thetas[block]) if shared is None else shared
+            backpropagate = self._method(inputs.shape[0], models.dim(), torch.get_num_threads())
             losses[block] = backpropagate(models, inputs, labels, rows[block], None).numpy()
         return losses
 
@@ -64,13 +65,13 @@ class Stacked(Sequential):
             return super().updates(theta, nodes, numbers, training, rows)
         losses, squares = np.empty((len(nodes), len(numbers))), np.empty(len(nodes))
         samples = _first_pass(self.batches, nodes, numbers)
-        for block in self._blocks(nodes, numbers.start):
+        for block, batches in self._blocks(nodes, numbers):
             first, gradients = theta.expand(len(nodes), -1)[block], rows[block]
             models = self._aligned(first)
             backpropagate = self._method(len(models), models.dim(), torch.get_num_threads())
             state = training.initial_state(models, block)
             each: list[Tensor] | None = [] if training.utility else None
-            for step, (inputs, labels) in enumerate(self.batches.stacks(nodes[block], numbers)):
+            for step, (inputs, labels) in enumerate(batches):
                 losses[block, step] = backpropagate(models, inputs, labels, gradients, each).numpy()
                 training.add_terms(gradients, models, first, block, self.model.parameters)
                 _, state = training.optimizer.step(models, gradients, state, training.lr_scale, out=models)
@@ -85,10 +86,10 @@ class Stacked(Sequential):
     def _applies_to(self, nodes: np.ndarray) -> bool:
         return len(nodes) > 1 and type(self.batches) is Batches  # not those of a backdoor
 
-    def _blocks(self, nodes: np.ndarray, number: int) -> Iterator[slice]:
-        """Iterate over the chunks. Like `_walks`, this keys the global generator, which a user's attack may read."""
-        self.model.seed(int(random.keys(self.batches.seed, "dropout", int(nodes[-1]), number)))
-        return (slice(start, start + self.chunk_size) for start in range(0, len(nodes), self.chunk_size))
+    def _blocks(self, nodes: np.ndarray, numbers: range) -> Iterator[tuple[slice, Iterator[Batch]]]:
+        """Return `Batches.stacks`. Like `_walks`, this keys the global generator, which a user's attack may read."""
+        self.model.seed(int(random.keys(self.batches.seed, "dropout", int(nodes[-1]), numbers.start)))
+        return self.batches.stacks(nodes, numbers, self.chunk_size)
 
     def _aligned(self, thetas: Tensor) -> Tensor:
         """Copy models (d,) or (k, d) to memory that is aligned as in the trial."""
@@ -98,7 +99,7 @@ class Stacked(Sequential):
         generator, data = torch.Generator().manual_seed(count), self.batches.data
         shape, size, kept = (count, self.batches.batch_size), self.model.size, self.model.theta.clone()
         exact = True
-        for _ in range(_TRIALS):
+        for _ in range(min(_MOST_TRIALS, math.ceil(_COMPARED / (count * size)))):
             thetas = torch.randn((count, size)[-dimensions:], generator=generator) / data.sample_values**0.5
             inputs = torch.randn(*shape, data.sample_values, generator=generator)
             labels = torch.randint(len(self.model.parts[-1]), shape, generator=generator)
@@ -128,13 +129,13 @@ class Stacked(Sequential):
         self, models: Tensor, inputs: Tensor, labels: Tensor, rows: Tensor, each: list[Tensor] | None
     ) -> Tensor:
         """Do the operations of `Chain.gradients` with one more dimension."""
-        tensors = list(self.model.unflatten(models.expand(len(rows), -1)).values())
-        weights, activations = tensors[::2], [inputs.flatten(2)]
-        for weight_koi, bias_ko, relu in zip(weights, tensors[1::2], self._relus, strict=True):
-            out_kbo = torch.baddbmm(bias_ko[:, None], activations[-1], weight_koi.mT)
+        tensors = self.model.parts if models.dim() == 1 else list(self.model.unflatten(models).values())
+        weights, activations = [each.expand(inputs.shape[0], -1, -1) for each in tensors[::2]], [inputs]
+        for weight_koi, bias, relu in zip(weights, tensors[1::2], self._relus, strict=True):
+            out_kbo = torch.baddbmm(bias.unsqueeze(-2), activations[-1], weight_koi.mT)
             activations.append(out_kbo.relu_() if relu else out_kbo)
-        logs, picked = functional.log_softmax(activations[-1], 2), labels[:, :, None]
-        losses = torch.stack(list(map(functional.nll_loss, logs, labels)))
+        logs, picked = activations[-1].log_softmax(2), labels.unsqueeze(2)
+        losses = torch.stack(list(map(functional.nll_loss, logs.unbind(), labels.unbind())))
         if each is not None:
             each.append(logs.gather(2, picked).neg_()[:, :, 0])
         slope_kbo = logs.exp_().scatter_add_(2, picked, logs.new_full(picked.shape, -1.0)).div_(labels.shape[1])
