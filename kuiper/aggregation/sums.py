@@ -123,8 +123,8 @@ def finite_rows(rows_md: torch.Tensor) -> list[int]:
 
 def are_finite(rows_md: torch.Tensor) -> np.ndarray:
     """Return the mask (m,) of the rows without a NaN or an infinity. Finite rows are read once."""
-    finite = rows_md.sum(1).isfinite().cpu().numpy()
-    for index in np.flatnonzero(~finite).tolist():  # a sum may overflow where no value does
+    finite = np.isfinite(rows_md.sum(1).tolist())
+    for index in (~finite).nonzero()[0].tolist():  # a sum may overflow where no value does
         finite[index] = bool(rows_md[index].isfinite().all())
     return finite
 

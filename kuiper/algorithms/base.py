@@ -19,6 +19,7 @@ import torch
 
 from kuiper import registry
 from kuiper._base.memory.pieces import spans
+from kuiper._base.node_sets import among
 from kuiper._base.roles import WORKER
 from kuiper.aggregation.context import Context, missing
 from kuiper.aggregation.gram import combine
@@ -415,12 +416,12 @@ class Algorithm(ABC):
         if self.job.averages:
             found["influence"] = float(weights[~honest].sum() / weights.sum())
         elif rule is not None:
-            found["influence"] = rule.influence(np.flatnonzero(~honest).tolist())
+            found["influence"] = rule.influence((~honest).nonzero()[0].tolist())
         if honest.any():
-            mean = self._mean(gathered.rows, weights * honest)
             parameters = slice(self.job.learner.parameters)
-            found["deviation"] = _distance(result[parameters], mean[parameters])
-            found["honest_norm"] = float(mean[parameters].norm())
+            mean = self._mean(gathered.rows, weights * honest)[parameters]
+            found["deviation"] = _distance(result[parameters], mean)
+            found["honest_norm"] = float(torch.linalg.vector_norm(mean))
         return {name: value for name, value in found.items() if value is not None}
 
     def _rejection(self, gathered: Gathered, rule: Rule | SplitRule | None = None) -> dict[str, float]:
@@ -462,7 +463,7 @@ class Algorithm(ABC):
 
     def honest(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the nodes that do not attack."""
-        return ~np.isin(nodes, self.job.byzantine) & ~np.isin(nodes, self.job.byzantine_servers)
+        return ~among(nodes, np.concatenate([self.job.byzantine, self.job.byzantine_servers]))
 
 
 def _takes(rule: Rule | SplitRule) -> tuple[str, ...]:
@@ -472,5 +473,6 @@ def _takes(rule: Rule | SplitRule) -> tuple[str, ...]:
 
 def _distance(first: torch.Tensor, second: torch.Tensor) -> float:
     """Return the Euclidean distance of two vectors, computed in float64."""
-    norms = [(first[span].double() - second[span]).norm() for span in spans(len(first), first)]
+    differences = (first[span].double() - second[span].double() for span in spans(len(first), first))
+    norms = list(map(torch.linalg.vector_norm, differences))
     return float(norms[0] if len(norms) == 1 else torch.stack(norms).norm())

@@ -10,6 +10,7 @@ from dataclasses import replace
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper.aggregation.sums import are_finite
 from kuiper.errors import JobFailed
 from kuiper.link import Gathered, Received
@@ -72,7 +73,7 @@ class NonFinitePolicy:
     def received(self, step: int, received: Received, receivers: np.ndarray) -> Received:
         """Return the usable rows that these receivers get from their neighbours."""
         rows = received.gathered
-        asked = np.isin(rows.nodes, received.exchange.senders_to(receivers))
+        asked = among(rows.nodes, received.exchange.senders_to(receivers))
         if self.policy is None or not asked.any():
             return received
         theirs, kept = rows.only(asked), asked.copy()
@@ -86,4 +87,4 @@ class NonFinitePolicy:
 
 def finite_models(thetas_kd: torch.Tensor) -> np.ndarray:
     """Mask (k,) of the models without a NaN or an infinity; a row that is expanded to all is read once."""
-    return np.broadcast_to(are_finite(thetas_kd if thetas_kd.stride(0) else thetas_kd[:1]), len(thetas_kd))
+    return are_finite(thetas_kd) if thetas_kd.stride(0) else are_finite(thetas_kd[:1]).repeat(len(thetas_kd))

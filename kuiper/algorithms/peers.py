@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper._base.roles import OBSERVER, WORKER
 from kuiper._base.score import REJECTED
 from kuiper.algorithms.base import Algorithm
@@ -167,7 +168,7 @@ class PeerAlgorithm(Algorithm):
         if self.observes(step):
             if not link.transport.in_process:
                 await self._wait_for_observer(link, step)
-            seen = np.isin(link.nodes, self.observed(step))
+            seen = among(link.nodes, self.observed(step))
             if seen.any():
                 shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
                 rows = thetas if shared else thetas[torch.from_numpy(np.flatnonzero(seen))]

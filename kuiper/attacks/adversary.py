@@ -19,6 +19,7 @@ import torch
 
 from kuiper import random
 from kuiper._base.memory.buffers import empty_like
+from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER
 from kuiper.aggregation import kernels
 from kuiper.aggregation.arguments import as_returned
@@ -126,7 +127,7 @@ class Adversary:
         """Return the rows (k, d) that the senders send."""
         if self.acts_on != "rows" or not rows.numel():
             return rows
-        bad = _indices(np.isin(nodes, self.byzantine))
+        bad = _indices(among(nodes, self.byzantine))
         if not len(bad):
             return rows
         sent = as_returned("attack", self._of_each(nodes, bad, rows, step), rows, (len(bad), *rows.shape[1:]))
@@ -149,8 +150,7 @@ class Adversary:
 
     def estimating(self, nodes: np.ndarray) -> np.ndarray:
         """Return the indices in `nodes` of attackers that estimate the honest rows from their own batches."""
-        byzantine = self.byzantine if self.acts_on == "batches" else self.byzantine[:0]
-        return np.flatnonzero(np.isin(nodes, byzantine))
+        return np.flatnonzero(among(nodes, self.byzantine)) if self.acts_on == "batches" else np.empty(0, np.int64)
 
     def estimated(self, rows_bkd: torch.Tensor, step: int | None) -> torch.Tensor:
         """Return the row (b, d) that each of some attackers computes from k rows of its own.
@@ -192,10 +192,10 @@ class Adversary:
             rule: the receiver's; None for `self.rule`.
             receiver: a peer, whose own row comes first.
         """
-        is_bad = np.isin(nodes, self.byzantine)
-        if is_bad.all() or not is_bad.any():
+        is_bad = among(nodes, self.byzantine)
+        if (count := int(np.count_nonzero(is_bad))) in (0, len(nodes)):
             return rows
-        given = self._given(rule=self._copied(len(rows), step, rule), state=state)
+        given = self._given(rule=self._copied(len(nodes), step, rule) if "rule" in self.takes else None, state=state)
         if (tried := given.get("rule")) is not None and tried.takes:  # it is tried on honest rows, then attackers'
             tried.context = replace(tried.context, nodes=np.concatenate([nodes[~is_bad], nodes[is_bad]]))
         if "generator" in self.takes:
@@ -203,7 +203,7 @@ class Adversary:
             given["generator"] = random.numpy_generator(self.seed, "attack", 0, draw or 0)
         if "across" in self.takes and receiver is not None:
             given["across"] = self._side_of[nodes[~is_bad][1:]] != self._side_of[receiver]
-        chosen, count = _selection(~is_bad), int(is_bad.sum())
+        chosen = _selection(~is_bad)
         honest = rows[chosen] if isinstance(chosen, slice) else rows.index_select(0, chosen.to(rows.device))
         sent = as_returned("attack", self._function(honest, count, **given), honest, (count, rows.shape[1]))
         # of an honest row that it copies
@@ -232,7 +232,7 @@ class Adversary:
         """Labels (k, ...) as each node of a block sees them."""
         if self.acts_on != "labels":
             return labels
-        bad = _indices(np.isin(nodes, self.byzantine)).to(labels.device)
+        bad = _indices(among(nodes, self.byzantine)).to(labels.device)
         if not len(bad):
             return labels
         given = self._given(generator=random.numpy_generator(self.seed, "attack"))  # always the same, and for all
@@ -242,7 +242,7 @@ class Adversary:
         """Inputs (k, b, ...) of one batch of each node of a block."""
         if self.acts_on != "inputs":
             return inputs
-        bad = _indices(np.isin(nodes, self.byzantine))
+        bad = _indices(among(nodes, self.byzantine))
         if not len(bad):
             return inputs
         attacked = inputs.index_copy(0, bad.to(inputs.device), self._of_each(nodes, bad, inputs, number))
@@ -284,6 +284,6 @@ def _indices(mask: np.ndarray) -> torch.Tensor:
 
 def _selection(mask: np.ndarray) -> slice | torch.Tensor:
     """Return the index of the rows where a mask is true: a slice where they are side by side, which copies none."""
-    indices = np.flatnonzero(mask)
+    [indices] = mask.nonzero()
     first, stop = int(indices[0]), int(indices[-1]) + 1
     return slice(first, stop) if stop - first == len(indices) else torch.from_numpy(indices)

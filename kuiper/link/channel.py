@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import numpy as np
 import torch
@@ -87,7 +88,8 @@ class Channel:
 
     def work_of(self, nodes: np.ndarray) -> np.ndarray:
         """Return the samples (k,) that each of these nodes processes for a row."""
-        return np.broadcast_to(self.work, len(nodes)) if np.ndim(self.work) == 0 else np.asarray(self.work)[nodes]
+        work = np.asarray(self.work)
+        return work[nodes] if work.ndim else work.repeat(len(nodes))
 
     @property
     def wire_dtype(self) -> torch.dtype:
@@ -106,7 +108,7 @@ class Channel:
         """The float64 values that hold one sender's columns and attached bytes in a frame."""
         return len(self.columns) + self.attached // 8
 
-    @property
+    @cached_property
     def row_bytes(self) -> int:
         return self.wire_width * self.wire_dtype.itemsize
 

@@ -9,6 +9,7 @@ from functools import cached_property
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import runs
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles, transfer
 from kuiper.link.channel import Channel
@@ -147,15 +148,16 @@ class VirtualClock:
         if (askers < self.workers).all():
             return self._answers_among_peers(model, Exchange(askers, nodes))
         down, up = frame_bytes(model, 1), node_bytes(model.reply)
-        begins = np.unique(askers, return_index=True)[1]
-        parts = [slice(*ends) for ends in zip(begins, [*begins[1:], len(askers)], strict=True)]
-        times = np.empty(len(nodes))
-        for part in parts:
-            times[part] = self.times[askers[part]] + self.profiles.download(nodes[part], down)
-        times = self._one_after_the_other(nodes, times, model.reply)
+        parts, times = runs(askers), np.empty(len(nodes))
+        for asker, part in parts:
+            times[part] = self.times[asker] + self.profiles.download(nodes[part], down)
+        if len(parts) == 1:
+            times = np.maximum(times, self._busy_until[nodes]) + self._work(model.reply, nodes)
+        else:
+            times = self._one_after_the_other(nodes, times, model.reply)
         if model.reply.work_after:
             self._busy_until[nodes] = times + self.profiles.compute(nodes, model.reply.work_after)
-        for part in parts:
+        for _, part in parts:
             times[part] = self.profiles.upload(nodes[part], times[part], up)
         return times
 

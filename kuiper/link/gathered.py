@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper.compat.names import keeps_old_names
 from kuiper.link.channel import Channel
 from kuiper.topology import Exchange
@@ -44,7 +45,7 @@ class Request:
     @property
     def back(self) -> Exchange:
         """The edges from the cohort to the node that asked."""
-        return Exchange.complete(self.nodes, np.array([self.asker]))
+        return Exchange(np.full(len(self.nodes), self.asker), self.nodes)
 
 
 @keeps_old_names
@@ -94,7 +95,7 @@ class Gathered:
 
     def only(self, wanted: np.ndarray) -> Gathered:
         """Return the rows of a mask (m,); all of them without a copy."""
-        return self.at(np.flatnonzero(wanted))
+        return self.at(np.asarray(wanted).nonzero()[0])
 
     def at(self, index: np.ndarray) -> Gathered:
         """Return the rows at ascending indices (k,); all of them without a copy."""
@@ -146,7 +147,7 @@ class Received:
             indices (t,) of the receivers in `nodes`, without repeats, the senders (t,), and the rows (t, d) that come
             from them, which may be written to.
         """
-        counts = np.isin(self.exchange.receivers, nodes) & np.isin(self.exchange.senders, self.gathered.nodes)
+        counts = among(self.exchange.receivers, nodes) & among(self.exchange.senders, self.gathered.nodes)
         receivers, senders = self.exchange.receivers[counts], self.exchange.senders[counts]
         if self.tamper:
             yield from self._tampered(self.tamper, nodes, receivers, senders)
@@ -167,7 +168,7 @@ class Received:
         Yields:
             indices (b,) in `nodes`, and the senders (b, m) whose rows each receives, ascending.
         """
-        counts = np.isin(self.exchange.receivers, nodes) & np.isin(self.exchange.senders, self.gathered.nodes)
+        counts = among(self.exchange.receivers, nodes) & among(self.exchange.senders, self.gathered.nodes)
         receivers, senders = self.exchange.receivers[counts], self.exchange.senders[counts]
         begins, ends = (np.searchsorted(receivers, nodes, side) for side in ("left", "right"))
         for m in np.unique(ends - begins).tolist():

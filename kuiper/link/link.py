@@ -14,6 +14,7 @@ import torch
 
 from kuiper._base.memory.buffers import empty
 from kuiper._base.memory.pieces import Sink, into
+from kuiper._base.node_sets import among
 from kuiper._base.roles import WORKER
 from kuiper.link.attack_counts import AttackCounter
 from kuiper.link.channel import EDGE, NODE, STEP, SUM, Channel
@@ -92,7 +93,7 @@ class Link:
     def lost(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the given nodes whose process is lost; one that has ended in order is not."""
         ranks = [] if self._standalone else list(self._attendance.lost())
-        return np.isin(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
+        return among(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
 
     def losses(self, nodes: np.ndarray) -> np.ndarray:
         """Return how often each of the given nodes (m,) has lost its process, and all state with it."""
@@ -157,7 +158,7 @@ class Link:
             A function that decodes the rows that were sent, for who needs them. They may be `rows` themselves. With
             layout SUM it is the sum.
         """
-        senders = along.senders[np.isin(along.senders, nodes)] if channel.layout == EDGE else nodes
+        senders = along.senders[among(along.senders, nodes)] if channel.layout == EDGE else nodes
         if channel.charged and channel.layout != SUM:
             rows = self._adversary.of(channel.sender).leaving(senders, rows, step)
         if channel.charged and self._schedule.simulated:
@@ -242,7 +243,7 @@ class Link:
         for node, got in rows.items():
             if got.late:
                 others = channel.to_one & (counts.receivers != node)
-                counts = counts.where(others | np.isin(counts.senders, got.nodes))
+                counts = counts.where(others | among(counts.senders, got.nodes))
         if channel.charged:
             self._count(channel, edges.transfers, len(counts.senders), len(edges.senders) - len(counts.senders))
         if not channel.to_one:
@@ -251,7 +252,7 @@ class Link:
                 self._attacks.count(channel.sender, step, counts.senders, counts.receivers)
             return Received(rows[ANY], counts, tamper, in_time=in_time)
         for node, got in rows.items():
-            rows[node] = self._attacked(channel, step, node, got.only(np.isin(got.nodes, counts.senders_of(node))))
+            rows[node] = self._attacked(channel, step, node, got.only(among(got.nodes, counts.senders_of(node))))
         first = rows[receivers[0]] if rows and not self.transport.in_process else Gathered.none(channel)
         return Received(first, counts, apart=rows, in_time=in_time)
 

@@ -15,6 +15,8 @@ from kuiper.files import degraded
 from kuiper.record.atomic import REMEDY, write_bytes
 from kuiper.record.plain import finite, plain
 
+_encode = json.JSONEncoder(allow_nan=False).encode
+
 
 class MetricsLog:
     """Appends lines to `path`; a line is written whole or not at all.
@@ -43,11 +45,14 @@ class MetricsLog:
         Raises:
             RecordError: the line cannot be written.
         """
-        content = finite(plain({"event": event, "time": time.time(), **values}))
+        content = {"event": event, "time": time.time(), **values}
         before = os.fstat(self._file.fileno()).st_size
         if not before:
             content[formats.KEY] = formats.VERSIONS["metrics.jsonl"]
-        line = json.dumps(content, allow_nan=False).encode() + b"\n"
+        try:
+            line = _encode(content).encode() + b"\n"
+        except (TypeError, ValueError):  # Few lines have arrays or NaN.
+            line = _encode(finite(plain(content))).encode() + b"\n"
         try:
             written = self._file.write(line)
             if written != len(line):

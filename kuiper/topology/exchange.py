@@ -8,6 +8,8 @@ from functools import cached_property
 
 import numpy as np
 
+from kuiper._base.node_sets import among, runs
+
 
 @dataclass(frozen=True)
 class Exchange:
@@ -57,7 +59,7 @@ class Exchange:
 
     def senders_of(self, receiver: int) -> np.ndarray:
         """Return the senders of one receiver, ascending."""
-        begin, end = np.searchsorted(self.receivers, (receiver, receiver + 1))
+        begin, end = self.receivers.searchsorted((receiver, receiver + 1)).tolist()
         return self.senders[begin:end]
 
     def by_receiver(self, senders: np.ndarray) -> Iterator[tuple[int, np.ndarray, slice]]:
@@ -65,15 +67,13 @@ class Exchange:
 
         The edges are a slice of all that begin at `senders`, in their order.
         """
-        edges = self.where(np.isin(self.senders, senders))
-        receivers, begins = np.unique(edges.receivers, return_index=True)
-        ends = np.searchsorted(edges.receivers, receivers, "right").tolist()
-        for receiver, begin, end in zip(receivers.tolist(), begins.tolist(), ends, strict=True):
-            yield receiver, edges.senders[begin:end], slice(begin, end)
+        edges = self.where(among(self.senders, senders))
+        for receiver, part in runs(edges.receivers):
+            yield receiver, edges.senders[part], part
 
     def to(self, receivers: np.ndarray) -> Exchange:
         """Return the edges that end at `receivers`."""
-        return self.where(np.isin(self.receivers, receivers))
+        return self.where(among(self.receivers, receivers))
 
     def senders_to(self, receivers: np.ndarray) -> np.ndarray:
         """Return the nodes whose rows a node of `receivers` needs, ascending."""
@@ -85,7 +85,7 @@ class Exchange:
 
     def between(self, senders: np.ndarray, receivers: np.ndarray) -> np.ndarray:
         """Return those of `senders` whose rows a node of `receivers` needs, ascending."""
-        wanted = np.isin(self.receivers, receivers) & np.isin(self.senders, senders)
+        wanted = among(self.receivers, receivers) & among(self.senders, senders)
         return np.unique(self.senders[wanted])
 
     def degrees(self, nodes: int) -> tuple[np.ndarray, np.ndarray]:

@@ -11,6 +11,7 @@ import torch
 
 from kuiper._base.memory.buffers import aligned_like, empty_like
 from kuiper._base.memory.pieces import is_large
+from kuiper._base.node_sets import among
 from kuiper.algorithms.gossip.costs import Costs
 from kuiper.algorithms.gossip.differences import add_differences, can_add_differences
 from kuiper.algorithms.non_finite import NonFinitePolicy
@@ -194,7 +195,7 @@ class Block:
         """Return the rows (k, d) that nodes compare their neighbours' with, once they have sent x; see `as_sent`."""
         if not self._method.as_sent or self._method.exchanged[name].wire_dtype == torch.float32:
             return x
-        lies = torch.from_numpy(np.isin(self.nodes, self._job.byzantine)).to(x.device)
+        lies = torch.from_numpy(among(self.nodes, self._job.byzantine)).to(x.device)
         return torch.where(lies[:, None], x, self._sent[name]())
 
     async def gather(self, name: str = "parameters", step: int | None = None) -> Received:

@@ -6,6 +6,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper._base.node_sets import among
 from kuiper.link import Received
 from kuiper.topology import Mixing
 
@@ -27,7 +28,7 @@ def add_differences(out: Tensor, own: Tensor, received: Received, nodes: np.ndar
     from kuiper.aggregation.kernels import differences
 
     got, exchange, common = received.gathered, received.exchange, mixing.common_weight
-    edges = exchange.where(np.isin(exchange.receivers, nodes) & np.isin(exchange.senders, got.nodes))
+    edges = exchange.where(among(exchange.receivers, nodes) & among(exchange.senders, got.nodes))
     if not len(edges.senders):
         return out
     weights = mixing.of(edges.receivers, edges.senders) if common is None else np.ones(len(edges.senders))

@@ -38,7 +38,7 @@ class SynchronousMethod(ServerAlgorithm):
             worker_momentum = Damped(beta=worker_momentum)
         self.momentum_rows = MomentumRows(job.learner, worker_momentum)
         self._worker_momentum = worker_momentum
-        self._plain_gradients = worker_momentum in (Damped(beta=0.0), WorkerMomentum())
+        self._plain_gradients = self.momentum_rows.is_plain
 
     @cached_property
     def sums(self) -> bool:

@@ -23,12 +23,14 @@ class MomentumRows:
 
     Attributes:
         work: samples that a row takes. The first of a momentum that takes two gradients is charged like the rest.
+        is_plain: True if the rows are the gradients themselves.
     """
 
     def __init__(self, learner: Learner, momentum: WorkerMomentum) -> None:
         self._learner = learner
         self._momentum = momentum
         self.work = learner.batch_size * momentum.passes
+        self.is_plain = momentum in (Damped(beta=0.0), WorkerMomentum())
 
     def init(self, nodes: int, theta: torch.Tensor) -> State:
         """Return the state of a block of so many nodes that begin at theta (d,); {} where nothing is kept."""
@@ -54,6 +56,8 @@ class MomentumRows:
             rows (m, d) and the losses (m,) at thetas.
         """
         rows, losses = self._learner.gradients(thetas, nodes, batch=batch)
+        if self.is_plain:
+            return rows, losses
         parameters, statistics = rows.tensor_split((self._learner.parameters,), dim=1)
 
         def gradients(points: torch.Tensor, indices: torch.Tensor) -> torch.Tensor:

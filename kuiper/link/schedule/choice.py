@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from kuiper import random
+from kuiper._base.node_sets import among, runs
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import Channel
@@ -18,7 +19,7 @@ _NODE_BITS = 32
 
 
 def answers(
-    clock: VirtualClock, adversary: Adversary, model: Channel, step: int, back: Exchange
+    clock: VirtualClock, adversary: Adversary, model: Channel, step: int, back: Exchange, all_count: bool = False
 ) -> dict[int, tuple[np.ndarray, np.ndarray]]:
     """Return the nodes that each asker asks now, (m,), and when their answers arrive, (m,) in seconds.
 
@@ -30,18 +31,19 @@ def answers(
         adversary: of the nodes that answer.
         model: the channel of the requests.
         back: the edges of the answers.
+        all_count: True without a quorum. The order then only matters where answers queue at a server's port.
     """
-    order = np.lexsort((_ties(adversary.seed, back, step), back.receivers))
-    askers, nodes = back.receivers[order], back.senders[order]
+    askers, nodes = back.receivers, back.senders
+    is_ordered = not all_count or clock.profiles.server_kbit_per_s < np.inf
+    if is_ordered:
+        nodes = nodes[np.lexsort((_ties(adversary.seed, back, step), askers))]
     arrival = clock.answers(model, askers, nodes)
-    early = np.isin(nodes, adversary.early)
+    early = among(nodes, adversary.early)
     arrival[early] = clock.times[askers[early]]
-    first = np.lexsort((~early, arrival, askers))
-    nodes, arrival = nodes[first], arrival[first]
-    return {
-        int(asker): (nodes[begin : begin + count], arrival[begin : begin + count])
-        for asker, begin, count in zip(*np.unique(askers, return_index=True, return_counts=True), strict=True)
-    }
+    if is_ordered:
+        first = np.lexsort((~early, arrival, askers))
+        nodes, arrival = nodes[first], arrival[first]
+    return {asker: (nodes[part], arrival[part]) for asker, part in runs(askers)}
 
 
 def _ties(seed: int, edges: Exchange, step: int) -> np.ndarray:
@@ -75,7 +77,7 @@ def first(
     begun = clock.times[asker]
     until = begun + quorum.timeout
     leaves = clock.leaves(to, begun)
-    counts = np.flatnonzero((arrival <= until) & (arrival < leaves))[:wanted]
+    counts = ((arrival <= until) & (arrival < leaves)).nonzero()[0][:wanted]
     chosen, arrived = to[counts], arrival[counts]
     last = arrived if len(chosen) == wanted else np.minimum(np.minimum(arrival, leaves), until)
     clock.times[asker] = last.max(initial=begun)
@@ -86,7 +88,7 @@ def first(
             f"{max(minimum, 1)} are needed",
             "declare a larger `f`, raise `deadline`, or use faster `devices`",
         )
-    order = np.argsort(chosen)
+    order = chosen.argsort()
     dropped = to[leaves <= np.minimum(arrival, clock.times[asker])]
     clock._decode(model.reply, np.full(len(chosen), asker))
     return chosen[order], arrived[order] - begun, np.sort(dropped)
@@ -123,7 +125,7 @@ def first_of_each(
         until = begun + quorum.timeout
         np.maximum.at(clock.times, to, np.minimum(arrival, until))
         return arrival <= until
-    own, early = to == by, np.isin(by, adversary.early)
+    own, early = to == by, among(by, adversary.early)
     arrival[own | early] = begun[own | early]
     arrival = np.maximum(arrival, begun)
     order = np.lexsort((_ties(adversary.seed, edges, step), ~early, ~own, arrival, to))

@@ -9,6 +9,7 @@ from functools import reduce
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import SUM, Channel
@@ -66,8 +67,9 @@ class VirtualSchedule(Schedule):
             live = self._attendance.expected(along.senders)
         else:
             rows = await self.receive_each(model.reply, step, askers, Quorum(minimum=quorum.minimum), request)
-            live = np.isin(along.senders, reduce(np.intersect1d, (got.nodes for got in rows.values())))
-        arrivals = choice.answers(self._timeline, self.adversary.of(model.reply.sender), model, step, along.where(live))
+            live = among(along.senders, reduce(np.intersect1d, (got.nodes for got in rows.values())))
+        adversary = self.adversary.of(model.reply.sender)
+        arrivals = choice.answers(self._timeline, adversary, model, step, along.where(live), quorum.size is None)
         for asker, (nodes, times) in (dict.fromkeys(askers, _NO_ANSWERS) | arrivals).items():
             chosen, seconds, dropped = choice.first(self._timeline, model, step, asker, nodes, times, quorum)
             if asker not in askers:
@@ -77,11 +79,11 @@ class VirtualSchedule(Schedule):
                 row = request.rows[askers.index(asker)]
                 got = await self._compute(model, step, chosen, row, asker, quorum.minimum, request.attached)
             else:
-                got = rows[asker].only(np.isin(rows[asker].nodes, chosen))
+                got = rows[asker].only(among(rows[asker].nodes, chosen))
             if self.clock is not self._timeline:
                 seconds = np.full(len(chosen), time.monotonic() - begun)
-            seconds = seconds[np.searchsorted(chosen, got.nodes)]
-            missing = np.setdiff1d(along.senders_of(asker), got.nodes, assume_unique=True)
+            asked = along.senders_of(asker)
+            seconds, missing = seconds[chosen.searchsorted(got.nodes)], asked[~among(asked, got.nodes)]
             rows[asker] = replace(got, seconds=seconds, missing=missing, dropped=dropped)
         return rows
 
@@ -139,7 +141,7 @@ class VirtualSchedule(Schedule):
             return rows, None
         timeline, in_time = self._timeline, np.ones(len(along.senders), bool)
         if ANY in rows and rows[ANY].late and (self._all_to_all or quorum.size is not None):
-            in_time = ~np.isin(along.senders, rows[ANY].missing)  # a lost sender takes no place in a quorum
+            in_time = ~among(along.senders, rows[ANY].missing)  # a lost sender takes no place in a quorum
         if self._all_to_all and needs_departures(channel):
             timeline.times[rows[ANY].nodes] = np.nan_to_num(rows[ANY].columns[DEPARTED], posinf=0.0)
         departed = timeline.departed.pop((channel.number, step), timeline.times)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper.errors import ProtocolError
 from kuiper.link.channel import ATTACHED, SUM, Channel
 from kuiper.link.gathered import Gathered
@@ -153,12 +154,12 @@ class StepMailbox(Mailbox):
     def forget(self, nodes: np.ndarray) -> None:
         with self._changed:
             for slot in self._slots.values():
-                slot.state[np.isin(slot.senders, nodes) & (slot.state == ARRIVING)] = ABSENT
+                slot.state[among(slot.senders, nodes) & (slot.state == ARRIVING)] = ABSENT
 
     def put(self, step: int, nodes: np.ndarray, rows: torch.Tensor, columns: np.ndarray | None = None) -> None:
         with self._changed:
             slot = self._slot(step)
-            mine = np.isin(nodes, slot.senders)
+            mine = among(nodes, slot.senders)
             indices = np.searchsorted(slot.senders, nodes[mine])
             slot.rows[torch.from_numpy(indices)] = rows if mine.all() else rows[torch.from_numpy(mine)]
             slot.complete(indices, None if columns is None else columns[mine])
@@ -191,7 +192,7 @@ class StepMailbox(Mailbox):
                 self._spare = deque([*self._spare, self._last.rows], maxlen=_AHEAD)
             self._last = slot
             self._changed.notify_all()
-        counted = np.isin(slot.senders, nodes)
+        counted = among(slot.senders, nodes)
         columns = slot.columns if counted.all() else slot.columns[counted]
         named = {name: columns[:, index] for index, name in enumerate(self.channel.columns)}
         if self.channel.attached:

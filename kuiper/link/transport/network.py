@@ -11,6 +11,7 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
+from kuiper._base.node_sets import among
 from kuiper._base.roles import WORKER
 from kuiper.link.channel import ATTACHED, EDGE, STEP, Channel
 from kuiper.link.gathered import Gathered, Request
@@ -133,7 +134,7 @@ def _frames(message: Message, receivers: np.ndarray) -> Iterator[Content]:
     if channel.shared:
         for place, node in enumerate(nodes.tolist()):
             theirs = along.back.senders_of(node)
-            if len(named := theirs[np.isin(theirs, receivers)]):
+            if len(named := theirs[among(theirs, receivers)]):
                 yield frame(named, slice(place, place + 1), node)
     elif channel.layout == EDGE:
         for receiver, senders, edges in along.by_receiver(nodes):
