@@ -56,6 +56,7 @@ class Channel:
         attached_per_receiver: True if each receiver of a request gets other attached bytes.
         _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
         _stays_encoded: True if a gather returns the compressor's bytes, for a receiver that decodes them itself.
+        _given_up: True if no sender uses its rows again, so that an attack in a simulation need not copy them.
     """
 
     name: str
@@ -80,6 +81,7 @@ class Channel:
     attached_per_receiver: bool = field(default=False, kw_only=True)
     _acknowledged: bool = field(default=False, repr=False)
     _stays_encoded: bool = field(default=False, repr=False)
+    _given_up: bool = field(default=False, repr=False, kw_only=True)
 
     def __post_init__(self) -> None:
         if self.compressor is not None and (self.layout == SUM or self.dtype != torch.float32):

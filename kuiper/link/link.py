@@ -383,7 +383,8 @@ class Link:
         if not channel.charged:
             return got
         adversary = self._adversary.of(channel.sender)
-        rows = adversary.arriving(receiver, got.nodes, got.rows, step, shared=self.transport.in_process)
+        shared = self.transport.in_process and not channel._given_up
+        rows = adversary.arriving(receiver, got.nodes, got.rows, step, shared)
         tampered = adversary.acts_on == "gather" and not self._attacks.are_all_byzantine(got.nodes)
         self._attacks.count(channel.sender, got.columns.get(STEP, step), got.nodes, receiver, tampered)
         return got if rows is got.rows else replace(got, rows=rows)

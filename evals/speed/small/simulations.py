@@ -35,7 +35,7 @@ WORKLOADS = {
     "digits, 10 workers, your own `train_step`": Workload(
         10, 3, 150, changes=OWN | {"train_step": {"_target_": "own_mlp.step"}}
     ),
-    "digits, `d_psgd` on a ring of 32": Workload(32, 0, 100),
+    "digits, `d_psgd` on a ring of 32": Workload(32, 0, 450),
 }
 
 
@@ -86,10 +86,10 @@ def in_loop(workload: Workload, method: str) -> float:
         step = loops.ring(problem, gradients, workload.nodes)
     for _ in range(WARM_UP):
         step()
-    began = time.process_time()
-    for _ in range(workload.steps):
+    began, steps = time.process_time(), min(workload.steps, 150)
+    for _ in range(steps):
         step()
-    return (time.process_time() - began) / workload.steps
+    return (time.process_time() - began) / steps
 
 
 def version() -> str:

@@ -23,6 +23,8 @@ from kuiper.topology import Exchange, Mixing
 
 KEPT_STEPS = 3
 """Steps whose rows are kept for a peer that does not read, where peers do not wait for each other."""
+_WORTH_COMPILING = 1 << 26
+"""Values that a simulation mixes in all, from which the compiled kernel pays for the import of Numba."""
 
 
 class Method(Protocol):
@@ -65,6 +67,8 @@ class Block:
         self._job = method.job
         self._usable = np.ones(len(link.nodes), bool)
         self._sent: dict[str, AsReceived] = {}
+        values = len(link.nodes) * self._job.learner.size * self._job.steps
+        self._is_long = self._job.in_process and values >= _WORTH_COMPILING
         self.step = 0
         self.mixing = Mixing.none()
 
@@ -218,7 +222,7 @@ class Block:
 
     async def mixed(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
         """Send x (k, d), unless that is done, and return W x (k, d)."""
-        if not is_large(x.shape[1]):
+        if not (is_large(x.shape[1]) or self._is_long):
             return x + await self.pull(x, name)
         return await self.add_pull((empty_like(x) if x.is_contiguous() else aligned_like(x)).copy_(x), x, name)
 
@@ -227,7 +231,7 @@ class Block:
         received = await self._exchange(x, name)
         with self._job.recorder.phase("aggregate"):
             own = self.own(x, name)
-            if is_large(x.shape[1]) and can_add_differences(moved, own, received):
+            if (is_large(x.shape[1]) or self._is_long) and can_add_differences(moved, own, received):
                 return add_differences(moved, own, received, self.nodes, self.mixing)
             return moved.add_(self.weighted_differences(own, received, self.mixing))
 

@@ -60,8 +60,9 @@ class SynchronousMethod(ServerAlgorithm):
 
     @cached_property
     def gradient(self) -> Channel:
-        columns = ("loss", *self._number_columns)
-        return self.gradient_channel(SERVER, SUM if self.sums else EDGE, work=self.momentum_rows.work, columns=columns)
+        columns, layout = ("loss", *self._number_columns), SUM if self.sums else EDGE
+        given_up = type(self).work is SynchronousMethod.work and not self.stateful
+        return self.gradient_channel(SERVER, layout, work=self.momentum_rows.work, columns=columns, _given_up=given_up)
 
     @cached_property
     def model(self) -> Channel:
