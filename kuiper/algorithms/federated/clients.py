@@ -228,7 +228,9 @@ class Clients(ServerAlgorithm):
 
     async def _answer_requests(self, link: Link, states: ClientStates) -> None:
         job, errors = self.job, list(self.errors(0))
-        async for request in link.requests(self.model, len(job.nodes) if self.sums else job.learner.chunk_size):
+        in_a_race = job.learner.engine == "sequential" and not job.counts_known  # each answers once it has trained
+        chunk_size = len(job.nodes) if self.sums else 1 if in_a_race else job.learner.chunk_size
+        async for request in link.requests(self.model, chunk_size):
             if self.stateful:
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):

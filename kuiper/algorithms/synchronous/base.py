@@ -24,6 +24,9 @@ from kuiper.link import EDGE, SHARED, SUM, Channel, Gathered, Link, Request
 from kuiper.optim import State
 from kuiper.optim.worker_momentum import Damped, WorkerMomentum
 
+_WORKER_METHODS = ("work", "send_reply")
+"""A subclass that overrides one of these may keep the gradients that it has sent."""
+
 
 class SynchronousMethod(ServerAlgorithm):
     """Workers that compute one gradient per step at the server's model. A method implements `serve`.
@@ -61,7 +64,8 @@ class SynchronousMethod(ServerAlgorithm):
     @cached_property
     def gradient(self) -> Channel:
         columns, layout = ("loss", *self._number_columns), SUM if self.sums else EDGE
-        given_up = type(self).work is SynchronousMethod.work and not self.stateful
+        own_workers = any(getattr(type(self), name) is not getattr(SynchronousMethod, name) for name in _WORKER_METHODS)
+        given_up = not (own_workers or self.stateful)
         return self.gradient_channel(SERVER, layout, work=self.momentum_rows.work, columns=columns, _given_up=given_up)
 
     @cached_property

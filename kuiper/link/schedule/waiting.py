@@ -64,7 +64,9 @@ async def first_to_arrive(
             continue  # a sender delivered its row and left between the two looks
         wanted = max(minimum, min(wanted, possible.sum()))
         overdue = time.monotonic() >= ends
-        if arrived.sum() >= wanted:
+        if arrived.sum() == wanted:
+            return senders[arrived], senders[:0]
+        if arrived.sum() > wanted:
             first = np.lexsort((ties(senders, step), frames, ~arrived))[:wanted]
             return np.sort(senders[first]), senders[:0]
         if overdue and arrived.sum() >= minimum:

@@ -32,6 +32,15 @@ def test_placement_changes_no_bit(family: str, tmp_path: Path) -> None:
     assert trajectory(placed) == expected and not events(placed, "gone")
 
 
+@pytest.mark.sampled("parameter_server")
+@pytest.mark.parametrize("family", ["parameter_server", "d_psgd_adapt_first", "fedavg"])
+def test_nor_with_nodes_that_are_computed_together(family: str, tmp_path: Path) -> None:
+    """An MLP without dropout: the simulation has one block of 7 nodes, and the processes have 2 or 3."""
+    conf = {**COMMON, **FAMILIES[family], "model": {"mlp": {"hidden": [32]}}, "engine": "auto", "num_workers": 7}
+    expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
+    assert trajectory(forked.follow(write_spec(tmp_path, "b", conf, 3))) == expected
+
+
 LARGE = {"dataset": {"synthetic": {"features": 1001, "test_samples": 20}}, "model": {"mlp": {"hidden": [2201], "dropout": 0.2}},
          "batch_size": 4, "steps": 2, "save_model": "none", "optimizer": {"sgd": {"lr": 0.01, "momentum": 0.9}}}
 """2.2 million parameters: the model is processed in pieces, and every row of a matrix has another alignment."""

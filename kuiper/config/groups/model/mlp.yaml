@@ -1,6 +1,6 @@
 _target_: kuiper.models.mlp.mlp
 _doc_: multi-layer perceptron with ReLU
-_engine_: sequential    # batched where hundreds of very small ones train at once, or on a GPU
+_engine_: sequential    # on a CPU it computes small ones together; batched suits a GPU
 _draws_: [dropout]
 _batch_norm_: {norm: batch}
 _losses_: [cross_entropy, mse, bce]

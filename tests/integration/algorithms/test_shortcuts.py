@@ -1,0 +1,40 @@
+"""The shortcuts of a simulation with a small model change no bit."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kuiper.algorithms.gossip import block
+from kuiper.algorithms.synchronous import ParameterServer, SynchronousMethod
+from tests.support.jobs import trajectory
+from tests.support.simulating import simulate
+
+JOB = {"dataset": "digits", "model": {"mlp": {"hidden": [16]}}, "num_workers": 6, "steps": 4, "eval_interval": 2,
+       "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}}
+
+
+@pytest.mark.parametrize("conf", [
+    {"algorithm": "d_psgd", "topology": "ring"},
+    {"algorithm": {"d_psgd": {"order": "adapt_then_combine", "probability": 0.7}}, "topology": "star", "row_dtype": "bfloat16"},
+], ids=["equal weights", "absent nodes"])
+def test_a_long_simulation_mixes_models_as_a_short_one_does(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    short, calls, kernel = trajectory(simulate(tmp_path / "short", JOB | conf)), [], block.add_differences
+    monkeypatch.setattr(block, "_WORTH_COMPILING", 0)
+    monkeypatch.setattr(block, "add_differences", lambda *given: calls.append(1) or kernel(*given))
+    assert trajectory(simulate(tmp_path / "long", JOB | conf)) == short and calls
+
+
+def test_an_attack_does_not_write_to_gradients_that_an_own_worker_loop_may_keep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    conf, kept = JOB | {"algorithm": "parameter_server", "aggregator": "median", "attack": "alie", "num_byzantine": 2}, []
+    expected = trajectory(simulate(tmp_path / "built in", conf))
+
+    async def send_reply(self: Any, link: Any, request: Any, rows: Any, *others: Any) -> None:
+        kept.append((rows, rows.clone()))
+        await SynchronousMethod.send_reply(self, link, request, rows, *others)
+
+    monkeypatch.setattr(ParameterServer, "send_reply", send_reply)
+    assert trajectory(simulate(tmp_path / "own", conf)) == expected
+    assert len(kept) == 4 and all(rows.equal(before) for rows, before in kept)
