@@ -67,8 +67,6 @@ class Block:
         self._job = method.job
         self._usable = np.ones(len(link.nodes), bool)
         self._sent: dict[str, AsReceived] = {}
-        values = len(link.nodes) * self._job.learner.size * self._job.steps
-        self._is_long = self._job.in_process and values >= _WORTH_COMPILING
         self.step = 0
         self.mixing = Mixing.none()
 
@@ -222,7 +220,7 @@ class Block:
 
     async def mixed(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
         """Send x (k, d), unless that is done, and return W x (k, d)."""
-        if not (is_large(x.shape[1]) or self._is_long):
+        if not self._mixes_in_one_pass(x):
             return x + await self.pull(x, name)
         return await self.add_pull((empty_like(x) if x.is_contiguous() else aligned_like(x)).copy_(x), x, name)
 
@@ -231,9 +229,12 @@ class Block:
         received = await self._exchange(x, name)
         with self._job.recorder.phase("aggregate"):
             own = self.own(x, name)
-            if (is_large(x.shape[1]) or self._is_long) and can_add_differences(moved, own, received):
+            if self._mixes_in_one_pass(x) and can_add_differences(moved, own, received):
                 return add_differences(moved, own, received, self.nodes, self.mixing)
             return moved.add_(self.weighted_differences(own, received, self.mixing))
+
+    def _mixes_in_one_pass(self, x: torch.Tensor) -> bool:
+        return is_large(x.shape[1]) or (self._job.in_process and x.numel() * self._job.steps >= _WORTH_COMPILING)
 
     async def _exchange(self, x: torch.Tensor, name: str) -> Received:
         if name not in self._sent:

@@ -1,4 +1,4 @@
-"""Mix large models on a CPU in one pass over memory."""
+"""Mix models on a CPU in one pass over memory."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ def test_a_long_simulation_mixes_models_as_a_short_one_does(conf: dict[str, Any]
 
 
 def test_an_attack_does_not_write_to_gradients_that_an_own_worker_loop_may_keep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    conf, kept = JOB | {"algorithm": "parameter_server", "aggregator": "median", "attack": "alie", "num_byzantine": 2}, []
+    conf, kept = JOB | {"algorithm": "parameter_server", "aggregator": "median", "attack": "ipm", "num_byzantine": 2}, []
     expected = trajectory(simulate(tmp_path / "built in", conf))
 
     async def send_reply(self: Any, link: Any, request: Any, rows: Any, *others: Any) -> None:
