@@ -20,6 +20,7 @@ from torch.nn import functional
 
 from kuiper import random
 from kuiper._base.memory.buffers import aligned_like
+from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper.data.source import Batch, are_classes
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines import Sequential, _first_pass, _join
@@ -61,7 +62,9 @@ class Stacked(Sequential):
     def updates(
         self, theta: Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: Tensor
     ) -> Columns:
-        if not (self._applies_to(nodes) and is_elementwise(training.optimizer)):
+        # A walk's batches lie side by side, so the later ones may be aligned unlike those of the trial.
+        as_tried = self.batches.batch_size * self.batches.data.train_x[0].nbytes % ALIGNMENT == 0
+        if not (as_tried and self._applies_to(nodes) and is_elementwise(training.optimizer)):
             return super().updates(theta, nodes, numbers, training, rows)
         losses, squares = np.empty((len(nodes), len(numbers))), np.empty(len(nodes))
         samples = _first_pass(self.batches, nodes, numbers)

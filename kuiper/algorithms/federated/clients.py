@@ -228,7 +228,8 @@ class Clients(ServerAlgorithm):
 
     async def _answer_requests(self, link: Link, states: ClientStates) -> None:
         job, errors = self.job, list(self.errors(0))
-        in_a_race = job.learner.engine == "sequential" and not job.counts_known  # each answers once it has trained
+        # On the wall clock, a client answers as soon as it has trained.
+        in_a_race = not job.counts_known and getattr(job.learner, "engine", None) == "sequential"
         chunk_size = len(job.nodes) if self.sums else 1 if in_a_race else job.learner.chunk_size
         async for request in link.requests(self.model, chunk_size):
             if self.stateful:

@@ -21,7 +21,7 @@ from kuiper.optim import SGD, Adagrad, Adam, AdamW, RMSprop
 from kuiper.tasks import Classification
 
 NODES = np.arange(10)
-SHAPES = {"digits": (64, [64], 10, 32), "odd": (33, [17, 5], 3, 7), "linear": (20, [], 2, 1), "wide": (784, [100], 10, 25)}
+SHAPES = {"digits": (64, [64], 10, 32), "odd": (33, [17, 5], 3, 16), "linear": (20, [], 2, 1), "wide": (784, [100], 10, 25)}
 
 
 def learner(features: int = 64, hidden: tuple[int, ...] = (64,), classes: int = 10, batch: int = 32, **data: object) -> Learner:
@@ -98,3 +98,19 @@ def test_batches_drawn_in_advance_follow_the_permutation_of_each_epoch(count: in
     expected = np.array([np.concatenate(each)[: 32 * 70] for each in epochs])
     for number in (*range(1, 60, count), 59, 2, 3, 66):
         assert np.array_equal(batches.indices(nodes, number, count), expected[:, 32 * (number - 1) : 32 * (number - 1 + count)])
+
+
+def test_random_small_shapes_have_the_bits_of_one_node_at_a_time() -> None:
+    """BLAS rounds narrow products differently at other addresses, such as those of a walk's later batches."""
+    generator, differing = np.random.default_rng(0), []
+    for features, hidden, classes, batch, count in generator.integers(2, [21, 13, 7, 13, 11], (100, 5)).tolist():
+        one, results = learner(features, (hidden,), classes, batch), []
+        theta, thetas = models(one, own=False), models(one, own=True)[:count]
+        for engine in (one._engine, Sequential(one.model, one.batches)):
+            gradients, updates = torch.empty(2, count, one.size)
+            losses = engine.gradients(theta, NODES[:count], 2, gradients)
+            columns = engine.updates(thetas, NODES[:count], range(1, 5), LocalTraining(SGD()), updates)
+            results.append([bits(each) for each in (gradients, losses, updates, columns["loss"])])
+        if results[0] != results[1]:
+            differing.append((features, hidden, classes, batch, count))
+    assert not differing
