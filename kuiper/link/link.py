@@ -93,7 +93,7 @@ class Link:
     def lost(self, nodes: np.ndarray) -> np.ndarray:
         """Mask (m,) of the given nodes whose process is lost; one that has ended in order is not."""
         ranks = [] if self._standalone else list(self._attendance.lost())
-        return among(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
+        return np.isin(self._attendance.rank_of[nodes], ranks) if ranks else np.zeros(len(nodes), bool)
 
     def losses(self, nodes: np.ndarray) -> np.ndarray:
         """Return how often each of the given nodes (m,) has lost its process, and all state with it."""
