@@ -228,7 +228,10 @@ class Clients(ServerAlgorithm):
 
     async def _answer_requests(self, link: Link, states: ClientStates) -> None:
         job, errors = self.job, list(self.errors(0))
-        async for request in link.requests(self.model, len(job.nodes) if self.sums else job.learner.chunk_size):
+        # On the wall clock, a client answers as soon as it has trained.
+        in_a_race = not job.counts_known and getattr(job.learner, "engine", None) == "sequential"
+        chunk_size = len(job.nodes) if self.sums else 1 if in_a_race else job.learner.chunk_size
+        async for request in link.requests(self.model, chunk_size):
             if self.stateful:
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):

@@ -24,6 +24,9 @@ from kuiper.link import EDGE, SHARED, SUM, Channel, Gathered, Link, Request
 from kuiper.optim import State
 from kuiper.optim.worker_momentum import Damped, WorkerMomentum
 
+_WORKER_METHODS = ("work", "send_reply")
+"""A subclass that overrides one of these may keep the gradients that it has sent."""
+
 
 class SynchronousMethod(ServerAlgorithm):
     """Workers that compute one gradient per step at the server's model. A method implements `serve`.
@@ -38,7 +41,7 @@ class SynchronousMethod(ServerAlgorithm):
             worker_momentum = Damped(beta=worker_momentum)
         self.momentum_rows = MomentumRows(job.learner, worker_momentum)
         self._worker_momentum = worker_momentum
-        self._plain_gradients = worker_momentum in (Damped(beta=0.0), WorkerMomentum())
+        self._plain_gradients = self.momentum_rows.is_plain
 
     @cached_property
     def sums(self) -> bool:
@@ -60,8 +63,10 @@ class SynchronousMethod(ServerAlgorithm):
 
     @cached_property
     def gradient(self) -> Channel:
-        columns = ("loss", *self._number_columns)
-        return self.gradient_channel(SERVER, SUM if self.sums else EDGE, work=self.momentum_rows.work, columns=columns)
+        columns, layout = ("loss", *self._number_columns), SUM if self.sums else EDGE
+        own_workers = any(getattr(type(self), name) is not getattr(SynchronousMethod, name) for name in _WORKER_METHODS)
+        given_up = not (own_workers or self.stateful)
+        return self.gradient_channel(SERVER, layout, work=self.momentum_rows.work, columns=columns, _given_up=given_up)
 
     @cached_property
     def model(self) -> Channel:
