@@ -10,7 +10,6 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Any
 
-from kuiper import registry
 from kuiper._base.roles import SERVER
 from kuiper.agent.protocol import REQUEUES
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
@@ -208,7 +207,10 @@ def header(config: Mapping[str, Any], name: str, tasks: int, *more: str) -> list
 
 def _recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a job is requeued after preemption or a lost node."""
-    return registry.recovers(config)
+    job, recover = config["job"], config["job"].get("recover") or {}
+    return bool(
+        recover.get("restarts") or (job.get("retry") and (recover or config["conf"].get("checkpoint_interval")))
+    )
 
 
 def arguments(entry: str) -> list[str]:
