@@ -76,7 +76,7 @@ class Slurm(Batch):
     def submit(self, host: Host, script: str, after: str, *more: str) -> str:
         options = [*more, f"--dependency=afterany:{after}"] if after else more
         done = host.run([*clean("sbatch"), "--parsable", *options, script], ASK_TIMEOUT)
-        if done.code and (limit := re.search(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+", done.err)):
+        if done.code and (limit := re.search(r"(?:Assoc|QOS)(?:Max|Grp)Submit\w+", done.err)):
             raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
         return output_of(self.name, host, done).split()[-1].partition(";")[0]
 
@@ -207,9 +207,9 @@ def header(config: Mapping[str, Any], name: str, tasks: int, *more: str) -> list
 
 def _recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a job is requeued after preemption or a lost node."""
-    job, recover = config["job"], config["job"].get("recover") or {}  # as registry.recovers, which imports YAML
+    job, recover = config["job"], config["job"].get("recover") or {}
     return bool(
-        (recover.get("restarts") or job.get("retry")) and (recover or config["conf"].get("checkpoint_interval"))
+        recover.get("restarts") or (job.get("retry") and (recover or config["conf"].get("checkpoint_interval")))
     )
 
 
