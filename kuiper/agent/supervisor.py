@@ -52,6 +52,8 @@ from .start import AGENT_SIGNALS, block_signals
 TICK, HEARTBEAT, RETRY_PAUSE, NOTIFY_SECONDS = 0.25, 2.0, 1.0, 90.0
 SIGTERM_LAG = 1.0
 """Seconds for which the agent of a terminated process waits for a SIGTERM of its own."""
+SCHEDULER_GRACE = 15.0
+"""Most seconds for a last checkpoint after Slurm's SIGTERM: half its default KillWait, so that the end is recorded."""
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
 SERVER_KNOWS = 4, 100
 """Exit codes of a process that has lost the server, or that ends because the job has failed."""
@@ -249,6 +251,8 @@ class Supervisor:
             code = reap(self.pid)  # first: a process that has already ended does not count as stopped
             if code is None and self.got_sigterm:
                 self._interrupt(self.interrupted or self._after_sigterm())
+                if self._budget and self.kill_at and REQUEUES in os.environ:
+                    self.kill_at = min(self.kill_at, time.monotonic() + SCHEDULER_GRACE)
             if code is None:
                 self._tick()
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
