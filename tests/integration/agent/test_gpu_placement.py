@@ -23,6 +23,7 @@ if "kuiper.run" in sys.orig_argv:
     cards = functools.cache(lambda: os.environ["CUDA_VISIBLE_DEVICES"].split(","))  # CUDA reads the mask once
     torch.cuda.is_available, torch.cuda.device_count = lambda: bool(cards()), lambda: len(cards())
     torch.cuda.set_device = lambda index: (taken / os.environ["KUIPER_RUN"]).write_text(cards()[index])
+    torch.cuda.get_arch_list = list
     from kuiper.runtime import process
 
     def device_of(*arguments, choose=process.device_of):

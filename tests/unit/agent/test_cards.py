@@ -189,6 +189,7 @@ def test_a_process_sees_only_the_card_that_the_queue_chose(monkeypatch: pytest.M
     monkeypatch.setenv("KUIPER_GPU", "GPU-b")
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "set_device", lambda index: None)
+    monkeypatch.setattr(torch.cuda, "get_arch_list", list)
     assert device_of([{"host": "node", "device": "cuda:1"}], 0) == "cuda"
     assert os.environ["CUDA_VISIBLE_DEVICES"] == "GPU-b" and "KUIPER_GPU" not in os.environ
 
