@@ -41,6 +41,7 @@ def cards(count: int, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     current: list[int] = []
     monkeypatch.setenv(MASK, ",".join(f"GPU-{uuid.uuid4()}" for _ in range(count)))
     monkeypatch.setattr(torch.cuda, "is_available", lambda: count > 0)
+    monkeypatch.setattr(torch.cuda, "get_arch_list", list)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: count)
     monkeypatch.setattr(torch.cuda, "set_device", current.append)
     return current
@@ -62,6 +63,7 @@ def test_gpus_are_taken_in_turn_and_the_server_comes_last(gpus: int, devices: li
 def test_an_index_counts_within_the_mask(mask: str | None, seen: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     current, asked, processes = cards(1, monkeypatch), [], [{"host": "a", "device": "cuda:1"}]
     monkeypatch.setattr(torch.cuda, "is_available", lambda: asked.append(os.environ[MASK]) or True)
+    monkeypatch.setattr(torch.cuda, "get_arch_list", list)
     monkeypatch.delenv(MASK) if mask is None else monkeypatch.setenv(MASK, mask)
     if seen is None:
         with pytest.raises(SpecError, match=f"there is no GPU 1 on a: {MASK}={mask} leaves"):
