@@ -54,7 +54,7 @@ def _obstacle() -> tuple[str, str] | None:
     if os.environ.get(MASK) == NO_CARD:
         cause = "the compute mode of the GPUs, exclusive or prohibited, leaves none for this process"
         return cause, "start one process per GPU, or reset the mode with `nvidia-smi -c 0`"
-    if torch.cuda.is_available() and (built := torch.cuda.get_arch_list()):
+    if (built := torch.cuda.get_arch_list()) and torch.cuda.is_available():
         capability = float(_capability())
         if not has_kernels(built, capability):
             cause = f"torch {torch.__version__} has no kernels for compute capability {capability}"
