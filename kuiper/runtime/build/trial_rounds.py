@@ -14,6 +14,7 @@ from torch import Tensor
 from torch.utils._pytree import keystr, tree_flatten_with_path, tree_map_only
 
 from kuiper import random
+from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.data.source import to_device
@@ -59,7 +60,7 @@ class TrialRounds:
             The final `model` and `state`, and the values that the rounds would have `recorded`.
         """
         server, theta, recorded = self._server, self._theta, dict[str, Any]()
-        with eager(), _restoring(self._learner.model), self._learner._rehearsal():
+        with eager(), exact_kernels(theta.device), _restoring(self._learner.model), self._learner._rehearsal():
             for step in (1, 2):
                 self._send(step, theta)
                 upload = self._train(step, theta)
