@@ -8,7 +8,7 @@ import socket
 import stat
 import time
 
-from .files import answer
+from .files import answer, read
 from .protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN, Connected, Listening, StartError
 
 BACKLOG = 1024
@@ -62,6 +62,22 @@ def reach(host: str, port: int) -> None:
                 code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
                 raise StartError("cannot reach the server at %s port %d: %s" % (host, port, error), code) from error
         time.sleep(0.2)
+
+
+def reach_command(words: list[str]) -> int:
+    """Run `reach FILE`: connect to the server of an endpoint file, if that has been written."""
+    if server := read(words[0]):
+        reach(server["host"], server["port"])
+    return 0
+
+
+def is_refused(host: str, port: int) -> bool:
+    """Tell if a host answers that nothing listens on a port. One that is silent may only be cut off."""
+    try:
+        socket.create_connection((host, port), REACH_SECONDS / 2).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
 
 
 def socket_folder() -> str:

@@ -34,6 +34,7 @@ COMMANDS = {
     "records": "fetch:records_command",
     "hold": "fetch:hold_command",
     "release": "fetch:release_command",
+    "verify": "fetch:verify_command",
     "inventory": "look:inventory_command",
     "trial": "trial:trial_command",
     "probe": "survey:probe_command",
@@ -41,6 +42,7 @@ COMMANDS = {
     "builds": "builds:builds_command",
     "listen": "ports:listen_command",
     "connect": "ports:connect_command",
+    "reach": "ports:reach_command",
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
@@ -135,8 +137,17 @@ class Card(TypedDict):
     available: int | None  # `free` without the memory that is claimed and not used yet
     users: list[str]  # the accounts that compute on it or have claimed it
     claims: int  # kuiper's processes
-    exclusive: bool  # the driver admits only one process
+    contexts: int | None  # processes that its compute mode admits; None for any number
+    occupied: bool  # nvidia-smi lists a process on it
+    display: bool
     mig: bool
+
+
+class Failures(TypedDict):
+    """The restarts of a job with `recover` since its last new checkpoint. The agent of rank 0 counts for the job."""
+
+    checkpoint: int  # the highest step that has had a checkpoint; 0 for none
+    blamed: list[list[str]]  # for each restart, the processes that caused it
 
 
 class Order(TypedDict, total=False):
@@ -154,6 +165,8 @@ class Order(TypedDict, total=False):
     grace: float  # seconds between SIGTERM and SIGKILL
     retry: int  # restarts after a failure
     hang: float | None  # seconds without progress after which the process is killed
+    hang_factor: float  # the limit is at least so many times the longest computation of the process so far
+    failures: Failures  # with it, `retry` counts the restarts since the last new checkpoint, beginning with these
     final_codes: list[int]  # exit codes after which a restart is pointless
     log_bytes: int
     log_keep: int
@@ -183,6 +196,7 @@ class Identity(_Identity, total=False):
     attempt: int  # proc.json
     started: float  # proc.json
     hung: str  # proc.json: why the agent has last killed an earlier attempt
+    failures: Failures  # proc.json: those before this attempt
     time: float  # job.json: when the submitter recorded itself
 
 
@@ -283,7 +297,7 @@ class SurveyOrder(TypedDict):
 
 
 class Survey(TypedDict, total=False):
-    """The answer of `probe`; `survey` adds the last six keys."""
+    """The answer of `probe`; `survey` adds the keys from `missing` on."""
 
     path: str  # the interpreter of the agent
     executable: str  # the interpreter of processes, after the setup commands
@@ -303,10 +317,12 @@ class Survey(TypedDict, total=False):
     gpu_mask: str | None
     runs: list[str]  # thorough: ids of live runs
     capability: str  # thorough: of the CPU
-    memory: list[list[int]]  # thorough: free and total bytes of each GPU
+    architectures: list[str]  # thorough: those that torch has GPU kernels for, such as sm_80
+    slow: bool  # thorough: the import has not ended in time, so the answer is that of a quick survey
     kuiper: str  # thorough: why it cannot be imported, or ""
     missing: list[str]
     cards: list[Card]
+    smi_fails: bool
     environments: dict[str, dict[str, Any]]  # recipes by path
     system: dict[str, str]
     nvidia: dict[str, Any] | None

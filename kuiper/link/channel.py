@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import numpy as np
 import torch
@@ -55,6 +56,7 @@ class Channel:
         attached_per_receiver: True if each receiver of a request gets other attached bytes.
         _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
         _stays_encoded: True if a gather returns the compressor's bytes, for a receiver that decodes them itself.
+        _given_up: True if no sender uses its rows again, so that an attack in a simulation need not copy them.
     """
 
     name: str
@@ -79,6 +81,7 @@ class Channel:
     attached_per_receiver: bool = field(default=False, kw_only=True)
     _acknowledged: bool = field(default=False, repr=False)
     _stays_encoded: bool = field(default=False, repr=False)
+    _given_up: bool = field(default=False, repr=False, kw_only=True)
 
     def __post_init__(self) -> None:
         if self.compressor is not None and (self.layout == SUM or self.dtype != torch.float32):
@@ -87,7 +90,8 @@ class Channel:
 
     def work_of(self, nodes: np.ndarray) -> np.ndarray:
         """Return the samples (k,) that each of these nodes processes for a row."""
-        return np.broadcast_to(self.work, len(nodes)) if np.ndim(self.work) == 0 else np.asarray(self.work)[nodes]
+        work = np.asarray(self.work)
+        return work[nodes] if work.ndim else work.repeat(len(nodes))
 
     @property
     def wire_dtype(self) -> torch.dtype:
@@ -106,7 +110,7 @@ class Channel:
         """The float64 values that hold one sender's columns and attached bytes in a frame."""
         return len(self.columns) + self.attached // 8
 
-    @property
+    @cached_property
     def row_bytes(self) -> int:
         return self.wire_width * self.wire_dtype.itemsize
 

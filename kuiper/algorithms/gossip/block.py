@@ -11,6 +11,7 @@ import torch
 
 from kuiper._base.memory.buffers import aligned_like, empty_like
 from kuiper._base.memory.pieces import is_large
+from kuiper._base.node_sets import among
 from kuiper.algorithms.gossip.costs import Costs
 from kuiper.algorithms.gossip.differences import add_differences, can_add_differences
 from kuiper.algorithms.non_finite import NonFinitePolicy
@@ -22,6 +23,8 @@ from kuiper.topology import Exchange, Mixing
 
 KEPT_STEPS = 3
 """Steps whose rows are kept for a peer that does not read, where peers do not wait for each other."""
+_WORTH_COMPILING = 1 << 26
+"""Values that a simulation mixes in all, from which the compiled kernel pays for the import of Numba."""
 
 
 class Method(Protocol):
@@ -194,7 +197,7 @@ class Block:
         """Return the rows (k, d) that nodes compare their neighbours' with, once they have sent x; see `as_sent`."""
         if not self._method.as_sent or self._method.exchanged[name].wire_dtype == torch.float32:
             return x
-        lies = torch.from_numpy(np.isin(self.nodes, self._job.byzantine)).to(x.device)
+        lies = torch.from_numpy(among(self.nodes, self._job.byzantine)).to(x.device)
         return torch.where(lies[:, None], x, self._sent[name]())
 
     async def gather(self, name: str = "parameters", step: int | None = None) -> Received:
@@ -217,7 +220,7 @@ class Block:
 
     async def mixed(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
         """Send x (k, d), unless that is done, and return W x (k, d)."""
-        if not is_large(x.shape[1]):
+        if not self._mixes_in_one_pass(x):
             return x + await self.pull(x, name)
         return await self.add_pull((empty_like(x) if x.is_contiguous() else aligned_like(x)).copy_(x), x, name)
 
@@ -226,9 +229,12 @@ class Block:
         received = await self._exchange(x, name)
         with self._job.recorder.phase("aggregate"):
             own = self.own(x, name)
-            if is_large(x.shape[1]) and can_add_differences(moved, own, received):
+            if self._mixes_in_one_pass(x) and can_add_differences(moved, own, received):
                 return add_differences(moved, own, received, self.nodes, self.mixing)
             return moved.add_(self.weighted_differences(own, received, self.mixing))
+
+    def _mixes_in_one_pass(self, x: torch.Tensor) -> bool:
+        return is_large(x.shape[1]) or (self._job.in_process and x.numel() * self._job.steps >= _WORTH_COMPILING)
 
     async def _exchange(self, x: torch.Tensor, name: str) -> Received:
         if name not in self._sent:

@@ -207,7 +207,10 @@ def header(config: Mapping[str, Any], name: str, tasks: int, *more: str) -> list
 
 def _recovers(config: Mapping[str, Any]) -> bool:
     """Return True if a job is requeued after preemption or a lost node."""
-    return bool(config["job"].get("retry") and config["conf"].get("checkpoint_interval"))
+    job, recover = config["job"], config["job"].get("recover") or {}
+    return bool(
+        recover.get("restarts") or (job.get("retry") and (recover or config["conf"].get("checkpoint_interval")))
+    )
 
 
 def arguments(entry: str) -> list[str]:

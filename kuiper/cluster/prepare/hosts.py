@@ -4,7 +4,7 @@
 2. Check that the other hosts reach the server.
 3. Build the virtual environment and copy the data.
 4. Compare torch and the data set between hosts.
-5. Install the code.
+5. Install the code. This machine keeps it too, for a job that has to move to another host.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from kuiper.cluster.prepare.findings import (
     device_findings,
     host_findings,
     network_findings,
+    queue_findings,
     refuse_wrong,
 )
 from kuiper.cluster.prepare.packages import Packages, import_findings, imports_of, packages_of
@@ -128,11 +129,12 @@ def prepare(
     else:
         hosts = inspect_hosts(spec, configs, snapshot, progress, lease)
 
-    def install(name: str) -> None:
-        with on_host(name):
-            hosts[name].install(snapshot, lease, progress)
+    def install(host: PreparedHost) -> None:
+        with on_host(host.address.host):
+            host.install(snapshot, lease, progress)
 
-    in_parallel(install, hosts)
+    kept = [] if spec.launcher or LOCAL in hosts else [PreparedHost.at(spec.here, snapshot.digest, spec.log_path)]
+    in_parallel(install, [*hosts.values(), *kept])
     return hosts
 
 
@@ -155,7 +157,8 @@ def _inspect_here(spec: Spec, configs: Configs, progress: Progress) -> Facts:
         with suppress(HostError):  # the job reports it when it starts
             ignores_python = spec.mode == "simulate" and spec.python_of(LOCAL) and not spec.runs_on
             facts = first_survey(spec, LOCAL, system=True, python=sys.executable if ignores_python else "")
-            for finding in device_findings(spec, LOCAL, facts) if automatic else ():
+            fallbacks = device_findings(spec, LOCAL, facts) if automatic else ()
+            for finding in (*fallbacks, *queue_findings(spec, LOCAL, facts)):
                 progress(finding.warning)
             return facts
     return Facts()
@@ -165,7 +168,7 @@ def inspect_hosts(
     spec: Spec, configs: Configs, snapshot: Snapshot, progress: Progress = silent, lease: Lease | None = None
 ) -> dict[str, PreparedHost]:
     """Take the first four steps of `prepare`. Without a lease, the third only reports what it would change."""
-    provisioner, names = Provisioner(spec, configs, progress, lease), host_names(configs)
+    provisioner, names = Provisioner(spec, configs, progress, lease, snapshot.beside), host_names(configs)
     session, entry = provisioner.session, str(snapshot.entry)
 
     def check(name: str) -> Facts:
@@ -207,15 +210,23 @@ class Provisioner:
 
     Args:
         lease: the leases of this command; None if it changes nothing on the hosts.
+        beside: the folder of the user's modules, if it is not that of the spec.
 
     Raises:
         InvalidSpec: `data` cannot be read.
     """
 
-    def __init__(self, spec: Spec, configs: Configs, progress: Progress = silent, lease: Lease | None = None) -> None:
+    def __init__(
+        self,
+        spec: Spec,
+        configs: Configs,
+        progress: Progress = silent,
+        lease: Lease | None = None,
+        beside: Path | None = None,
+    ) -> None:
         self.session = Session(progress)
         self._spec, self._configs, self._lease = spec, configs, lease
-        self._imports = imports_of(spec, configs)
+        self._imports = imports_of(spec, configs, beside)
         self._sources = sources_of(spec, {entry.host for entry in (*spec.ps_ip, *spec.worker_ips)})
         self._auto_hosts = host_names(configs, "auto")
 
