@@ -66,7 +66,7 @@ def test_jobs_that_need_single_gradients_are_refused(change, message):
 
 
 DDP = """
-import sys, torch, torch.distributed as dist
+import os, sys, torch, torch.distributed as dist
 from torch import nn
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 
@@ -93,7 +93,8 @@ for step, (x, y) in enumerate(given["batches"][rank][:2] + given["batches"][rank
     if step >= 2:  # the hook never compresses its first two steps
         optimizer.step()
 torch.save(nn.utils.parameters_to_vector(model.parameters()).detach(), f"{folder}/model{rank}.pt")
-dist.destroy_process_group()
+dist.barrier()
+os._exit(0)  # A gloo thread that still releases the hook would abort the interpreter during its shutdown.
 """
 
 
