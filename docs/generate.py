@@ -2,6 +2,7 @@
 
 docs/api.md, docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between
 `<!-- keys of NAME -->` and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
+The keys of job_conf get one table per entry of `TOPICS`.
 In any page, `<!-- algorithms NAME -->` starts a list of the algorithms that satisfy `ALGORITHMS[NAME]`.
 The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 """
@@ -9,7 +10,7 @@ The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from inspect import cleandoc
 from pathlib import Path
 from typing import Any
@@ -39,6 +40,24 @@ ALGORITHMS = {
     ),
 }
 COMMON = ("json", "quiet", "verbose", "help")
+TOPICS = {
+    "Nodes and seed": "num_workers num_servers seed",
+    "Length of the run": "steps epochs rounds stop_at patience",
+    "Training": "batch_size grad_accumulation clip_grad_norm loss precision buffers running_buffers unused_parameters",
+    "Training data": "partition_among client_dataset allow_different_data",
+    "Byzantine workers": "num_byzantine f byzantine byzantine_data byzantine_timing pre_aggregator",
+    "Byzantine servers": "num_byzantine_servers f_servers byzantine_servers server_attack",
+    "Evaluation": "eval_interval eval_at_time eval_at_bytes eval_batch_size validation primary_metric scores tracker",
+    "Evaluation per client": "client_holdout scored_clients fine_tune_steps fine_tune_lr",
+    "Your own code": "train_step local_update server_update server_message evaluate metrics self_check",
+    "Saving and loading": "init_from save_model checkpoint_interval",
+    "Time and stragglers": "clock quorum deadline compression_cost",
+    "Divergence and timeouts": "on_nan on_divergence join_timeout silence",
+    "Network": "transport row_dtype security ports",
+    "GPUs": "device tf32 cudnn_benchmark deterministic",
+    "Speed and memory": "engine threads loader_workers pool client_state_memory",
+}
+"""Heading in docs/spec.md -> its keys of job_conf. A key left out goes under "Other keys", and fails a test."""
 
 
 def pages() -> dict[str, str]:
@@ -115,12 +134,26 @@ def verb(name: str, command: Any) -> str:
 
 
 def keys(name: str) -> str:
-    """Return the reference table of one table of keys in schema.py."""
+    """Return the reference of one table of keys in schema.py."""
+    declared = getattr(schema, name)
+    return f"\n{keys_by_topic(declared) if name == 'VALUES' else keys_table(declared)}\n\n"
+
+
+def keys_by_topic(declared: Mapping[str, schema.Key]) -> str:
+    """Return one section per topic of job_conf, and a last one for any keys without a topic."""
+    left = dict(declared)
+    topics = {topic: {key: left.pop(key) for key in names.split()} for topic, names in TOPICS.items()}
+    topics["Other keys"] = left
+    return "\n\n".join(f"### {topic}\n\n{keys_table(found)}" for topic, found in topics.items() if found)
+
+
+def keys_table(declared: Mapping[str, schema.Key]) -> str:
+    """Return a table with one row per key."""
     rows = []
-    for key, one in getattr(schema, name).items():
+    for key, one in declared.items():
         default = "required" if one.required else f"`{written(one.default)}`"
         rows.append([f"`{key}`" + ("" if one.identity else " †"), one.doc, schema.expects(one), default])
-    return "\n" + table(["Key", "Description", "Allowed values", "Default"], rows) + "\n\n"
+    return table(["Key", "Description", "Allowed values", "Default"], rows)
 
 
 def written(value: Any) -> str:

@@ -29,6 +29,16 @@ def test_generated_pages_are_current(page: str) -> None:
     assert (ROOT / "docs" / page).read_text() == GENERATED[page], "run `python -m docs.generate`"
 
 
+def test_every_key_of_job_conf_has_one_topic() -> None:
+    listed = " ".join(generate.TOPICS.values()).split()
+    assert sorted(listed) == sorted(schema.VALUES), "list each key once in TOPICS of docs/generate.py"
+
+
+def test_a_key_without_a_topic_is_still_in_the_reference() -> None:
+    text = generate.keys_by_topic({**schema.VALUES, "added": schema.VALUES["seed"]})
+    assert re.findall(r"^\| `(\w+)`", text.partition("### Other keys")[2], re.MULTILINE) == ["added"]
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
     text = BLOCK.sub("", page.read_text())
