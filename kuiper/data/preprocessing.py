@@ -1,6 +1,13 @@
 """Scaling, vocabulary and other values that are fitted on a training set, and saved beside a model as JSON.
 
-docs/models.md lists the keys.
+docs/pretrained.md lists the keys. A job with `init_from` reuses the saved values instead of fitting its own:
+
+- `table` and `huggingface` take the feature columns, categories, imputed values, scaling and vocabulary. They take the
+  classes too, if these include all training labels and `classes` is not set.
+- `user_texts` and `leaf` take the vocabulary, or the scaling of images.
+- `npz` and `image_folder` take the scaling from the same kind of dataset, unless `normalize` is set.
+
+Runs of release 0.3.0 and earlier saved no preprocessing.
 """
 
 from __future__ import annotations

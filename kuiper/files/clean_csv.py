@@ -1,4 +1,8 @@
-"""The fast path for large delimited files: pandas parses the blocks that need no repair, warning or error."""
+"""The fast path for large delimited files: pandas parses the blocks that need no repair, warning or error.
+
+Blank lines, line breaks within cells, thousands separators or a host without pandas leave a file to the `csv` module,
+which is several times slower.
+"""
 
 from __future__ import annotations
 

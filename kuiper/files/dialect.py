@@ -19,6 +19,7 @@ SEPARATORS = "\t;,| "
 """In order of preference: a comma or a space is more often part of a value than a tab or a semicolon is."""
 _NO_SEPARATOR = "\x1f"  # ASCII's unit separator, which text does not contain
 SAMPLE_ROWS = 60
+"""Non-blank rows from which the dialect is detected. The header must be among them."""
 MAX_CELL = 1 << 26
 """Characters in one cell. The limit keeps an unclosed quote from loading a whole large file."""
 

@@ -1,4 +1,7 @@
-"""The used columns of a table as flat arrays: in memory if they are small, otherwise cached and memory-mapped."""
+"""The used columns of a table as flat arrays: in memory if they are small, otherwise cached and memory-mapped.
+
+On disk, a table takes its texts in UTF-8 and 8 bytes per number.
+"""
 
 from __future__ import annotations
 
