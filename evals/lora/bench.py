@@ -29,6 +29,7 @@ from kuiper.runtime.process import Process
 HERE = Path(__file__).resolve().parent
 SPEC = HERE.parents[1] / "configs" / "banking77_lora.yml"
 TIME_LIMIT, BYTES_LIMIT = 1.1, 1.02
+"""The script exits with 1 if a ratio is larger."""
 
 
 def kuiper_rounds(config: Mapping[str, Any]) -> tuple[list[float], float]:
@@ -109,10 +110,9 @@ def main() -> int:
     versions = ", ".join(f"{name} {library(name).__version__}" for name in ("torch", "transformers", "peft"))
     report = (
         "# Federated LoRA round: results\n\n"
-        "| per round | kuiper | baseline | ratio | limit |\n|---|---|---|---|---|\n"
-        f"| seconds, against the peft loop | {own:.2f} | {other:.2f} | {own / other:.2f} | {TIME_LIMIT} |\n"
-        f"| bytes, against the {values:,} trainable values | {moved:,.0f} | {payload:,} | {moved / payload:.4f} "
-        f"| {BYTES_LIMIT} |\n\n"
+        "| per round | kuiper | baseline | ratio |\n|---|---|---|---|\n"
+        f"| seconds, against the peft loop | {own:.2f} | {other:.2f} | {own / other:.2f} |\n"
+        f"| bytes, against the {values:,} trainable values | {moved:,.0f} | {payload:,} | {moved / payload:.4f} |\n\n"
         f"Medians of {len(ours)} rounds on one thread ({platform.machine()}, "
         f"{torch.backends.cpu.get_cpu_capability()}); kuiper {__version__}, {versions}.\n"
     )

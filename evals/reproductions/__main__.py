@@ -3,6 +3,8 @@
 python -m evals.reproductions run [STUDY ...]    # run or resume the cells that have no line yet; Ctrl-C stops
 python -m evals.reproductions collect            # add the lines of finished runs, and start nothing
 python -m evals.reproductions page               # write the tables of all pages from the lines
+
+To repeat a cell, delete its line and its run in logs/reproductions.
 """
 
 from __future__ import annotations

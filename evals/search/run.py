@@ -29,8 +29,6 @@ HERE = Path(__file__).parent
 NAME = "search"
 TASKS = {"ps": "steps", "federated": "rounds"}
 """The specs in this folder, each with the key for the length of a run."""
-CPU_SHARE, POINTS = 0.4, 0.3
-"""The targets: at most this share of the CPU time, and a test accuracy at most this many points lower."""
 FULL, LAST_SEED = "study.search.race=false", "seed=3"
 TINY = [FULL, "study.search.trials=1", "seed=1"]
 
@@ -111,8 +109,8 @@ def main() -> None:
         arguments.output.write_text(json.dumps(results, indent=1) + "\n")
         print(
             f"{task}, seed {seed}: {result['run_share']:.1%} of the runs; {result['race']['cpu']:.0f} s of "
-            f"{result['full_cpu']:.0f} s, {result['cpu_share']:.1%} of the CPU time (target {CPU_SHARE:.0%}); "
-            f"points lost {result['points_lost']} (target {POINTS})"
+            f"{result['full_cpu']:.0f} s, {result['cpu_share']:.1%} of the CPU time; "
+            f"points lost {result['points_lost']}"
         )
 
 
