@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from pathlib import Path
 
@@ -15,6 +16,26 @@ from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
 from tests.support.pages import blocks
 
+ROBUST = """\
+job_name: demo
+ps_ip: node1
+worker_ips: [node2:1, node3:1]
+recover: true
+allow: [mine]
+job_conf:
+  train_step: {_target_: mine.noisy_step}
+  task: classification
+  algorithm: parameter_server
+  aggregator: multi_krum
+  attack: {ipm: {eps: 10}}
+  num_workers: 10
+  num_byzantine: 3
+  dataset: digits
+  model: {mlp: {hidden: [64]}}
+  optimizer: {sgd: {lr: 0.05, momentum: 0.9}}
+  steps: 300
+"""
+
 
 @pytest.fixture
 def readme(tmp_path: Path) -> Path:
@@ -22,6 +43,13 @@ def readme(tmp_path: Path) -> Path:
         if text.startswith(("# mine.py\n", "# conf.yml\n")):
             (tmp_path / text.split()[1]).write_text(text)
     return tmp_path / "conf.yml"
+
+
+@pytest.fixture
+def robust(readme: Path) -> Path:
+    """A parameter server under attack, with the README's training step."""
+    (path := readme.with_name("robust.yml")).write_text(ROBUST)
+    return path
 
 
 def pasted(path: Path, algorithm: str) -> list[str]:
@@ -39,23 +67,28 @@ def pasted(path: Path, algorithm: str) -> list[str]:
 
 @pytest.mark.sampled("all_reduce", "fedavg", "d_psgd")
 @pytest.mark.parametrize("algorithm", registry.table("algorithm"))
-def test_one_error_is_enough(algorithm: str, readme: Path, tmp_path: Path) -> None:
-    pasted(readme, algorithm)
+def test_one_error_is_enough(algorithm: str, robust: Path, tmp_path: Path) -> None:
+    pasted(robust, algorithm)
     init(tmp_path / "first.yml", 2)
     pasted(tmp_path / "first.yml", algorithm)
 
 
-def test_only_what_must_change_is_changed(readme: Path) -> None:
-    assert pasted(readme, "fedavg") == ["steps=null", "rounds=300"]
-    assert pasted(readme, "all_reduce") == ["aggregator=null", "attack.knowledge=own"]
+def test_the_algorithms_that_the_readme_offers_need_no_other_change(readme: Path) -> None:
+    [offered] = re.findall(r"algorithm: .*# or (.*), \.\.\.", readme.read_text())
+    assert not any(pasted(readme, algorithm) for algorithm in offered.split(", "))
 
 
-def test_a_null_attack_is_no_attack(readme: Path) -> None:
-    assert compose(load(readme, ["attack=null"]))["conf"] == compose(load(readme, ["attack=none"]))["conf"]
+def test_only_what_must_change_is_changed(robust: Path) -> None:
+    assert pasted(robust, "fedavg") == ["steps=null", "rounds=300"]
+    assert pasted(robust, "all_reduce") == ["aggregator=null", "attack.knowledge=own"]
+
+
+def test_a_null_attack_is_no_attack(robust: Path) -> None:
+    assert compose(load(robust, ["attack=null"]))["conf"] == compose(load(robust, ["attack=none"]))["conf"]
 
 
 @pytest.mark.parametrize(("options", "is_said"), [([], True), (["algorithm.overcommit=1"], False), (["num_workers=10"], False)])
 def test_check_says_when_fedavg_selects_more_than_its_cohort(
-        options: list[str], is_said: bool, readme: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert check(readme, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", *options], simulate=True) == 0
+        options: list[str], is_said: bool, robust: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert check(robust, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", *options], simulate=True) == 0
     assert ("13 per round, and the first 10" in capsys.readouterr().out) is is_said
