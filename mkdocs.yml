@@ -56,18 +56,18 @@ nav:
       - studies.md
       - results.md
       - python.md
-  - Methods:
+  - Built-in methods:
       - families.md
       - robustness.md
       - federated.md
       - gossip.md
       - privacy.md
       - communication.md
-  - Models and data:
-      - extending.md
+  - Writing a method:
       - training-step.md
       - server-step.md
-      - models.md
+      - extending.md
+  - Models and data:
       - pretrained.md
       - data.md
       - files.md
@@ -77,7 +77,6 @@ nav:
       - Choices: choices.md
       - Commands: commands.md
       - Python API: api.md
-      - failure-options.md
       - record.md
       - speed.md
       - limits.md

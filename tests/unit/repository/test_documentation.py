@@ -134,4 +134,4 @@ def test_the_citation_names_this_version() -> None:
 
 def test_the_transport_of_the_manual_is_the_tested_one() -> None:
     tested = (ROOT / "tests/integration/toy_transport.py").read_text()
-    assert tested[tested.index("import asyncio"):] in (ROOT / "docs/extending.md").read_text()
+    assert tested[tested.index("import asyncio"):] in (ROOT / "CONTRIBUTING.md").read_text()
