@@ -71,7 +71,7 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     assert "offline-run-" in printed
     saved_models = takewhile(lambda block: "pip install" not in block[1], blocks("docs/pretrained.md"))  # the rest downloads
     assert "SUCCEEDED" in follow(clone, list(saved_models))
-    for page in ("simulation", "robustness", "federated", "gossip", "communication", "training-step"):
+    for page in ("simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"):
         assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
     for name in ("logs/quickstart.png", "demo.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):

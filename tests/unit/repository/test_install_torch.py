@@ -44,7 +44,7 @@ class Clone:
 
     def __init__(self, folder: Path, index: Index) -> None:
         self.folder = folder
-        for name in ("Makefile", "scripts", "setup.cfg", "pyproject.toml", "constraints.txt"):
+        for name in ("Makefile", "scripts", "setup.cfg", "setup.py", "pyproject.toml", "constraints.txt"):
             (folder / name).symlink_to(ROOT / name)
         venv.create(folder / ".venv", symlinks=True)
         [self.packages] = folder.glob(".venv/lib/*/site-packages")
