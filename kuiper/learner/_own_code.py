@@ -6,7 +6,7 @@ import copy
 import inspect
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import islice
 from numbers import Real
@@ -299,10 +299,9 @@ class OwnCode:
         return None if loss is None else torch.as_tensor(loss, device=self._device).reshape(()), items
 
 
-def autocast(device: torch.device, precision: torch.dtype) -> torch.autocast:
+def autocast(device: torch.device, precision: torch.dtype) -> AbstractContextManager[Any]:
     """Return autocast without its cache of weights, which would be stale after an optimizer step."""
-    enabled = precision is not torch.float32
-    return torch.autocast(device.type, precision if enabled else None, enabled=enabled, cache_enabled=False)
+    return nullcontext() if precision is torch.float32 else torch.autocast(device.type, precision, cache_enabled=False)
 
 
 def frozen_copy(module: nn.Module) -> nn.Module:

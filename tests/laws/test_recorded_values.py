@@ -33,6 +33,7 @@ from kuiper.learner.evaluate import evaluate
 from kuiper.link import Gathered, Received
 from kuiper.optim import SGD
 from kuiper.record import Recorder, load_perf, recorder
+from kuiper.record.checkpoints import Timer
 from kuiper.record.ending import Ending
 from kuiper.record.metrics import read_metrics
 from kuiper.selection import Random

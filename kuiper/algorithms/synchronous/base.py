@@ -9,8 +9,9 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper._base.memory.buffers import empty_like
+from kuiper._base.memory.buffers import empty, empty_like
 from kuiper._base.memory.pieces import is_large
+from kuiper._base.memory.transfer import upload
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
@@ -106,9 +107,34 @@ class SynchronousMethod(ServerAlgorithm):
             del rows  # before the next ones are computed
 
     def _answer(self, request: Request, state: State, block: np.ndarray) -> tuple[torch.Tensor, np.ndarray]:
+        if self._only_honest and (honest := self.honest(request.nodes)).any():
+            return self._honest_gradients(request, honest)
         if not self.sums:
             return self.momentum_rows.compute(state, block, request.row, request.nodes, request.step)
         total = empty_like(request.row, torch.float64).zero_()
         return total[None], self.job.learner.stream(
             request.row, request.nodes, request.step, lambda _: adding_to(total)
         )
+
+    @cached_property
+    def _only_honest(self) -> bool:
+        """True in a simulation where an omniscient attack replaces attackers' gradients before anything reads them.
+
+        A class with one server that reads no attacker's loss opts in with `skips_attackers = True`, as for `sums`.
+        """
+        job = self.job
+        unread = bool(vars(type(self)).get("skips_attackers")) and not self.stateful and job.compressor is None
+        return job.in_process and unread and job.learner.batches.adversary.acts_on == "gather"
+
+    def _honest_gradients(self, request: Request, honest: np.ndarray) -> tuple[torch.Tensor, np.ndarray]:
+        """Compute the gradients and losses of a request's honest nodes. An attacker gets those of the next node.
+
+        The last node is always computed: it keys the global generator, from which a user's attack may draw.
+        """
+        computed = np.append(honest[:-1], True)
+        rows, losses = self.job.learner.gradients(request.row, request.nodes[computed], batch=request.step)
+        if computed.all():
+            return rows, losses
+        source = computed.cumsum() - computed
+        out = empty((len(source), rows.shape[1]), rows)
+        return torch.index_select(rows, 0, upload(torch.from_numpy(source), rows.device), out=out), losses[source]

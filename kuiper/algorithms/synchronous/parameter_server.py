@@ -12,6 +12,7 @@ class ParameterServer(SynchronousMethod):
     """theta <- theta - eta rule(g_1, ..., g_q), with the first q gradients at theta. Later ones are dropped."""
 
     accepts_sum = True
+    skips_attackers = True
 
     async def serve(self, link: Link) -> None:
         job, n = self.job, len(self.job.nodes)

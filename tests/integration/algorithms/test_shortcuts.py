@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 from kuiper.algorithms.gossip import block
 from kuiper.algorithms.synchronous import ParameterServer, SynchronousMethod
+from kuiper.learner import Learner
 from tests.support.jobs import trajectory
 from tests.support.simulating import simulate
 
@@ -38,3 +40,30 @@ def test_an_attack_does_not_write_to_gradients_that_an_own_worker_loop_may_keep(
     monkeypatch.setattr(ParameterServer, "send_reply", send_reply)
     assert trajectory(simulate(tmp_path / "own", conf)) == expected
     assert len(kept) == 4 and all(rows.equal(before) for rows, before in kept)
+
+
+ATTACKED = JOB | {"algorithm": "parameter_server", "aggregator": "median", "attack": "ipm", "num_byzantine": 2, "byzantine": [0, 3]}
+
+
+@pytest.mark.parametrize("conf, computed", [
+    ({}, [1, 2, 4, 5]),
+    ({"byzantine": [0, 5], "model": {"mlp": {"hidden": [16], "dropout": 0.5}}}, [1, 2, 3, 4, 5]),
+    ({"quorum": 2, "aggregator": "average"}, [0, 3]),  # without an honest gradient, the attackers' own ones count
+    ({"attack": "sign_flip"}, [0, 1, 2, 3, 4, 5]),
+    ({"algorithm": {"parameter_server": {"worker_momentum": 0.9}}}, [0, 1, 2, 3, 4, 5]),
+    ({"compressor": "top_k"}, [0, 1, 2, 3, 4, 5]),
+], ids=["omniscient", "last node", "only attackers", "at the sender", "momentum", "compressed"])
+def test_gradients_that_an_attack_replaces_are_not_computed(conf: dict[str, Any], computed: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked, gradients = [], Learner.gradients
+    monkeypatch.setattr(Learner, "gradients", lambda self, at, nodes, **more: asked.append(nodes.tolist()) or gradients(self, at, nodes, **more))
+    skipped = simulate(tmp_path / "skipped", ATTACKED | conf)
+    assert asked[-1] == computed
+    monkeypatch.setattr(ParameterServer, "skips_attackers", False)
+    whole = simulate(tmp_path / "whole", ATTACKED | conf)
+    assert trajectory(skipped) == trajectory(whole)
+    assert steps_of(skipped) == steps_of(whole) and steps_of(whole)
+
+
+def steps_of(run: Path) -> list[dict[str, Any]]:
+    lines = map(json.loads, (run / "ps" / "metrics.jsonl").read_text().splitlines())
+    return [{name: line.get(name) for name in ("loss", "clock", "deviation", "honest_norm", "bytes_in")} for line in lines if line["event"] == "step"]
