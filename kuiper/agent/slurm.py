@@ -104,9 +104,11 @@ def continues(server: str, job: str, restarts: int) -> bool:
     if has(server, "exit.json") or (has(server, "stop") and not interrupted(server)):
         return False
     shown = fields_of(job)
-    if "Restarts" not in shown or int(shown["Restarts"]) > restarts:  # without an answer, the job's state will tell
-        return True
-    return "PreemptTime" in shown and shown["Requeue"] == "1" and not subprocess.call(["scontrol", "requeue", job])
+    if "PreemptTime" in shown and shown["Requeue"] == "1" and int(shown["Restarts"]) <= restarts:
+        if not subprocess.call(["scontrol", "requeue", job]):
+            return True
+        shown = fields_of(job)  # A requeue signals the job's processes, so it may have killed scontrol itself.
+    return "Restarts" not in shown or int(shown["Restarts"]) > restarts  # without an answer, the job's state will tell
 
 
 def preempted(job: str) -> bool:

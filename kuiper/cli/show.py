@@ -44,7 +44,12 @@ def show(
     from kuiper.display.output import note, print_json
     from kuiper.spec.hostnames import LOCAL
 
-    found = [find(key)[0] for key in (job, other) if key is not None]
+    found = []
+    for key in [job] if other is None else [job, other]:
+        first, *rest = find(key)
+        found.append(first)
+        if rest:
+            note(f"{key} has {len(rest) + 1} jobs, and this is the first: `kuiper report {key}` has the results of all")
     statuses = observe(found, detailed=True)
     overviews = [
         overview(one.run_dir, _about(one, config := config_of(one)), config, _status(status))

@@ -36,7 +36,7 @@ FAST_REFRESH, FAST_SECONDS = 0.1, 2.0
 """For `FAST_SECONDS` after the queue has emptied, `FAST_REFRESH` applies: short jobs are about to end."""
 FAILED = 100
 """The exit code of a job that has failed or is lost."""
-URGENT = ("FAILED", "LOST", "STOPPING", "STARTING", "RUNNING", "STOPPED", "QUEUED", "SUCCEEDED")
+URGENT = ("FAILED", "LOST", "STOPPING", "STARTING", "RUNNING", "STOPPED", "QUEUED", "STAGED", "PLANNED", "SUCCEEDED")
 PAUSED, NOT_STARTED = "paused", "not started"
 
 

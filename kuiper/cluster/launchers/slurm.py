@@ -76,7 +76,7 @@ class Slurm(Batch):
     def submit(self, host: Host, script: str, after: str, *more: str) -> str:
         options = [*more, f"--dependency=afterany:{after}"] if after else more
         done = host.run([*clean("sbatch"), "--parsable", *options, script], ASK_TIMEOUT)
-        if done.code and (limit := re.search(r"(?:Assoc|QOS)(?:Max|Grp)Submit\w+", done.err)):
+        if done.code and (limit := re.search(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+", done.err)):
             raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
         return output_of(self.name, host, done).split()[-1].partition(";")[0]
 

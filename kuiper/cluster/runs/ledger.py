@@ -315,8 +315,8 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
     names.
 
     Args:
-        project: the only one to search. By default jobs under the working directory come first; if there are none,
-            a warning says where the job is from.
+        project: the only one to search. By default jobs under the working directory come first, then those of a
+            project that contains it. If there are none under it, a warning says where the job is from.
         destructive: refuse a name that could mean the jobs of several projects.
 
     Raises:
@@ -329,7 +329,7 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
     near = [folder for folder in folders if project or not named or folder.is_relative_to(Path.cwd())]
     if not found and (reused := _only_reused(key, near)):
         return reused
-    found = found or named
+    found = found or [job for job in named if Path.cwd().is_relative_to(job.project.folder)] or named
     if not found:
         raise UnknownJob(f"no job is called {key!r}, nor is that a run id", _suggestion(key))
     found = [job for job in found if not job.smoke or job.run_id == key] or found

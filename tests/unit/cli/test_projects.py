@@ -92,3 +92,13 @@ def test_a_running_job_blocks_its_name_in_its_folder_and_its_log_path(tmp_path: 
     for folder, logs in ("ab", "ba"):
         with pytest.raises(ConflictError, match="a1"):
             refuse_duplicates(["baseline"], project=Project(tmp_path / folder, tmp_path / logs / "logs"))
+
+
+@pytest.mark.parametrize("command", ["status", "stop"])
+def test_a_subfolder_belongs_to_the_project_around_it(command: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    run("a", "baseline", 1)
+    run("b", "baseline", 2)
+    Path("figures").mkdir()
+    monkeypatch.chdir("figures")
+    assert called(monkeypatch, command, "baseline", "--json") == 0
+    assert [job["run_id"] for job in json.loads(capsys.readouterr().out)] == ["a1"]

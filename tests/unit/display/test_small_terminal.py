@@ -59,3 +59,9 @@ def test_the_fallback_to_the_cpu_is_told_once(tmp_path: Path) -> None:
     warnings = DeviceWarnings()
     warnings.heard("warning: a: `device: auto` will use the CPU, because torch is built without CUDA; reinstall it")
     assert warnings.new(jobs, seen) == ["warning on b: no GPU"]
+
+
+def test_a_study_is_shown_with_jobs_in_every_state(tmp_path: Path) -> None:
+    jobs = [ended(tmp_path, f"grid/seed={number}", series="grid") for number in range(len(State))]
+    text = " ".join(drawn(cells.view(jobs, [JobStatus(state, "") for state in State], SCREEN, [])))
+    assert all(text.count(state) >= 2 for state in State), "in the headline and in its row"
