@@ -16,7 +16,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, draw, save
-from kuiper.analysis.runs import Run, X, load_runs
+from kuiper.analysis.runs import Run, X, load_runs, read_json
 from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.style import SIZES, Width, styled
 from kuiper.analysis.tuning import choose
@@ -157,10 +157,13 @@ def with_names(curves: Sequence[Curve], runs: Runs, panels: str | None = None) -
     ]
     words = [axis.rpartition(".")[2] for axis in axes]
     short = {axis: word if words.count(word) == 1 else axis for axis, word in zip(axes, words, strict=True)}
+    studied = {axis for run in runs for axis in read_json(run.folder / "job.json").get("cell") or ()}
     found = []
     for curve in curves:
         cell = cells.get(curve.runs[0].folder.resolve(), {})
-        label = ", ".join(names.setting(axis, cell[axis], short[axis]) for axis in axes if axis in cell)
+        # Separate jobs may differ in a second key by accident, which a reader must see.
+        shown = names.needed(axes, cell, cells.values()) if studied.issuperset(axes) else axes
+        label = ", ".join(names.setting(axis, cell[axis], short[axis]) for axis in shown if axis in cell)
         found.append(replace(curve, label=label if label or panels else curve.label))
     return found
 

@@ -279,20 +279,15 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
-    keys = search.search.methods
-    shown = {
-        ", ".join(cell[key] for key in keys): ", ".join(names.value(key, cell[key]) for key in keys)
-        for cell in search.record.cells.values()
-    }
     chosen = [
-        f"{shown[method] or search.record.name} with "
+        f"{search.title(method)} with "
         + ", ".join(
             f"{names.key(key)} {names.value(key, texts[standing.chosen])}" for key, texts in search.labels.items()
         )
         for method, standing in search.standings.items()
         if standing.chosen is not None
     ]
-    how = f"Chosen for each {_each(names, keys)} by {search.score.label}"
+    how = f"Chosen for each {_each(names, search.search.methods)} by {search.score.label}"
     return [f"{how}: {'; '.join(chosen) or 'nothing'}. {_SAME_SEEDS}", *search.warnings()]
 
 

@@ -49,7 +49,8 @@ def search_summary(state: SearchState) -> Iterator[str]:
     yield f"{name}: the search has ended: {state.cost()}"
     for method, standing in state.standings.items():
         if standing.chosen is not None:
-            yield f"  {method or name}: {state.values(standing.chosen)}: {_test_score(state, method, standing.chosen)}"
+            score = _test_score(state, method, standing.chosen)
+            yield f"  {state.title(method)}: {state.values(standing.chosen)}: {score}"
     yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {name}"
 

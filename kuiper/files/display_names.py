@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 FILE = "display_names.json"
@@ -37,6 +37,18 @@ class DisplayNames:
         if text == "none":
             return f"no {name}"
         return text if text[:1].isalpha() and text not in ("true", "false") else f"{name}={text}"
+
+    def needed(self, keys: Sequence[str], cell: Mapping[str, str], cells: Collection[Mapping[str, str]]) -> list[str]:
+        """Return the keys that name one of the cells: all but the unlabelled ones that a labelled value determines."""
+        labelled = [key for key in keys if self._find(key, cell.get(key, ""))]
+
+        def is_implied(key: str) -> bool:
+            return any(
+                len({(one.get(by), one.get(key)) for one in cells}) == len({one.get(by) for one in cells})
+                for by in labelled
+            )
+
+        return [key for key in keys if key in labelled or self._find(key, None) or not is_implied(key)]
 
     def _find(self, key: str, value: str | None) -> str:
         for entry, text in self.labels.items():

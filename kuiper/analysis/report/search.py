@@ -21,7 +21,7 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
 
     def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
         values = ["–" if candidate is None else labels[candidate] for labels in state.labels.values()]
-        return [(each, bold) for each in (*[method][: len(methods)], *values, *texts)]
+        return [(each, bold) for each in (*[state.title(method)][: len(methods)], *values, *texts)]
 
     chosen, tried = [], []
     for method, standing in state.standings.items():

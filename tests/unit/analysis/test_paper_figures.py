@@ -14,7 +14,7 @@ from kuiper.analysis.study import Runs
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
 from kuiper.record.metrics import MetricsLog
-from tests.support.run_dirs import config, run_dir
+from tests.support.run_dirs import config, run_dir, write_run
 
 RISING = [10.0, 50.0, 80.0, 90.0, 95.0]
 
@@ -159,3 +159,25 @@ def test_the_command_takes_the_same_options(tmp_path: Path) -> None:
     assert "<!-- 85 % -->" in (tmp_path / "f.svg").read_text() and "<!-- 60 % -->" not in (tmp_path / "f.svg").read_text()
     for text in ("70", "a,b", "1,2,3", "nan,"):
         assert "two numbers" in str(CliRunner().invoke(app, [*words, "--ylim", text]).exception)
+
+
+def methods(folder: Path, labels: dict[str, str], is_study: bool = True) -> Runs:
+    """Two methods whose aggregator and batch size change together."""
+    return kuiper.load(*(
+        write_run(
+            folder / rule, 90.0, job={"settings": {"labels": labels}}, rule=rule, batch_size=size,
+            record={"series": "s", "cell": {"aggregator": rule, "batch_size": str(size)}} if is_study else {},
+        )
+        for rule, size in (("average", 10), ("median", 20))
+    ))
+
+
+@pytest.mark.parametrize(("more", "is_study", "legend"), [
+    ({"aggregator=median": "Mine"}, True, ["Base", "Mine"]),
+    ({}, True, ["Base", "median, batch_size=20"]),
+    ({"aggregator=median": "Mine", "batch_size": "B"}, True, ["Base, B=10", "Mine, B=20"]),
+    ({"aggregator=median": "Mine"}, False, ["Base, batch_size=10", "Mine, batch_size=20"]),
+])
+def test_a_label_also_names_the_keys_that_change_with_it(tmp_path: Path, more: dict, is_study: bool, legend: list) -> None:
+    runs = methods(tmp_path, {"aggregator=average": "Base", **more}, is_study)
+    assert legend_of(kuiper.plot(runs, width="column")) == legend

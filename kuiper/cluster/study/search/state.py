@@ -9,12 +9,14 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION, best_possible, deciding_target, label_of, lower_is_better, named_metric
+from kuiper.cluster.files import read_json
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State, parse_events
 from kuiper.cluster.study.search.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.study.search.race import race
 from kuiper.errors import RecordError, SpecError
+from kuiper.files.display_names import FILE, DisplayNames
 from kuiper.files.early_end import is_held, is_paused
 from kuiper.files.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result
 from kuiper.spec.study import Search, short_values
@@ -144,6 +146,15 @@ class SearchState:
                 pruned |= {cell for cell in cells if self._outcome(cell, None) not in (DIVERGED, FAILED)}
         return {cell: None if cell in pruned else run for cell, run in runs.items()}
 
+    def title(self, method: str) -> str:
+        """Return the name of a method for display, with the `labels` of the study."""
+        folders = dict.fromkeys(job.paths.log_path / self.record.name for job, _ in self.runs.values())
+        recorded = next(filter(None, (read_json(folder / FILE) for folder in folders)), {})
+        names, cells = DisplayNames(recorded.get("labels") or {}), self.record.cells
+        cell = next(cells[some[0]] for seeds in self.cells[method] for some in seeds.values())
+        keys = names.needed(self.search.methods, cell, cells.values())
+        return ", ".join(names.value(key, cell[key]) for key in keys) or self.record.name
+
     def values(self, candidate: int) -> str:
         """Return the values of a candidate as text."""
         return ", ".join(f"{key} {labels[candidate]}" for key, labels in self.labels.items())
@@ -181,7 +192,7 @@ class SearchState:
                 results = [result for ranking in standing.rankings for result in ranking.values()]
                 reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
                 said.append(f"no values were chosen, because every candidate has a run marked {' or '.join(reasons)}.")
-            lines += [f"{method or self.record.name}: {line}" for line in said if line]
+            lines += [f"{self.title(method)}: {line}" for line in said if line]
         cut = sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values())
         if cut and not self._targets:
             lines.append(f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")

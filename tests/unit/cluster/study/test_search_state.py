@@ -130,3 +130,17 @@ def test_with_a_target_the_fastest_candidate_wins_and_not_the_one_that_overshoot
     state = search({"state": "SUCCEEDED", "scores": {10: 90.5}, "early_end": AT_TARGET}, complete(89, 97), stop_at=stop_at)
     doubts = [line for line in state.warnings() if "edge" not in line and (said or "target" in line)]
     assert state.standings[""].chosen == chosen and [said in line for line in doubts] == [True] * bool(said)
+
+
+def test_a_method_is_called_by_its_label(search, tmp_path, monkeypatch, capsys):
+    state = search(paused(60), complete(70, 80))
+    method = {"server_update": "none", "local_update": "none"}
+    cells = {name: {**method, **cell} for name, cell in state.record.cells.items()}
+    plan = {**state.record.search, "methods": list(method)}
+    StudyRecord("s", state.record.axes, None, cells, search=plan).save(tmp_path / "logs" / "s")
+    called(monkeypatch, "wait", "s")
+    assert "  none, none: lr 2: test accuracy" in capsys.readouterr().out
+    (tmp_path / "logs" / "s" / "display_names.json").write_text(json.dumps({"labels": {"local_update=none": "FedAvg"}}))
+    called(monkeypatch, "wait", "s")
+    said = capsys.readouterr().out
+    assert "  FedAvg: lr 2: test accuracy" in said and "warning: FedAvg: lr 2 is at the upper edge" in said
