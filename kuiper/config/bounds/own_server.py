@@ -53,7 +53,8 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     used += [(key, f"takes `{name}`") for key, names in takes.items() for name in sorted(names)]
     if used and (reason := _unsupported(algorithm)):
         remedy = "choose a federated algorithm with rounds, such as fedavg, fedper or local_only"
-        yield used[0][0], f"{used[0][1]}, and algorithm {algorithm['_name_']} {reason}", remedy
+        for key, said in dict(used).items():
+            yield key, f"{said}, and algorithm {algorithm['_name_']} {reason}", remedy
         return
     if conf["server_update"] and privacy.mechanism(conf):
         yield "server_update", "is set, and it would see single updates, which central_dp must hide", "leave out one"
@@ -104,8 +105,9 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
             report(key, "names no _target_", f"write `{key}: {{_target_: mine.function}}`")
     if any(conf[key] for key in KEYS):
         named = {key: offered_parameters(conf[key], spec) for key in ARGUMENTS if inline.is_inline(conf[key])}
-        for problem in refusals(conf, {key: set(ARGUMENTS[key]) & (named.get(key) or set()) for key in ARGUMENTS}):
-            report(*problem)
+        takes = {key: set(ARGUMENTS[key]) & (named.get(key) or set()) for key in ARGUMENTS}
+        for key, message, remedy in refusals(conf, takes):
+            report(key, message, remedy, *([f"{key}=null"] if _unsupported(conf["algorithm"]) else []))
 
 
 CHECKS = (({*KEYS, *ARGUMENTS, "algorithm", "attack", "scores"}, check),)

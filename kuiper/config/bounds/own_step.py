@@ -66,7 +66,7 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
     built_in = [one for one in registry.table("algorithm").values() if one["_target_"] == algorithm["_target_"]]
     if reason := next((one.get("_refuses_", {}).get("local_update") for one in built_in), None):
         remedy = f"{_USE_A_STEP}, or choose an algorithm that trains locally, such as fedavg, diloco or d_psgd"
-        report("local_update", f"is set, and algorithm {algorithm['_name_']} {reason}", remedy)
+        report("local_update", f"is set, and algorithm {algorithm['_name_']} {reason}", remedy, "local_update=null")
         return
     for key, reason in _impossible(conf):
         report(key, f"is set, and cannot be applied to local_update: {reason}", f"leave it out, or {_USE_A_STEP}")

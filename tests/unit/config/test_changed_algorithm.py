@@ -73,6 +73,20 @@ def test_one_error_is_enough(algorithm: str, robust: Path, tmp_path: Path) -> No
     pasted(tmp_path / "first.yml", algorithm)
 
 
+@pytest.mark.sampled("all_reduce", "ad_psgd", "byzsgd")
+@pytest.mark.parametrize("algorithm", registry.table("algorithm"))
+def test_one_error_is_enough_with_a_server_step(algorithm: str, readme: Path) -> None:
+    pasted(readme, algorithm)
+
+
+def test_every_function_that_the_algorithm_cannot_call_is_listed(readme: Path) -> None:
+    code = readme.with_name("mine.py")
+    code.write_text(code.read_text() + "\ndef message(model): ...\n\ndef update(model, batches, optimizer): ...\n")
+    functions = "server_message: {_target_: mine.message}\n  local_update: {_target_: mine.update}"
+    readme.write_text(readme.read_text().replace("train_step: {_target_: mine.noisy_step}", functions))
+    assert {"server_update=null", "server_message=null", "local_update=null"} <= set(pasted(readme, "all_reduce"))
+
+
 def test_the_algorithms_that_the_readme_offers_need_no_other_change(readme: Path) -> None:
     [offered] = re.findall(r"algorithm: .*# or (.*), \.\.\.", readme.read_text())
     assert not any(pasted(readme, algorithm) for algorithm in offered.split(", "))
