@@ -14,6 +14,7 @@ from kuiper.analysis.cells import SEED
 from kuiper.analysis.curves import Curve, average, mean_curve, shared_score
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
+from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, draw, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
@@ -29,11 +30,12 @@ X_AXES = {"clock": X.TIME, "step": X.ROUND} | {x.value: x for x in X}
 
 
 class Drawing(NamedTuple):
-    """A figure, its caption, and the notes on how its curves were chosen."""
+    """A figure, its caption, the notes on how its curves were chosen, and whether `with_names` has named them."""
 
     figure: Figure
     caption: str
     notes: list[str]
+    named_by_axes: bool = False
 
 
 def plot(
@@ -123,7 +125,9 @@ def draw_comparison(
     notes = [note for note in shown.notes if note not in runs.notes]
     if len(numbers[0]) < count:
         notes = notes or ["Only the chosen values of tuned keys are shown."]
-    if notes or panels or runs.display_names.labels:
+    differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in numbers[0]])}
+    derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}  # defaults that follow an axis
+    if by_axes := bool(notes or panels or runs.display_names.labels or derived):
         numbers = [with_names(sorted(curves, key=position), shown, panels) for curves in numbers]
     numbers = [curves for curves in numbers if curves]
     if best_so_far:
@@ -139,7 +143,7 @@ def draw_comparison(
     if output:
         save(figure, output, width)
     measured = ", ".join(curves[0].measured for curves in numbers)
-    return Drawing(figure, " ".join([caption(numbers[0], measured, view), *notes[:1]]), notes)
+    return Drawing(figure, " ".join([caption(numbers[0], measured, view), *notes[:1]]), notes, by_axes)
 
 
 def with_names(curves: Sequence[Curve], runs: Runs, panels: str | None = None) -> list[Curve]:

@@ -141,7 +141,7 @@ def plot(
         with_axes, numbers, x=X_AXES[x] if x else None, panels=panels, view=View(x_limits, y_limits, goal),
         best_so_far=best_so_far, width=Width(width) if width else None, output=output,
     )  # fmt: skip
-    rows = compare(with_names(curves, with_axes) if with_axes.display_names.labels else curves, goal)
+    rows = compare(with_names(curves, with_axes) if drawing.named_by_axes else curves, goal)
     for curve in curves:
         for run in (*curve.runs, *curve.left_out):
             if run.degraded:

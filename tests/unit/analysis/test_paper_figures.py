@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +15,7 @@ from kuiper.analysis.study import Runs
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
 from kuiper.record.metrics import MetricsLog
+from tests.support.commands import ended
 from tests.support.run_dirs import config, run_dir, write_run
 
 RISING = [10.0, 50.0, 80.0, 90.0, 95.0]
@@ -181,3 +183,18 @@ def methods(folder: Path, labels: dict[str, str], is_study: bool = True) -> Runs
 def test_a_label_also_names_the_keys_that_change_with_it(tmp_path: Path, more: dict, is_study: bool, legend: list) -> None:
     runs = methods(tmp_path, {"aggregator=average": "Base", **more}, is_study)
     assert legend_of(kuiper.plot(runs, width="column")) == legend
+
+
+@pytest.mark.parametrize("options", [[], ["--panels", "attack"]])
+def test_table_and_legend_name_what_a_study_varies_and_not_what_follows_from_it(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: list[str]) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.chdir(tmp_path)
+    for name, step, buffers in (("none", None, "reestimate"), ("mine.nearest", {"_name_": "mine.nearest"}, "aggregate")):
+        job = ended(tmp_path, f"s/server_update={name}", series="s", cell={"server_update": name, "attack": "ipm"})
+        record = run_dir(tmp_path / name, RISING, config(server_update=step, buffers=buffers))
+        shutil.copytree(record, job.run_dir, dirs_exist_ok=True)
+    done = CliRunner().invoke(app, ["plot", "s", *options, "--width", "page", "--json", "-o", "f.svg"])
+    labels = {row["label"] for row in json.loads(done.stdout)["configurations"]}
+    assert labels == {"no server_update", "mine.nearest"}
+    assert all(f"<!-- {label} -->" in Path("f.svg").read_text() for label in labels)
