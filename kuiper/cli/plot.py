@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from kuiper._base.score import Score
+from kuiper._base.score import REJECTED, Score
 from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
 from kuiper.files.caveats import CaveatWarning, caveat_lines, counted_labels
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from kuiper.analysis.study import Runs
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.runs.states import JobStatus
+
+_WITHOUT_TARGET = ("epsilon", "attack_success_rate", *REJECTED)  # training does not improve them
 
 
 def plot(
@@ -162,7 +164,7 @@ def plot(
     if as_json:
         print_json({"output": str(output.absolute()), "configurations": rows, "caption": below, "cautions": warned})
     elif not quiet:
-        print_table(rows, final_only=target is None and score.name.endswith(("epsilon", "attack_success_rate")))
+        print_table(rows, final_only=target is None and score.name.endswith(_WITHOUT_TARGET))
         print(output)
         if width:
             print(f"caption: {below}")

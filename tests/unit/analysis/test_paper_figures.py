@@ -198,3 +198,16 @@ def test_table_and_legend_name_what_a_study_varies_and_not_what_follows_from_it(
     labels = {row["label"] for row in json.loads(done.stdout)["configurations"]}
     assert labels == {"no server_update", "mine.nearest"}
     assert all(f"<!-- {label} -->" in Path("f.svg").read_text() for label in labels)
+
+
+@pytest.mark.parametrize("share", ["attackers_rejected", "honest_rejected"])
+def test_a_rejection_rate_has_a_time_only_to_a_given_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: str) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.chdir(tmp_path)
+    folder = ended(tmp_path, "job").run_dir
+    shutil.copytree(write(tmp_path / "record", RISING), folder, dirs_exist_ok=True)
+    for step in (10, 20):
+        MetricsLog(folder / "ps" / "metrics.jsonl").event("step", step=step, clock=float(step), **{share: 50.0})
+    words = ["plot", "job", "--y", share, "-o", "f.svg"]
+    assert CliRunner().invoke(app, words).stdout.splitlines()[0].rstrip().endswith("rejected")
+    assert "time to 40 %" in " ".join(CliRunner().invoke(app, [*words, "--target", "40"]).stdout.split())
