@@ -149,6 +149,12 @@ def recent_metrics(path: str, evaluates: bool) -> str:
     return recent
 
 
+def last_resumed(path: str) -> str:
+    """Return the last `resumed` line of a metrics.jsonl; "" if its last `SEARCHED_BYTES` have none."""
+    _, start, rest = tail(path, SEARCHED_BYTES).rpartition('{"event": "resumed"')
+    return start + rest.partition("\n")[0] if start else ""
+
+
 def first_error(folder: str, since: int = 0) -> str | None:
     """Describe the error of a process in one line: from error.json, the last traceback, or the end of the log.
 

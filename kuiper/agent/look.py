@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from .files import answer, has, read, recent_metrics
+from .files import answer, has, last_resumed, read, recent_metrics
 from .folders import Series, other_machine
 from .processes import alive, boot_id, marked_runs
 from .protocol import CHECKPOINTS, PRIVATE, WAITING, Inventory, Order, ProcessFacts, Report, Stored
@@ -69,6 +69,8 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         "checkpoint": newest_checkpoint(folder),
         "metrics": recent_metrics(os.path.join(folder, "metrics.jsonl"), has(folder, "training_perf")),
     }
+    if proc and proc.get("attempt", 1) > 1 and has(folder, "training_perf"):  # rank 0, after a restart
+        facts["resumed"] = last_resumed(os.path.join(folder, "metrics.jsonl"))
     if agent_alive and agent.get("queued") and (waiting := read(folder, WAITING)):
         facts["queue"] = waiting["reason"]
     return facts

@@ -226,13 +226,14 @@ class Heartbeat(TypedDict, total=False):
     requeues: bool  # Slurm requeues the job if this node fails
 
 
-class _FromScheduler(TypedDict, total=False):
+class _OptionalFacts(TypedDict, total=False):
     node: str | None
     queue: str  # why its job waits
     lost: str  # why it will never write exit.json
+    resumed: str  # of rank 0 after a restart: the last `resumed` line of metrics.jsonl
 
 
-class ProcessFacts(_FromScheduler, _StatusFiles):
+class ProcessFacts(_OptionalFacts, _StatusFiles):
     """The state of one process. A key that is named after a file holds its content, or None."""
 
     staged: bool  # agent.json exists

@@ -204,6 +204,10 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         reason = f"according to its files: it was started on {elsewhere}, and only that machine can check it"
     beat = (facts["heartbeat"] or {}).get("time")
     events, failures = parse_events(facts["metrics"]), proc.get("failures") if proc else None
+    for resumed in parse_events(facts.get("resumed", "")):
+        if proc and resumed["time"] > proc.get("started", 0.0) and state in (State.RUNNING, State.SUCCEEDED):
+            unit = "round" if any("clients" in event for event in events) else "step"
+            reason = ", ".join(filter(None, [reason, f"continued from {unit} {resumed['step']}"]))
     status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,

@@ -93,7 +93,7 @@ def test_only_the_process_that_hangs_is_killed(tmp_path: Path) -> None:
     job = follow(spec)
     assert wait_over("job") == 0 and not marked(KUIPER_RUN=job["run_id"])
     ps, waiting, suspended = (process["reason"] for process in status(job)["processes"])
-    assert ps == "started 3 times, killed after no progress for 2 s (on_failure.hang)"
+    assert ps == "started 3 times, killed after no progress for 2 s (on_failure.hang), continued from step 10"
     assert waiting == "started 3 times" and suspended.endswith("for 2 s (on_failure.hang)")
     assert_undisturbed(job, spec)
 

@@ -82,4 +82,5 @@ def test_losses_after_the_last_step(tmp_path: Path) -> None:
     job = follow(spec)
     assert [step["step"] for step in events(job["run_dir"], "step")] == list(range(1, 16)) and events(job["run_dir"], "end")
     processes = only(manager("status", "back", "--json"))["processes"]
-    assert {(one["state"], one["reason"]) for one in processes} == {("SUCCEEDED", "started 2 times")}
+    assert {(one["state"], one["reason"]) for one in processes[1:]} == {("SUCCEEDED", "started 2 times")}
+    assert (processes[0]["state"], processes[0]["reason"]) == ("SUCCEEDED", "started 2 times, continued from step 15")

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kuiper.agent import look
 from kuiper.cli.status import _view
 from kuiper.cluster.runs.ledger import HostRun, Job, load
 from kuiper.cluster.runs.start import _check_none_ended
@@ -226,3 +227,21 @@ def test_a_process_that_a_shutdown_has_ended_is_lost_and_one_that_was_stopped_is
     assert (status(**facts).state, status(**facts).reason) == (State.LOST, "the host was rebooted")
     assert status(**facts, stop=True).state is State.STOPPED
     assert ended(reason="stopped", boot_id=BOOT).state is State.STOPPED
+
+
+@pytest.mark.parametrize(("attempt", "started", "more", "reason"), [
+    (2, 50.0, {}, "started 2 times, continued from step 20"),
+    (2, 50.0, {"clients": [1]}, "started 2 times, continued from round 20"),
+    (3, 70.0, {}, "started 3 times"),  # this attempt has loaded no checkpoint
+    (1, 50.0, {}, ""),  # after `resume`
+])
+def test_a_rollback_is_told_with_its_step_long_afterwards(
+        tmp_path: Path, attempt: int, started: float, more: dict[str, Any], reason: str) -> None:
+    events = [{"event": "resumed", "time": time, "step": step} for time, step in ((30.0, 10), (60.0, 20))]
+    events += [{"event": "step", "time": 61.0, "step": step, **more} for step in range(21, 1000)]
+    (tmp_path / "metrics.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
+    (tmp_path / "proc.json").write_text(json.dumps({**IDENTITY, "attempt": attempt, "started": started}))
+    (tmp_path / "exit.json").write_text(json.dumps({**ENDED, "attempts": attempt}))
+    (tmp_path / "training_perf").touch()
+    seen = process_status("ps", "localhost", look.report([str(tmp_path)])["folders"][str(tmp_path)], BOOT, now=100.0)
+    assert (seen.reason, seen.step) == (reason, 999)
