@@ -7,10 +7,10 @@ mode: simulate
 allow: [method]
 study:
   together:                          # null: the step of FedAvg
-    - server_update: [null, {_target_: method.server}]
-      local_update: [null, {_target_: method.client}]
+    - local_update: [null, {_target_: method.client}]
+      server_update: [null, {_target_: method.server}]
   grid:
-    attack: [none, {ipm: {eps: 3}}]
+    attack: [none, {gaussian: {scale: 3}}]
     seed: [1, 2]
   search:
     space: {optimizer.lr: {log: [0.1, 3]}}

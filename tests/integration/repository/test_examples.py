@@ -7,6 +7,7 @@ built-in digits, the sample indices and the seeds come from kuiper.
 import ast
 import copy
 import importlib
+import json
 import sys
 from functools import partial
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
+import yaml
 from safetensors.torch import load_file
 from torch import nn, optim
 from torch.nn import functional as F
@@ -450,3 +452,14 @@ def test_the_whole_spec_learns(name, tmp_path):
     # These two bounds belong to one partition: scores at alpha 0.1 differ by over 10 points between partitions.
     overrides = ["partition.rounding=up"] if name in ("fedrep", "fedlc") else []
     assert low <= Job(name, tmp_path, overrides).scores[metric] <= high
+
+
+def test_the_attack_of_the_method_example_hurts_only_fedavg(tmp_path):
+    study = yaml.safe_load((EXAMPLES / "method" / "method.yml").read_text())["study"]
+    shared = ["~study", f"attack={json.dumps(study['grid']['attack'][-1])}", "optimizer.lr=0.832", "rounds=4"]
+    own = [f"{key}={json.dumps(values[-1])}" for key, values in study["together"][0].items()]
+    accuracy = {}
+    for name, functions in (("FedAvg", []), ("Mine", own)):
+        (tmp_path / name).mkdir()
+        accuracy[name] = Job("method", tmp_path / name, [*shared, *functions]).scores["top_1"]
+    assert accuracy["FedAvg"] < 60 and accuracy["Mine"] > 80
