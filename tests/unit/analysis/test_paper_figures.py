@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -14,7 +15,8 @@ from kuiper.analysis.study import Runs
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
 from kuiper.record.metrics import MetricsLog
-from tests.support.run_dirs import config, run_dir
+from tests.support.commands import ended
+from tests.support.run_dirs import config, run_dir, write_run
 
 RISING = [10.0, 50.0, 80.0, 90.0, 95.0]
 
@@ -159,3 +161,53 @@ def test_the_command_takes_the_same_options(tmp_path: Path) -> None:
     assert "<!-- 85 % -->" in (tmp_path / "f.svg").read_text() and "<!-- 60 % -->" not in (tmp_path / "f.svg").read_text()
     for text in ("70", "a,b", "1,2,3", "nan,"):
         assert "two numbers" in str(CliRunner().invoke(app, [*words, "--ylim", text]).exception)
+
+
+def methods(folder: Path, labels: dict[str, str], is_study: bool = True) -> Runs:
+    """Two methods whose aggregator and batch size change together."""
+    return kuiper.load(*(
+        write_run(
+            folder / rule, 90.0, job={"settings": {"labels": labels}}, rule=rule, batch_size=size,
+            record={"series": "s", "cell": {"aggregator": rule, "batch_size": str(size)}} if is_study else {},
+        )
+        for rule, size in (("average", 10), ("median", 20))
+    ))
+
+
+@pytest.mark.parametrize(("more", "is_study", "legend"), [
+    ({"aggregator=median": "Mine"}, True, ["Base", "Mine"]),
+    ({}, True, ["Base", "median, batch_size=20"]),
+    ({"aggregator=median": "Mine", "batch_size": "B"}, True, ["Base, B=10", "Mine, B=20"]),
+    ({"aggregator=median": "Mine"}, False, ["Base, batch_size=10", "Mine, batch_size=20"]),
+])
+def test_a_label_also_names_the_keys_that_change_with_it(tmp_path: Path, more: dict, is_study: bool, legend: list) -> None:
+    runs = methods(tmp_path, {"aggregator=average": "Base", **more}, is_study)
+    assert legend_of(kuiper.plot(runs, width="column")) == legend
+
+
+@pytest.mark.parametrize("options", [[], ["--panels", "attack"]])
+def test_table_and_legend_name_what_a_study_varies_and_not_what_follows_from_it(
+        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: list[str]) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.chdir(tmp_path)
+    for name, step, buffers in (("none", None, "reestimate"), ("mine.nearest", {"_name_": "mine.nearest"}, "aggregate")):
+        job = ended(tmp_path, f"s/server_update={name}", series="s", cell={"server_update": name, "attack": "ipm"})
+        record = run_dir(tmp_path / name, RISING, config(server_update=step, buffers=buffers))
+        shutil.copytree(record, job.run_dir, dirs_exist_ok=True)
+    done = CliRunner().invoke(app, ["plot", "s", *options, "--width", "page", "--json", "-o", "f.svg"])
+    labels = {row["label"] for row in json.loads(done.stdout)["configurations"]}
+    assert labels == {"no server_update", "mine.nearest"}
+    assert all(f"<!-- {label} -->" in Path("f.svg").read_text() for label in labels)
+
+
+@pytest.mark.parametrize("share", ["attackers_rejected", "honest_rejected"])
+def test_a_rejection_rate_has_a_time_only_to_a_given_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: str) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.chdir(tmp_path)
+    folder = ended(tmp_path, "job").run_dir
+    shutil.copytree(write(tmp_path / "record", RISING), folder, dirs_exist_ok=True)
+    for step in (10, 20):
+        MetricsLog(folder / "ps" / "metrics.jsonl").event("step", step=step, clock=float(step), **{share: 50.0})
+    words = ["plot", "job", "--y", share, "-o", "f.svg"]
+    assert CliRunner().invoke(app, words).stdout.splitlines()[0].rstrip().endswith("rejected")
+    assert "time to 40 %" in " ".join(CliRunner().invoke(app, [*words, "--target", "40"]).stdout.split())
