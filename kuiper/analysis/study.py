@@ -280,7 +280,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     chosen = [
-        f"{search.title(method)} with "
+        f"{search.title(method, names)} with "
         + ", ".join(
             f"{names.key(key)} {names.value(key, texts[standing.chosen])}" for key, texts in search.labels.items()
         )

@@ -146,11 +146,11 @@ class SearchState:
                 pruned |= {cell for cell in cells if self._outcome(cell, None) not in (DIVERGED, FAILED)}
         return {cell: None if cell in pruned else run for cell, run in runs.items()}
 
-    def title(self, method: str) -> str:
-        """Return the name of a method for display, with the `labels` of the study."""
+    def title(self, method: str, names: DisplayNames | None = None) -> str:
+        """Return the name of a method for display, by default with the `labels` of the study."""
         folders = dict.fromkeys(job.paths.log_path / self.record.name for job, _ in self.runs.values())
         recorded = next(filter(None, (read_json(folder / FILE) for folder in folders)), {})
-        names, cells = DisplayNames(recorded.get("labels") or {}), self.record.cells
+        names, cells = names or DisplayNames(recorded.get("labels") or {}), self.record.cells
         cell = next(cells[some[0]] for seeds in self.cells[method] for some in seeds.values())
         keys = names.needed(self.search.methods, cell, cells.values())
         return ", ".join(names.value(key, cell[key]) for key in keys) or self.record.name
