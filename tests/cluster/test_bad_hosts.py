@@ -70,7 +70,7 @@ def interpreter(host: LabHost, patch: str = "", torch: str = "") -> str:
     if torch:
         (site / "torch").mkdir()
         (site / "torch" / "__init__.py").write_text(
-            f"class cuda:\n    device_count = lambda: 0\n__version__ = {torch!r}\n"
+            f"class cuda:\n    is_available = lambda: False\n    get_arch_list = list\n__version__ = {torch!r}\n"
             "class backends:\n    class cpu:\n        get_cpu_capability = lambda: 'AVX2'\n")
         (site / f"torch-{torch}.dist-info").mkdir()
         (site / f"torch-{torch}.dist-info" / "METADATA").write_text(f"Name: torch\nVersion: {torch}\n")
@@ -132,7 +132,7 @@ def submit_says(path: Path, wrong: dict[str, str], code: int = 4) -> None:
 
 def nothing_left(lab: Lab, folder: Path) -> None:
     """No process, no file of the run on a host; here at most a run that says why it failed."""
-    runs = list(folder.glob("logs/*/*"))
+    runs = list(folder.glob("logs/[!.]*/*"))  # .code has the copy of the code
     for host in lab.hosts:
         on_it = Path(host.home, "kuiper", "runs", folder.name)
         assert not on_it.exists() or runs, list(on_it.iterdir())

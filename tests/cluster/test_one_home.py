@@ -50,7 +50,7 @@ def test_two_submits_of_new_code_at_once(home: Lab, tmp_path: Path) -> None:
     assert trajectory(one) == trajectory(two)
 
     found = json.loads(manager("clean", "--older-than", "0s", "--dry-run", "--json").stdout)
-    assert len(found["runs"]) == 2 and [Path(code["folder"]).parent for code in found["code"]] == [base / "code"]
+    assert len(found["runs"]) == 2 and [Path(code["folder"]).parent for code in found["code"]] == [base / "code", tmp_path / "logs" / ".code"]
     there = sum(path.lstat().st_size for path in (base / "runs").rglob("*") if path.is_file())
     here = sum(path.lstat().st_size for run in (one, two) for path in run.rglob("*") if path.is_file())
     assert sum(run["bytes"] for run in found["runs"]) == there + here

@@ -122,7 +122,8 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
     seen = status("alive")
     assert {process["state"] for process in seen["processes"]} == {"RUNNING"}
     assert manager("stop", "alive", "--grace", "2").returncode == 0
-    assert len(says("clean", "--older-than", "0s", "--yes")["code"]) == 3
+    assert len(says("clean", "--older-than", "0s", "--yes")["code"]) == 4  # on three hosts, and here
+    assert not os.listdir(tmp_path / "logs" / ".code")
     assert not any(os.listdir(Path(host.home, "kuiper", "code")) for host in lab.hosts)
     nothing_left(alive)
 
