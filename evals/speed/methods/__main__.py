@@ -2,7 +2,7 @@
 
     python -m evals.speed.methods [--only TEXT ...] [--turns 15]
 
-The job and the loop take turns, one round each. The table that it prints is in docs/speed.md.
+The job and the loop take turns, one round each. The table that it prints is in README.md beside this file.
 """
 
 from __future__ import annotations
