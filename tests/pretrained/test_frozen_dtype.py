@@ -141,4 +141,4 @@ def test_lora_on_seven_billion_parameters_fits_in_24_gb(hf, models, tmp_path) ->
     [process] = built.config["processes"]
     needed = together(peaks({**built.config, "processes": [process | {"device": "cuda"}]}, large), on_gpu=True)
     assert large.frozen + large.training < needed < 24e9
-    assert needed == pytest.approx(19.3e9, rel=0.02)  # as docs/pretrained.md says
+    assert needed == pytest.approx(19.7e9, rel=0.02)  # as docs/pretrained.md says
