@@ -251,6 +251,15 @@ class Spec:
         """Return the spec without the jobs of some cells, which still belong to its study."""
         return replace(self, skip=frozenset(cells))
 
+    @property
+    def spares(self) -> list[str]:
+        """The names of the spare hosts of `recover`."""
+        return [entry.host for entry in self.recover.spares] if self.recover else []
+
+    def with_spares(self) -> Spec:
+        """Return the spec with its spare hosts among the workers, for commands that prepare hosts."""
+        return replace(self, worker_ips=[*self.worker_ips, *self.recover.spares]) if self.recover else self
+
     def _of(self, cell: Cell) -> Spec:
         """Return the spec of one cell, in which errors name the line of its values in the study."""
         moved = {

@@ -167,6 +167,15 @@ def test_trust_accepts_the_keys_of_the_spares(lab: Lab, tmp_path: Path, limit: P
     assert manager("trust", str(path), "--yes").returncode == 0 and spare.known_as in known_hosts().read_text()
 
 
+def test_setup_and_doctor_include_the_spares(network: Lab, tmp_path: Path, limit: Path) -> None:
+    server, _, spare, _ = network.hosts
+    path = str(spec(few(network, 2), tmp_path, "job", CONF, recover={"spares": [spare.address]}, environment="none", **MORE))
+    assert spare.address in [host["host"] for host in json.loads(manager("setup", path, "--json").stdout)]
+    subprocess.run(spare.inside(["ip", "route", "add", "blackhole", server.address]), check=True)
+    findings = json.loads(manager("doctor", path, "--json").stdout)
+    assert [(one["host"], one["subject"]) for one in findings if one["verdict"] == "wrong"] == [(spare.address, "server")]
+
+
 def test_a_stop_during_a_move_is_a_stop(lab: Lab, tmp_path: Path, limit: Path) -> None:
     """The spare's survey runs the setup command, which holds the move until `stop` waits for it."""
     _, host, spare, _ = lab.hosts

@@ -31,7 +31,7 @@ HERE = "this machine"
 
 
 def examine(spec: Spec, probe: bool = False) -> list[Finding]:
-    """Check every host and this machine; returns the findings, host by host.
+    """Check every host, the spares and this machine; returns the findings, host by host.
 
     Args:
         probe: also check a node of a batch scheduler, in short jobs.
@@ -45,13 +45,16 @@ def examine(spec: Spec, probe: bool = False) -> list[Finding]:
     configs = [compose(one) for one in spec.each()]
     config = configs[0]
     follow_copies(spec, config)
+    spec = spec.with_spares()
     provisioner = Provisioner(spec, configs)
     hosts = list(dict.fromkeys(entry.host for entry in (*spec.ps_ip, *spec.worker_ips)))
     snapshot = snapshot_of(spec)
     looked = provisioner.session.each(lambda name: _look(spec, snapshot, name, provisioner), hosts)
     facts = {name: seen for name, (seen, _) in looked.items() if seen is not None}
     findings = compare_hosts(spec, config, facts, [one for _, found in looked.values() for one in found])
-    findings += network_findings(spec, configs, facts)[1]
+    spares = [{"host": name} for name in spec.spares if spec.mode == "cluster"]  # they must reach the server too
+    routes = [{**one, "processes": [*one["processes"], *spares]} for one in configs]
+    findings += network_findings(spec, routes, facts)[1]
     findings += [found for name, seen in facts.items() for found in _launcher(spec, config, name, seen, probe)]
     findings += _here(spec)
     return sorted(findings, key=lambda finding: [*hosts, HERE].index(finding.host))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def setup(spec: Spec, progress: Progress = silent) -> list[dict[str, Any]]:
-    """Build the spec's environment on each of its hosts, unless it says `environment: none`, and copy its data.
+    """Build the spec's environment on its hosts and spares, unless it says `environment: none`, and copy its data.
 
     Returns:
         Per host: host, environment (its folder, or None), executable, python and torch (their versions).
@@ -28,6 +28,7 @@ def setup(spec: Spec, progress: Progress = silent) -> list[dict[str, Any]]:
     """
     spec = replace(spec, environment=replace(spec.environment, mode=spec.environment.mode or "auto"))
     configs = [config for _, config in composed(spec, spec.mode == "simulate", progress)]
+    spec, names = spec.with_spares(), list(dict.fromkeys([*host_names(configs), *spec.spares]))
     with Lease() as lease:
         provisioner = Provisioner(spec, configs, progress, lease)
 
@@ -40,4 +41,4 @@ def setup(spec: Spec, progress: Progress = silent) -> list[dict[str, Any]]:
                 progress(f"note: {name} uses {facts['executable']}, in which kuiper does not install `requirements`")
             return {"host": name, **{key: facts.get(key) for key in ("environment", "executable", "python", "torch")}}
 
-        return list(provisioner.session.each(set_up, host_names(configs)).values())
+        return list(provisioner.session.each(set_up, names).values())

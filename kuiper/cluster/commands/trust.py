@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.files import locked, make_folder, write_bytes
@@ -111,7 +111,7 @@ def presented_by_all(spec: Spec) -> tuple[list[PresentedKey], list[KuiperError],
     Returns:
         The keys, each once; errors of unreachable hosts, each once; hosts behind a jump host that is not trusted yet.
     """
-    spec = replace(spec, worker_ips=[*spec.worker_ips, *(spec.recover.spares if spec.recover else ())])
+    spec = spec.with_spares()
     names = list(dict.fromkeys(entry.host for entry in (*spec.ps_ip, *spec.worker_ips) if entry.host != LOCAL))
 
     def ask(name: str) -> Sequence[PresentedKey]:
