@@ -21,7 +21,7 @@ import sys
 import time
 from contextlib import suppress
 
-from .files import has, read, say, write, write_bytes
+from .files import has, read, remove, say, write, write_bytes
 from .folders import owner, read_order, write_end
 from .look import newest_checkpoint
 from .processes import alive, boot_id
@@ -71,7 +71,9 @@ def main(folders: list[str]) -> int:
             attend(folders, signals)
             if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
                 settled = True
-                continues(server, job, restarts)
+                if not continues(server, job, restarts):
+                    for folder in folders:
+                        remove(folder, "secrets.json")
         os.close(ended)
         if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it

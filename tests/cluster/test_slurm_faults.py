@@ -216,3 +216,15 @@ def test_a_job_with_retry_stays_cancelled_after_an_earlier_preemption(recovering
     assert json.loads((recovering.server / "exit.json").read_text())["reason"] == "stopped"
     assert not list(recovering.server.parent.glob("*/secrets.json"))
     nothing_left(recovering.job)
+
+
+def test_no_secret_is_left_when_slurm_kills_a_job_within_its_grace(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The job is stuck in a step, so it cannot reach its last checkpoint before `KillWait` is over."""
+    monkeypatch.setenv("TOKEN", "secret")
+    held(tmp_path).write_text("15")
+    job = submit(Slurm(slurm).spec(tmp_path, "job", Recovering.CONF, 1, allow=["held"], recover=True, secrets=["TOKEN"]))
+    wait_for(lambda: at_step(job) == 15)
+    assert list(Path(job["run_dir"]).glob("*/secrets.json"))
+    slurm.run("scancel", slurm.job(job["run_id"], "%i"))
+    assert manager("wait", "job").returncode == 103
+    assert not list(Path(job["run_dir"]).glob("*/secrets.json"))
