@@ -444,7 +444,9 @@ class _Composer:
             message, remedy = targets.refusal(
                 target, self.spec.allow, self.spec.path.parent, call, runs_here(self.spec, self.simulate)
             )
-            if message:
+            if message and target not in nested.own_targets(conf):
+                self.report(group, message, remedy)
+            elif message:
                 key = f"job_conf.{group}._target_" if is_inline else f"{group}.{name}._target_"
                 self.problems.append(Problem(file, key, message, remedy))
         context = (known, self.spec.allow, self.spec.path.parent, self.report)

@@ -73,8 +73,9 @@ def resolve(
             said = "is missing"
         if said:
             wrong.append((parameter, said, f"correct it, or leave it out for the default of {name}"))
-    for target in targets.mentioned(conf):
-        message, remedy = targets.refusal(target, allow, folder, call_of(group, conf), here=False)
+    for target in own_targets(conf):
+        call = call_of(group, conf) if target == conf.get("_target_") else None
+        message, remedy = targets.refusal(target, allow, folder, call, here=False)
         if message:
             wrong.append(("_target_", message, remedy))
     wrong += [(parameter, f"of {files[name]} {message}", remedy) for parameter, message, remedy in faults]
@@ -93,7 +94,7 @@ def _named_inline(
     conf = inline.as_group(group, word)
     wrong = [*metadata.faults(group, conf)]
     wrong += [(name.partition(".")[2], message, remedy) for name, message, remedy in inline.faults(group, conf)]
-    for target in () if wrong else targets.mentioned(conf):
+    for target in () if wrong else own_targets(conf):
         call = call_of(group, conf) if target == conf["_target_"] else None
         message, remedy = targets.refusal(target, allow, folder, call, here=False)
         wrong += [("_target_", message, remedy)] if message else []
@@ -101,6 +102,12 @@ def _named_inline(
         report(f"{key}.{parameter}", message, remedy)
     kept = {name: value for name, value in conf.items() if name in CARRIED or not name.startswith("_")}
     return None if wrong else {"_name_": conf["_target_"]} | kept
+
+
+def own_targets(conf: dict[str, Any]) -> list[Any]:
+    """Return the targets of a choice without those of the rules within it, which `rules` checks under their keys."""
+    inner = conf.get("_rules_") or ()
+    return list(targets.mentioned({key: value for key, value in conf.items() if key not in inner}))
 
 
 def rules(

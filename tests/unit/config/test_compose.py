@@ -370,3 +370,17 @@ def test_check_says_ok_or_everything(tmp_path, capsys):
     assert not captured.out and "-o f=7: job_conf.f is too large for median" in captured.err
     assert check(path, ["f"]) == 2
     assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize("depth", [1, 2, 3])
+def test_an_own_rule_within_others_is_checked_under_its_own_line(job, tmp_path, depth):
+    def within(target):
+        rule = {"_target_": target}
+        for _ in range(depth):
+            rule = {"ctma": {"base": rule}}
+        return {"aggregator": rule, "head": "allow: [mine]\n"}
+
+    (tmp_path / "mine.py").write_text("def rule(rows, f):\n    return rows.mean(0)\n")
+    assert list(targets.mentioned(job(**within("mine.rule"))["conf"]["aggregator"]))[-1] == "mine.rule"
+    [problem] = complaints(job, **within("mine.rul"))
+    assert problem.location.endswith("conf.yml:11") and "mine.rul" in problem.message
