@@ -44,7 +44,10 @@ def search_summary(state: SearchState) -> Iterator[str]:
     if state.waiting:
         yield f"{name}: the search has not ended: it waits for {len(state.waiting)} of {len(state.record.cells)} runs"
         yield from (f"  {name}/{cell} {reason}" for cell, reason in list(blocked.items())[:SHOWN])
-        yield "  next: submit the spec again" if blocked else f"  next: {program()} wait {name}"
+        if state.blocked(force=True):
+            yield "  next: submit the spec again"
+        else:
+            yield f"  next: {program()} {'resume' if blocked else 'wait'} {name}"
         return
     yield f"{name}: the search has ended: {state.cost()}"
     for method, standing in state.standings.items():

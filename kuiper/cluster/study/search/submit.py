@@ -41,6 +41,8 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     record = replace(
         record, continued={one.job.run_id: one.job.resumes for one in kept if one.job and one.need is Need.PAUSED}
     )
+    if kept:
+        progress(f"note: {len(kept)} of {len(found)} runs are reused")
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
         submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=search.race)
