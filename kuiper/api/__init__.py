@@ -155,22 +155,23 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
-    from kuiper.cluster.watch.background import start_watcher
+    from kuiper.cluster.watch.background import start_watcher, watching_accepted
     from kuiper.config.load import load as read
 
     whole = read(spec, simulate=simulate)
     simulate = whole.mode == "simulate"
-    if whole.study is None:
-        jobs = submit_jobs(whole, simulate)
-    elif whole.study.search:
-        jobs = submit_search(whole)
-    else:
-        left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
-        if left is not None:
-            submit_jobs(left, simulate, reused=reused)
-        elif study := of_spec(whole, reused):
-            record_study(study, absolute(whole.log_path))
-        jobs = ledger.find(whole.job_name, Project.of_spec(whole))
+    with watching_accepted():
+        if whole.study is None:
+            jobs = submit_jobs(whole, simulate)
+        elif whole.study.search:
+            jobs = submit_search(whole)
+        else:
+            left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
+            if left is not None:
+                submit_jobs(left, simulate, reused=reused)
+            elif study := of_spec(whole, reused):
+                record_study(study, absolute(whole.log_path))
+            jobs = ledger.find(whole.job_name, Project.of_spec(whole))
     start_watcher(jobs)
     save_labels(whole)
     return Submitted(whole.job_name, jobs)
@@ -190,9 +191,10 @@ def fork(job: str, overrides: Sequence[str] = (), from_step: int | None = None, 
     """
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import start_watcher
+    from kuiper.cluster.watch.background import start_watcher, watching_accepted
 
-    jobs = fork_job(find(job), overrides, from_step, simulate)
+    with watching_accepted():
+        jobs = fork_job(find(job), overrides, from_step, simulate)
     start_watcher(jobs)
     return Submitted(jobs[0].job_name, jobs)
 

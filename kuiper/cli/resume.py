@@ -39,6 +39,7 @@ def resume(
     from kuiper.cluster.study.balance import Balancer
     from kuiper.cluster.study.search.drive import resume_search
     from kuiper.cluster.study.search.state import record_of
+    from kuiper.cluster.watch.background import watching_accepted
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.progress import progress
 
@@ -47,7 +48,7 @@ def resume(
     files = {name: path for name, path in (("servers", servers), ("workers", workers)) if path}
     changes = replace(changes, host_files=files, accept_loss=accept_loss)
     warnings = {one.run_id: LogWarnings(one).skip() for one in found} if follow else {}
-    with progress(hidden=quiet or as_json, brief=follow) as display:
+    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
         resumed = (
             resume_search(job, display, changes != UNCHANGED)
             if record_of(job, found)

@@ -19,8 +19,9 @@ def retry(
     from kuiper.cli.submit import show
     from kuiper.cluster.restart.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.watch.background import watching_accepted
     from kuiper.display.progress import progress
 
-    with progress(hidden=quiet or as_json, brief=follow) as display:
+    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
         retried = retry_jobs(find(job), display)
     show(retried, follow, as_json, quiet)

@@ -296,6 +296,16 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert len(list(tmp_path.glob("logs/grid/*/*/job.json"))) == 3
 
 
+def test_the_jobs_that_a_submit_limit_lets_through_get_a_watcher(accounted: SlurmLab, tmp_path: Path) -> None:
+    accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1")
+    wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))
+    path = write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2]}, 0, ps_ip=[], recover=True, launcher={"slurm": {"extra": ["--hold"]}})
+    assert manager("submit", str(path)).returncode == 104
+    assert status("grid/seed=1")["watcher"]["state"] == "running" and "watcher" not in status("grid/seed=2")
+    output("stop", "grid")
+    wait_for(lambda: status("grid/seed=1")["watcher"]["state"] == "ended")
+
+
 def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:
     job = submit(spec(slurm, tmp_path, "old", 1), "-o", "launcher.slurm.extra=[--hold]")
     number = slurm.job(job["run_id"], "%i")

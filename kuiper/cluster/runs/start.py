@@ -33,6 +33,14 @@ NOT_SUBMITTED = "not submitted: "
 """Beginning of the `failure` of a job that a scheduler's submit limit has left over."""
 
 
+class PartlySubmitted(PartlyDone):
+    """A scheduler's submit limit was reached. The `accepted` jobs go on."""
+
+    def __init__(self, message: str, remedy: str, accepted: Sequence[Job] = ()) -> None:
+        super().__init__(message, remedy)
+        self.accepted = accepted
+
+
 @contextlib.contextmanager
 def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
     """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list.
@@ -43,16 +51,18 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
         yield
     except SubmitLimit as limit:
         left = [job for job in jobs if job.run_id in limit.left]
-        ledger.update([job for job in jobs if job.run_id not in limit.left], submitter=None)
+        accepted = [job for job in jobs if job.run_id not in limit.left]
+        ledger.update(accepted, submitter=None)
         _roll_back(left, HostError(NOT_SUBMITTED + limit.message), progress)
         when = "all" if jobs[0].resumes or jobs[0].retry_of else "some"  # only `submit` adds to a running study
-        if len(left) == len(jobs):
+        if not accepted:
             count = "the job was" if len(jobs) == 1 else f"{len(jobs)} jobs were"
             remedy = "repeat this command when some of your other jobs have ended"
             raise HostError(f"{limit.message}: {count} not submitted", remedy) from None
-        raise PartlyDone(
-            f"{limit.message}: {len(jobs) - len(left)} of {len(jobs)} jobs were accepted and go on, {len(left)} left",
+        raise PartlySubmitted(
+            f"{limit.message}: {len(accepted)} of {len(jobs)} jobs were accepted and go on, {len(left)} left",
             f"repeat this command to add the rest when {when} of the accepted jobs have ended",
+            accepted,
         ) from None
     except BaseException as error:
         if jobs:

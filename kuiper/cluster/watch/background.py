@@ -10,8 +10,8 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from kuiper.cluster.files import read_json, records_locked, write_json
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.start import PartlySubmitted
 from kuiper.cluster.runs.watch import Seen
 
 RUNNING, ENDED, GONE = "running", "ended", "gone"
@@ -64,6 +65,16 @@ def start_watcher(jobs: Sequence[Job]) -> None:
     setups = ((job, read_json(job.paths.setup) or {}) for job in jobs if job.lock == name)
     if own := [job for job, setup in setups if setup.get("spec", {}).get("recover") not in (None, False)]:
         _start(own, jobs)
+
+
+@contextmanager
+def watching_accepted() -> Iterator[None]:
+    """If the block ends at a scheduler's submit limit, start the watcher of the jobs that were accepted."""
+    try:
+        yield
+    except PartlySubmitted as error:
+        start_watcher(error.accepted)
+        raise
 
 
 def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
