@@ -20,7 +20,6 @@ import torch
 from torch import Tensor
 
 from kuiper.data._blank import warn_of_blanks
-from kuiper.data.arrays import to_float32
 from kuiper.data.cache import Entry
 from kuiper.data.progress import Progress
 from kuiper.errors import SpecError
@@ -31,30 +30,13 @@ _BYTES = np.arange(256, dtype=np.uint8)[None, None]
 _EXACT = 1e-3  # of a feature's spread: the largest error that float32 may bring in
 
 
-def standardise(
-    train: np.ndarray, test: np.ndarray, names: tuple[str, str] = ("x_train", "x_test")
-) -> tuple[Tensor, Tensor]:
-    """Give each feature (of tables) or channel (of images) mean 0 and deviation 1 over the training set.
-
-    Features that are constant there are only centred.
-
-    Args:
-        train, test: (n, features) or (n, channels, height, width), any integers or floats, of any byte order.
-        names: of the two in messages.
-
-    Returns:
-        Both as float32 tensors of their own.
-
-    Raises:
-        SpecError: a value is not finite, or too far from the training set's for float32.
-    """
-    standardizer = Standardizer.checked(train, test, names)
-    return standardizer(train, names[0]), standardizer(test, names[1])
-
-
 @dataclass(frozen=True)
 class Standardizer:
-    """Statistics of a training set. Standardizing batch by batch gives the same bits as all samples at once."""
+    """Gives each feature (of tables) or channel (of images) mean 0 and deviation 1 over a training set.
+
+    Features that are constant there are only centred. Standardizing batch by batch gives the same bits as all samples
+    at once.
+    """
 
     scale: _Scale
     mean_c: np.ndarray
@@ -62,7 +44,12 @@ class Standardizer:
 
     @classmethod
     def checked(cls, train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> Standardizer:
-        """Check both sets as `standardise` does, and return the statistics of the first."""
+        """Check that both sets are finite, and return the statistics of the first.
+
+        Args:
+            train, test: (n, features) or (n, channels, height, width), any integers or floats, of any byte order.
+            names: of the two in messages.
+        """
         _check_values(train, test, names)
         return cls.of(train, _is_wide_float(train) or _is_wide_float(test))
 
@@ -130,23 +117,13 @@ class Standardizer:
             return ((self.scale.offsets(_BYTES)[0] - self.mean_c) / self.deviation_c).astype(np.float32)
 
 
-def as_float32(
-    train: np.ndarray, test: np.ndarray, names: tuple[str, str] = ("x_train", "x_test")
-) -> tuple[Tensor, Tensor]:
-    """Convert the values to float32, where that keeps them distinct.
-
-    Args, returns: as `standardise`.
+def check_float32(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
+    """Check that float32 keeps the values distinct, without converting the whole arrays.
 
     Raises:
         SpecError: a value is not finite in float32, or the rounding is more than a thousandth of what its feature
             or channel spans.
     """
-    check_float32(train, test, names)
-    return to_float32(train), to_float32(test)
-
-
-def check_float32(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
-    """Raise the errors of `as_float32` without converting the whole arrays."""
     _check_values(train, test, names)
     lows, highs = zip(*(_extremes(array) for array in (train, test) if len(array)), strict=True)
     low_c, high_c = np.minimum.reduce(lows), np.maximum.reduce(highs)
