@@ -6,12 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 from torch import Tensor
 
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.datasets.cifar import CIFAR10
 from kuiper.data.readers.images import ImageDecoder, Preprocess, image_dataset
-from kuiper.data.readers.listing import Listing, as_array, by_name, by_number, in_folder, listed
+from kuiper.data.readers.listing import Listing, by_name, by_number, in_folder, listed
 from kuiper.data.readers.sample_files import FileSet
 from kuiper.errors import SpecError
 from kuiper.files.messages import for_key
@@ -118,7 +119,7 @@ def _dataset(
     return image_dataset(
         train.folder, sets, decoder, normalize, storage, classes=len(classes), augment=augment, names=classes,
         train_clients=train.client_numbers(), test_clients=test.client_numbers(train),
-        train_names=as_array(train.names),
+        train_names=np.array(train.names, object),
     )  # fmt: skip
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,8 @@ from kuiper.files.user_paths import in_full
 _UNLIKE = 30  # times: a training set that is this much brighter than its test set is in other units
 _FAR = 100  # deviations from the training set's mean: a test set that lies so far away may be in other units
 log = logging.getLogger(__name__)
+_Targets = tuple[Sequence[torch.Tensor], dict[str, Any]]
+"""The targets of both sets, and the attributes of the Dataset that follow from them."""
 
 
 def npz(
@@ -59,25 +61,7 @@ def npz(
             or has another shape or type; a value is not finite, or float32 cannot tell values apart that are not
             standardised; both sets are in different units; `path` is relative; an unknown augmentation.
     """
-    names, file = as_names(augment), in_full("path", path)
-    arrays, state = read_arrays(file, storage)
-    inputs = _inputs(arrays, channels_last, file)
-    train_y, test_y, classes = class_numbers(arrays["y_train"], arrays["y_test"], file)
-    labels = arrays["y_train"]
-    called = tuple(map(str, np.unique(labels))) if labels.dtype.kind in "US" else ()
-    return _dataset(
-        file,
-        state,
-        inputs,
-        (train_y, test_y),
-        standardise,
-        normalize,
-        storage,
-        _saved or {},
-        classes=classes,
-        augment=names,
-        names=called,
-    )
+    return _dataset(_classes, path, standardise, channels_last, augment, normalize, storage, _saved or {})
 
 
 def npz_numbers(
@@ -101,9 +85,17 @@ def npz_numbers(
     Raises:
         SpecError: as for `npz`, and for targets of other shapes or types.
     """
-    names, file = as_names(augment), in_full("path", path)
-    arrays, state = read_arrays(file, storage)
-    inputs = _inputs(arrays, channels_last, file)
+    return _dataset(_numbers, path, standardise, channels_last, augment, normalize, storage, _saved or {})
+
+
+def _classes(arrays: dict[str, np.ndarray], file: Path) -> _Targets:
+    train_y, test_y, classes = class_numbers(arrays["y_train"], arrays["y_test"], file)
+    labels = arrays["y_train"]
+    names = tuple(map(str, np.unique(labels))) if labels.dtype.kind in "US" else ()
+    return (train_y, test_y), {"classes": classes, "names": names}
+
+
+def _numbers(arrays: dict[str, np.ndarray], file: Path) -> _Targets:
     targets = []
     for key in ("y_train", "y_test"):
         y = arrays[key] if arrays[key].ndim == 2 else arrays[key][..., None]
@@ -113,32 +105,24 @@ def npz_numbers(
                 "make it numbers, (N,) or (N, k); for classes choose dataset npz",
             )
         targets.append(torch.from_numpy(y.astype(np.float32)))
-    return _dataset(
-        file,
-        state,
-        inputs,
-        targets,
-        standardise,
-        normalize,
-        storage,
-        _saved or {},
-        classes=targets[0].shape[1],
-        augment=names,
-    )
+    return targets, {"classes": targets[0].shape[1]}
 
 
 def _dataset(
-    file: Path,
-    state: str,
-    inputs: Sequence[np.ndarray],
-    targets: Sequence[torch.Tensor],
+    read_targets: Callable[[dict[str, np.ndarray], Path], _Targets],
+    path: str,
     standardise: bool,
+    channels_last: bool,
+    augment: Sequence[str],
     normalize: Mapping[str, Any] | None,
     storage: str,
     saved: Mapping[str, Any],
-    **attributes: Any,
 ) -> Dataset:
-    """Check and convert the inputs. For large arrays, the checks and statistics are cached."""
+    """Read, check and convert the arrays. For large arrays, the checks and statistics are cached."""
+    augment, file = as_names(augment), in_full("path", path)
+    arrays, state = read_arrays(file, storage)
+    inputs = _inputs(arrays, channels_last, file)
+    targets, attributes = read_targets(arrays, file)
     (train, test), titles = inputs, (f"x_train of {file}", f"x_test of {file}")
     small = held_in_memory(storage, 4 * (train.size + test.size))
     given = Normalize.parse(normalize, train.shape[1], unit=1)
@@ -160,7 +144,7 @@ def _dataset(
     elif given is None:
         entry = cached((file, standardise, train.shape[1:], np.argsort(train.strides)), state, scan)
     convert = given or (saved_scaler(saved, Standardizer.load(entry)) if standardise else to_float32)
-    attributes["_preprocessing"] = scaling_of(convert)
+    attributes |= {"augment": augment, "_preprocessing": scaling_of(convert)}
     if small:
         return Dataset(convert(train), targets[0], convert(test), targets[1], **attributes)
     for name, x, y in zip(("y_train", "y_test"), inputs, targets, strict=True):

@@ -21,7 +21,7 @@ from kuiper.data.arrays import ArraySource
 from kuiper.data.audio_augment import WAVEFORM_AUGMENTATIONS, WaveformAugmenter
 from kuiper.data.dataset import Dataset, as_names
 from kuiper.data.normalize import Normalize
-from kuiper.data.readers.listing import Listing, as_array, by_name, in_folder, listed
+from kuiper.data.readers.listing import Listing, by_name, in_folder, listed
 from kuiper.data.readers.sample_files import Decoder, FileSet, file_dataset
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.errors import SpecError
@@ -75,7 +75,7 @@ def google_speech(
         folder, sets, Spectrograms(), Normalize.parse(normalize, 1, unit=1), "files" if on_waveform else storage,
         classes=len(words), augment=names, names=words,
         train_clients=train.client_numbers(), test_clients=test.client_numbers(train),
-        train_names=as_array(train.names),
+        train_names=np.array(train.names, object),
     )  # fmt: skip
     if not on_waveform:
         return data

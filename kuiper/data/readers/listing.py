@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor
 
@@ -209,8 +208,3 @@ def _require_same_numbers(train: Listing, test: Listing) -> None:
             if name_of.get(number, name) != name:
                 warn(table, f"label_id {number} is both {quote(name)} and {quote(name_of[number])}; they are one class")
                 break
-
-
-def as_array(names: Sequence[str]) -> np.ndarray:
-    """Return names as an array (N,) that can be indexed with one."""
-    return np.array(names, dtype=object)
