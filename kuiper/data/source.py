@@ -139,6 +139,11 @@ def shapes_in(batch: Batch) -> tuple[torch.Size, ...]:
     return tuple(tensor.shape for tensor in tensors_in(batch))
 
 
+def cloned(nested: Any) -> Any:
+    """Copy the tensors of a batch for code that may write to them: they can be views of the dataset."""
+    return tree_map_only(Tensor, Tensor.clone, nested)
+
+
 def to_device(nested: Any, device: torch.device | str) -> Any:
     """Move the tensors of a batch, or of its inputs or targets, to a device."""
     if isinstance(nested, Tensor):

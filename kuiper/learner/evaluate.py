@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import torch
 from torch import nn
-from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper._base.score import ATTACK_SUCCESS
@@ -20,7 +19,7 @@ from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
 from kuiper.data.seeding import seeded
-from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
+from kuiper.data.source import Batch, TensorSource, cloned, tensors_in, to_device
 from kuiper.data.targets import class_of, kind_of
 from kuiper.errors import SpecError
 from kuiper.learner.batch_norm import reestimate
@@ -229,7 +228,7 @@ def _batches(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batch]
     """Iterate over a set in order, on the model's device. Random transforms draw the same at every evaluation."""
     for batch in source.batches(_batch_size(model, data)):
         if model.behaviour.writes_inputs:
-            batch = tree_map_only(torch.Tensor, torch.Tensor.clone, batch)
+            batch = cloned(batch)
         yield to_device(batch, model.theta.device)
 
 

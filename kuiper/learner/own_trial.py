@@ -7,8 +7,8 @@ from itertools import chain, repeat
 from typing import Any
 
 from torch import Tensor, nn
-from torch.utils._pytree import tree_map_only
 
+from kuiper.data.source import cloned
 from kuiper.learner._own_code import TRAIN_STEP, OwnCode
 
 _WORK, _FEWEST = 1 << 28, 4
@@ -21,7 +21,7 @@ def first_calls(own: OwnCode, module: nn.Module, batch: Any) -> Tensor:
     A `local_update` gets as many batches as in a round. Only a very costly round is shortened, and only if the
     function still trains. This sets `own.trial_batches` and `own.can_fine_tune`.
     """
-    copies = chain([batch], map(_copy, repeat(_copy(batch))))  # The function may write to its batches.
+    copies = chain([batch], map(cloned, repeat(cloned(batch))))  # The function may write to its batches.
     if own.key == TRAIN_STEP:
         return own.trial(copies, 1)
 
@@ -41,10 +41,6 @@ def first_calls(own: OwnCode, module: nn.Module, batch: Any) -> Tensor:
     if too_few and _norms(module) != before:
         own.can_fine_tune = False
     return loss
-
-
-def _copy(batch: Any) -> Any:
-    return tree_map_only(Tensor, Tensor.clone, batch)
 
 
 def _norms(module: nn.Module) -> list[float]:

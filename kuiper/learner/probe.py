@@ -16,11 +16,10 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
-from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper.data.seeding import seed_globals
-from kuiper.data.source import tensors_in
+from kuiper.data.source import cloned, tensors_in
 from kuiper.errors import SpecError
 from kuiper.learner.tensors import batch_norm_buffers, is_persistent, named_tensors, owner, same_values, storage_of
 
@@ -107,7 +106,7 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
     seed_globals(0)
     random.key_torch(0)
     generators = _generator_states()
-    given = tree_map_only(Tensor, Tensor.clone, inputs)
+    given = cloned(inputs)
     with _Observer(tensors, saved) as observer:
         value = loss(given)
     writes_inputs = any(each._version for each in tensors_in(given))

@@ -11,11 +11,11 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.utils._pytree import tree_map, tree_map_only
+from torch.utils._pytree import tree_map
 
 from kuiper._base.score.names import is_from, name_fault
 from kuiper._base.score.undefined import warn_once
-from kuiper.data.source import Batch, tensors_in, to_device
+from kuiper.data.source import Batch, cloned, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.undefined_metrics import macro_averages, named_results, undefined_binary
@@ -35,7 +35,7 @@ class EvaluationBatches:
         self._read, self.dataset, self.batch_size = read, dataset, batch_size
 
     def __iter__(self) -> Iterator[Any]:
-        return (whole_batch(*_copy(batch)) for batch in self._read())
+        return (whole_batch(*cloned(batch)) for batch in self._read())
 
     def __len__(self) -> int:
         return -(-len(self.dataset) // self.batch_size)
@@ -122,7 +122,7 @@ class UserMetrics:
                     given = probabilities, (targets > 0.5).long().reshape_as(probabilities)
                 metric.to(predictions.device)
             with _blamed(name, given):
-                metric.update(*_copy(given))
+                metric.update(*cloned(given))
 
     @_without_process_group()
     def compute(self) -> dict[str, float]:
@@ -207,8 +207,3 @@ def _concatenated(batches: tuple[Any, ...]) -> Any:
         return torch.cat(parts) if alike else list(parts)
 
     return tree_map(joined, *batches)
-
-
-def _copy(batch: Any) -> Any:
-    """Copy tensors that the user's code may change in place: they can be views of the test set."""
-    return tree_map_only(Tensor, Tensor.clone, batch)

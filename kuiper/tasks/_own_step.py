@@ -13,7 +13,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
 
 from kuiper.data import IGNORED
-from kuiper.data.source import tensors_in
+from kuiper.data.source import cloned, tensors_in
 from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module, predictions
@@ -98,7 +98,7 @@ class StepTask(Task):
         with _IgnoredTokens(self._ignored):
             self._task.check(predict(outputs.inputs), targets, classes)
             if isinstance(self._task, Language) and self._test_loss is not None:
-                self._test_loss(outputs.module, whole_batch(*_copy((outputs.inputs, targets))))
+                self._test_loss(outputs.module, whole_batch(*cloned((outputs.inputs, targets))))
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
@@ -109,10 +109,10 @@ class StepTask(Task):
         if self._task is not None:
             logits, scored = self._predictions(outputs, targets), self._scored_targets(targets)
             if isinstance(self._task, Language):
-                scored = self._counted(outputs, whole_batch(*_copy((outputs.inputs, targets))), scored)
+                scored = self._counted(outputs, whole_batch(*cloned((outputs.inputs, targets))), scored)
             sums = self._task.sums(logits, scored)
         if self._test_loss is not None:
-            batch = whole_batch(*_copy((outputs.inputs, targets)))
+            batch = whole_batch(*cloned((outputs.inputs, targets)))
             count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
             sums |= {"step loss": float(self._test_loss(outputs.module, batch)) * count, "step samples": count}
         return sums
@@ -162,11 +162,6 @@ def has_unshifted_labels(predict: Callable[[Any], Tensor], inputs: Any, targets:
     other[:, -1] = torch.where(ids[:, -1] == ids.max(), ids.min(), ids.max())
     before, after = predict(inputs), predict(tree_map_only(Tensor, lambda one: other if one is ids else one, inputs))
     return before.shape[:2] == targets.shape and torch.allclose(before[:, :-1], after[:, :-1], atol=1e-6)
-
-
-def _copy(batch: Any) -> Any:
-    """Copy a batch that the step may write to."""
-    return tree_map_only(Tensor, Tensor.clone, batch)
 
 
 def _samples(batch: Any) -> int:

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
 from itertools import cycle, repeat
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils._pytree import keystr, tree_flatten_with_path, tree_map_only
+from torch.utils._pytree import keystr, tree_flatten_with_path
 
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.own_server import OwnServer
-from kuiper.data.source import to_device
+from kuiper.data.source import cloned, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner._own_code import LOCAL_UPDATE
@@ -91,7 +90,7 @@ class TrialRounds:
         model.seed(int(random.keys(0, "trial round", step)))
         size = learner.batch_size if own.key == LOCAL_UPDATE else learner.batch_size // model.accumulation
         batch = whole_batch(*to_device(mixed_batch(learner.data, size), theta.device))
-        copies = map(partial(tree_map_only, Tensor, Tensor.clone), repeat(batch))
+        copies = map(cloned, repeat(batch))
         return own.trial_round(step, copies)
 
     def _clients(self, step: int, theta: Tensor, upload: Tensors) -> list[Client]:

@@ -12,13 +12,12 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper._base.score.names import is_from
 from kuiper.data import Dataset, Source
 from kuiper.data.seeding import seed_globals, seeded
-from kuiper.data.source import Batch
+from kuiper.data.source import Batch, cloned
 from kuiper.learner import FlatModel
 from kuiper.learner.batch_norm import reestimate
 from kuiper.learner.evaluate import EVALUATION_KEY, evaluate, scoring_passes
@@ -40,7 +39,7 @@ class OneBatch(Source):
         return self._size
 
     def take(self, indices: np.ndarray | None = None, key: int = 0) -> Batch:
-        return tree_map_only(Tensor, Tensor.clone, self._batch)
+        return cloned(self._batch)
 
 
 @dataclass(frozen=True)
