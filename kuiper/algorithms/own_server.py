@@ -24,6 +24,7 @@ from kuiper.learner.messages import NodeMessages, Tensors
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.link import Channel, Gathered
 from kuiper.link.channel import ATTACHED
+from kuiper.tasks.calling import is_number
 
 log = logging.getLogger(__name__)
 
@@ -136,7 +137,7 @@ class OwnServer:
         for name, value in (result or {}).items():
             if name == "rejected":
                 recorded |= self._rejected(value, ids)
-            elif isinstance(value, Real) or (isinstance(value, Tensor) and value.numel() == 1):
+            elif is_number(value):
                 recorded[f"{SERVER_NUMBERS}{name}"] = float(value.detach() if isinstance(value, Tensor) else value)
             elif value is not None and name not in self._unrecorded:
                 self._unrecorded.add(name)

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import islice
-from numbers import Real
 from typing import Any
 
 import numpy as np
@@ -22,6 +21,7 @@ from kuiper.learner._node_states import NodeStates, unshare
 from kuiper.learner.batch_norm import watch_eval_mode
 from kuiper.learner.messages import NodeMessages
 from kuiper.learner.tensors import fixed_modes, named_tensors, storage_of
+from kuiper.tasks.calling import is_number
 
 log = logging.getLogger(__name__)
 
@@ -218,7 +218,7 @@ class OwnCode:
         """Return the numbers among the function's results, by their names in records, and report the rest."""
         numbers = {}
         for name, value in returned.items():
-            if _is_number(value):
+            if is_number(value):
                 numbers[f"{NUMBERS}{name}"] = value.detach().float().sum() if isinstance(value, Tensor) else value
             elif value is not None and f"{NUMBERS}{name}" not in self._unrecorded:
                 self._unrecorded.add(f"{NUMBERS}{name}")
@@ -291,7 +291,7 @@ class OwnCode:
         result = call_user(self.key, self.function, module, given, **{name: values[name] for name in self.takes})
         items = dict(result) if isinstance(result, Mapping) else {"loss": result}
         loss = items.pop("loss", None)
-        if not (_is_number(loss) or (loss is None and self.key == LOCAL_UPDATE)):
+        if not (is_number(loss) or (loss is None and self.key == LOCAL_UPDATE)):
             raise SpecError(
                 f"{self.key}: it returns {_described(loss)} as the loss",
                 "return one number for the loss, or a dict with `loss` and other numbers",
@@ -314,7 +314,3 @@ def frozen_copy(module: nn.Module) -> nn.Module:
 
 def _described(value: Any) -> str:
     return f"a tensor of shape {list(value.shape)}" if isinstance(value, Tensor) else f"{value!r:.80}"
-
-
-def _is_number(value: Any) -> bool:
-    return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)

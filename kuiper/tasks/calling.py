@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from numbers import Real
 from typing import Any
 
 from torch import Tensor, nn
@@ -66,6 +67,11 @@ def predictions(outputs: Any) -> Tensor:
         f"model: forward returns {found}, and the task needs one tensor of predictions",
         "return them under the key `logits` or first in a tuple, or write `task: custom` with your own `loss`",
     )
+
+
+def is_number(value: Any) -> bool:
+    """Return True for a real number, or a tensor with one value."""
+    return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)
 
 
 def select(batch: Any, samples: slice, count: int) -> Any:

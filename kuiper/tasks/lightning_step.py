@@ -8,13 +8,13 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from numbers import Real
 from typing import Any
 
 import torch
 from torch import Tensor
 
 from kuiper.errors import SpecError
+from kuiper.tasks.calling import is_number
 from kuiper.tasks.notices import announce_once, warn_once
 from kuiper.tasks.without_trainer import defines, without_trainer
 
@@ -53,14 +53,14 @@ def lightning(model: Any, batch: Any, step: int) -> dict[str, Any]:
         if returned is None:
             return {"loss": _skipped_batch(model)}
         values = {name.removeprefix("train_").removeprefix("train/"): _value(each) for name, each in logged.items()}
-    numbers = {name: each for name, each in (values | returned).items() if _is_number(each)}
+    numbers = {name: each for name, each in (values | returned).items() if is_number(each)}
     numbers = {name: each.detach() if isinstance(each, Tensor) else each for name, each in numbers.items()}
     return numbers | {"loss": returned.get("loss")}
 
 
 def _validation_loss(model: Any, logged: dict[str, Any], returned: dict[str, Any] | None) -> Any:
     """Return the test loss among the results of `validation_step`, or None. Logged values come first."""
-    found = {name: each for name, each in (returned or {}).items() if _is_number(each)} | logged
+    found = {name: each for name, each in (returned or {}).items() if is_number(each)} | logged
     totals = [name for name in found if VALIDATION_LOSS.fullmatch(name)]
     groups = [["val_loss"], totals if len(totals) == 1 else [], ["loss"], totals, [n for n in found if "loss" in n]]
     names = next((group for group in groups if group and group[0] in found), [])
@@ -97,10 +97,6 @@ def _value(logged: Any, whole_call: bool = False) -> Any:
         return logged._forward_cache
     logged._to_sync = False  # The job's other processes do not take part.
     return logged.compute() if logged.update_called else None
-
-
-def _is_number(value: Any) -> bool:
-    return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)
 
 
 @contextmanager
