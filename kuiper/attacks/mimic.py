@@ -35,11 +35,11 @@ def mimic(
             "raise the quorum or lower num_byzantine: some gathered rows must be honest",
         )
     if warm_up:
-        target = _searched(honest_hd, target, warm_up, {} if state is None else state)
+        target = _searched(honest_hd, warm_up, {} if state is None else state)
     return honest_hd[target % len(honest_hd)].clone().expand(count, -1)
 
 
-def _searched(honest_hd: Tensor, target: int, warm_up: int, state: dict[str, Tensor]) -> int:
+def _searched(honest_hd: Tensor, warm_up: int, state: dict[str, Tensor]) -> int:
     calls = int(state.get("calls", torch.tensor(0)))
     if calls >= warm_up:
         return int(state["target"])
