@@ -123,9 +123,8 @@ class Entry:
 
 def score_named(name: str | None, leading: Score, central_dp: bool = False) -> Score:
     """Return the score that a column of `Runs.summary` holds; None: the leading one."""
-    if name in (None, leading.name):
+    if name is None or name == leading.name:
         return leading
-    assert name is not None
     if name in UNITS:
         return Score(name, name, UNITS[name], lower_is_better=True)
     score, label = describe(name.removeprefix("best_"), leading, central_dp)

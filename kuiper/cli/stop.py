@@ -19,7 +19,7 @@ def stop(
     """Stop jobs or studies, and print their final states. Nothing is stopped unless all names are known."""
     from kuiper.cluster.files import names_locked
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.runs.stop import stop_all
+    from kuiper.cluster.runs.stop import stop_all, sweep_cancelled
     from kuiper.display.cells import headline, is_study
     from kuiper.display.output import job_json, print_json
 
@@ -30,10 +30,7 @@ def stop(
             found = _give_up(found, give_up)
         statuses = stop_all(found, grace, deliberate=give_up is None)
         for one, status in zip(found, statuses, strict=True):
-            if any(host_run.address.launcher for host_run in one.host_runs):
-                from kuiper.cluster.runs.stop import sweep_cancelled
-
-                sweep_cancelled(one, status)
+            sweep_cancelled(one, status)
     dead = ", ".join(sorted({host for one in found for host in one.given_up}))
     except_on = f", except perhaps on {dead} (given up)" if dead else ""
     if as_json:

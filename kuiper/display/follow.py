@@ -196,9 +196,8 @@ def follow(
                 continue
             data = data[len(last) :]
             offset += len(data)
-            whole, newline, rest_of_it = (rest + data).rpartition(b"\n")
-            rest = rest_of_it if newline else rest + data
-            for event in parse_events(whole.decode(errors="replace")) if newline else ():
+            whole, _, rest = (rest + data).rpartition(b"\n")
+            for event in parse_events(whole.decode(errors="replace")):
                 shown.show(event)
                 if event.get("event") == "end":
                     ended_at = ended_at or time.monotonic()

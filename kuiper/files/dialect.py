@@ -84,7 +84,7 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
     """
     lines = stream.readlines(1 << 18) + list(islice(stream, 5))
     samples = {separator: _sample(Dialect(separator), lines) for separator in SEPARATORS}
-    starts = {separator: _start(rows, columns, separator) for separator, rows in samples.items() if rows}
+    starts = {separator: _start(rows, columns) for separator, rows in samples.items() if rows}
     delimited = any(starts[one].names or _usual_width(samples[one]) > 1 for one in starts.keys() - {" "})
     if delimited and " " in starts and (starts[" "].names < 2 or starts[" "].regularity < 0.5):
         del starts[" "]  # it splits the cells of another dialect into words
@@ -132,7 +132,7 @@ class _Start(NamedTuple):
     row: int
 
 
-def _start(rows: Sequence[Row], columns: Columns, separator: str) -> _Start:
+def _start(rows: Sequence[Row], columns: Columns) -> _Start:
     usual = _usual_width(rows)
     full = next(at for at, (_, cells) in enumerate(rows) if width(cells) >= usual)
     headers = []

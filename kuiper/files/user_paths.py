@@ -53,7 +53,6 @@ def in_full(parameter: str, path: str, group: str = "dataset") -> Path:
     """
     full, key = Path(expanded(path)), ".".join(filter(None, (group, parameter)))
     if not full.is_absolute():
-        key = ".".join(filter(None, (group, parameter)))
         raise SpecError(
             f"{key}: {path!r} is relative, and processes run in folders of their own",
             f"write it in full: {full.absolute()}",

@@ -204,7 +204,7 @@ class _Translator:
             if other and to != key.to:
                 self.note(name, f"no effect, {other} says when the server steps")
                 return
-        self.set(name, to, self.fraction(name, key, value) if key.over else value)
+        self.set(name, to, self.fraction(key, value) if key.over else value)
 
     def set(self, name: str, to: str, value: Any) -> None:
         """Give our key the value and the location of theirs."""
@@ -239,7 +239,7 @@ class _Translator:
             return value.replace("$", "")
         return FEDSCALE_HOME.sub(lambda _: folder, value)
 
-    def fraction(self, name: str, key: KuiperKey, value: Any) -> Any:
+    def fraction(self, key: KuiperKey, value: Any) -> Any:
         """The value over that of `key.over`; as it is, for others to complain of, if one is no number."""
         of = self.theirs.get(key.over, self.dialect.parameters["sgd"]["lr"])
         if any(schema.check(schema.Key("float", above=0), number)[1] for number in (value, of)):

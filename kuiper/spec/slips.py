@@ -64,7 +64,7 @@ def _candidates(kind: str, value: Any) -> Iterator[Any]:
             yield from (text, re.sub(r"\s*[:.]+\s*", "-", text), re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("-._"))
         yield from (text, text.lower(), re.sub(r"\s+", "", text).lower())
         if kind in ("int", "float"):
-            yield from _numbers(kind, text)
+            yield from _numbers(text)
         elif kind == "seconds":
             yield from _times(text)
         elif kind == "list":
@@ -120,15 +120,13 @@ def _ranges(text: str) -> Iterator[list[int]]:
         yield numbers
 
 
-def _numbers(kind: str, text: str) -> Iterator[Any]:
+def _numbers(text: str) -> Iterator[Any]:
     """0,05 and 1_000 and 10% and 1k and 10^-3 and 1/10, and a number in quotes."""
     whole = re.fullmatch(r"[-+]?\d{1,3}([_, ']\d{3})+", text)
     forms = [re.sub(r"[_, ']", "", text)] if whole else []
     forms += [text, text.replace("_", ""), text.replace(",", "."), re.sub(r"^10\s*(\^|\*\*)\s*", "1e", text)]
     for form in forms:
         yield from _number(form)
-    if kind == "float" and whole and "," in text and text.count(",") == 1:
-        yield from _number(text.replace(",", "."))
     if found := re.fullmatch(r"(.+?)\s*%", text):
         yield from (number / 100 for number in _number(found[1].replace(",", ".")))
     if found := re.fullmatch(r"(.+?)\s*([kKM])", text):

@@ -95,7 +95,6 @@ class Reader:
     gaps: int = 0
     last_time: float | None = None
     rest: bytes = field(default=b"", repr=False)
-    missed: str = ""
 
     @property
     def process(self) -> str:

@@ -9,7 +9,6 @@ node1,10.0.0.1 ssh-ed25519 AAAA...       names, or |1|salt|hash of one, or patte
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import hmac
 import re
@@ -163,7 +162,7 @@ def decoded(text: str) -> bytes:
     """Decode base64; b"" if it is invalid."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         return b""
 
 

@@ -37,10 +37,6 @@ echo $left; tail -c +$(({offset} + 1)) -- {path} | head -c $left"""
 """Prints a line with the number of bytes that follow, for a file may grow meanwhile."""
 
 
-class Refused(HostError):
-    """A file on a host could not be read or written."""
-
-
 class SshHost:
     """A host over ssh, see `Host`. Equal logins share a connection (see `Login`) and its shells.
 
@@ -134,11 +130,11 @@ class SshHost:
             except TimeoutError:
                 raise Unreachable(f"{self.name}: it did not answer {what}", "check the load of that host") from None
 
-    def _refused(self, failure: str, err: bytes) -> Refused:
+    def _refused(self, failure: str, err: bytes) -> HostError:
         lines = [re.sub(r"^/bin/sh: (line )?\d+: ", "", line) for line in err.decode(errors="replace").splitlines()]
         # a process that a start-up file left behind may have written between ours
         said = list(dict.fromkeys(line for line in lines if line.strip()))[:3] or ["no error message"]
-        return Refused(
+        return HostError(
             f"{self.name}: {failure}: {'; '.join(said)}", "check the path, its free space and its permissions"
         )
 

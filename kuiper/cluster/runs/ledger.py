@@ -238,9 +238,9 @@ def register(log_path: Path) -> None:
             write_json(path, {"log_paths": [*known, str(log_path)]})
 
 
-def log_paths(extra: Iterable[str | Path] = ("logs",)) -> list[Path]:
-    """List the registered log_paths and `extra`, each once."""
-    return list(dict.fromkeys(absolute(path) for path in (*_registered(), *extra)))
+def log_paths() -> list[Path]:
+    """List the registered log_paths and `logs` in the working directory, each once."""
+    return list(dict.fromkeys(absolute(path) for path in (*_registered(), "logs")))
 
 
 def _registered() -> list[str]:

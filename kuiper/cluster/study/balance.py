@@ -32,7 +32,6 @@ from kuiper.cluster.runs.start import START_TIMEOUT, start_agents
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import HostError, KuiperError
 
-"""Contents of agent.json."""
 OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
 """Environment variables that depend on the host."""
 
