@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,7 +9,7 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper.cluster.runs.watch import incomplete_copy
-from kuiper.compat import formats
+from kuiper.compat.formats import read_json
 from kuiper.compat.keys import comparable
 from kuiper.identity.code_digest import changes
 from kuiper.identity.configuration import forked_at
@@ -41,21 +40,12 @@ def overview(
     Raises:
         RecordError: its training_perf is damaged.
     """
-    environment = _read(folder / "environment.json")
+    environment = read_json(folder / "environment.json")
     perf = folder / config["processes"][0]["name"] / "training_perf"
     return {
         **job, "run_dir": str(folder), "result": _result(perf, status, forked_at(config)), "config": settings(config),
-        "environment": environment and _dotted(environment), "code": _read(folder / "code.json") or None,
+        "environment": environment and _dotted(environment), "code": read_json(folder / "code.json") or None,
     }  # fmt: skip
-
-
-def _read(path: Path) -> dict[str, Any] | None:
-    """Return the object in a JSON file, None where there is none."""
-    try:
-        value = json.loads(path.read_bytes())
-    except (OSError, ValueError):
-        return None
-    return formats.unstamped(path, value) if isinstance(value, dict) else None
 
 
 def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:

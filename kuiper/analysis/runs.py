@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import reprlib
 from collections.abc import Mapping, Sequence
@@ -347,11 +346,7 @@ def _state(folder: Path) -> str:
 
 def read_json(path: Path) -> dict[str, Any]:
     """Return the JSON object of a file; {} where there is none."""
-    try:
-        content = json.loads(path.read_bytes())
-    except (OSError, ValueError):
-        return {}
-    return formats.unstamped(path, content) if isinstance(content, dict) else {}
+    return formats.read_json(path) or {}
 
 
 def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:

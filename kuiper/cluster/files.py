@@ -13,6 +13,7 @@ from typing import Any
 from kuiper.agent import files
 from kuiper.cluster.paths import state_folder
 from kuiper.compat import formats
+from kuiper.compat.formats import read_json as read_json
 from kuiper.errors import ConflictError, KuiperError
 
 _REMEDY = "free space there, or choose a folder that this user may write to"
@@ -49,15 +50,6 @@ def write_bytes(path: Path, data: bytes, mode: int = 0o644) -> None:
 def write_json(path: Path, value: Any) -> None:
     """Write indented JSON atomically."""
     write_bytes(path, (json.dumps(formats.stamped(path, value), indent=2) + "\n").encode())
-
-
-def read_json(path: Path) -> dict[str, Any] | None:
-    """Read the JSON object in a file; None when it is missing, unreadable or not an object."""
-    try:
-        value = json.loads(path.read_bytes())
-    except (OSError, ValueError):
-        return None
-    return formats.unstamped(path, value) if isinstance(value, dict) else None
 
 
 def make_folder(path: Path) -> Path:

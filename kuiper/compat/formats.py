@@ -6,7 +6,8 @@ process (proc.json, exit.json, heartbeat, ...) are covered by job.json, which ev
 
 from __future__ import annotations
 
-from pathlib import PurePath
+import json
+from pathlib import Path, PurePath
 from typing import Any
 
 from kuiper.errors import NewerFormat
@@ -62,3 +63,12 @@ def unstamped(path: PurePath, content: dict[str, Any]) -> dict[str, Any]:
         return content
     require_known(path, content)
     return {key: value for key, value in content.items() if key != KEY}
+
+
+def read_json(path: Path) -> dict[str, Any] | None:
+    """Read the JSON object in a file; None when it is missing, unreadable or not an object."""
+    try:
+        value = json.loads(path.read_bytes())
+    except (OSError, ValueError):
+        return None
+    return unstamped(path, value) if isinstance(value, dict) else None
