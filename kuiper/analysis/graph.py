@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from kuiper.analysis.plot import save
-from kuiper.analysis.style import COLOURS, GREY, SIZES, settings
+from kuiper.analysis.style import COLOURS, GREY, SIZES, styled
 from kuiper.topology import Exchange, Topology
 
 _PANELS = 4
@@ -26,11 +26,10 @@ def draw(topology: Topology, output: Path) -> Path:
     Returns:
         `output`.
     """
-    import matplotlib
     from matplotlib.figure import Figure
 
     steps = range(1, 1 + (_PANELS if topology.changes else 1))
-    with matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(SIZES[None])}):
+    with styled(SIZES[None]):
         figure = Figure((_SIDE * len(steps), _SIDE), layout="constrained")
         panels = figure.subplots(1, len(steps), squeeze=False)[0]
         for panel, step in zip(panels, steps, strict=True):

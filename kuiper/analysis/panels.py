@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, Size, blended, line_style
+from kuiper.analysis.units import scale
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -23,7 +24,6 @@ START = 0.1  # the share of a curve's evaluations that are its start
 DECADES = 1000.0  # the largest value over the smallest from which on an axis is logarithmic
 APART = 20.0  # the most bytes of a step over the fewest from which on their axis is logarithmic
 FEW = 3  # lines that are drawn bold
-BYTES = ((1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"), (1.0, "B"))
 MOST_MARKERS, MOST_ON_PAPER = 41, 12  # on one line; with more evaluations, only some are marked
 
 Limits = tuple[float | None, float | None]
@@ -271,7 +271,7 @@ def _unit(curves: Sequence[Curve], x: X, end: float | None) -> tuple[float, str]
     """Return the divisor of a horizontal axis's positions, and its label."""
     longest = end or max(curve.along(x)[-1] for curve in curves)
     if x is X.BYTES:
-        divisor, unit = next((each for each in BYTES if longest >= each[0]), BYTES[-1])
+        divisor, unit = scale(longest, "B")
         return divisor, f"Data moved ({unit})"
     if x is X.EPOCH:
         return 1.0, "Epochs"

@@ -13,6 +13,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
+from kuiper.files.degraded import nodes_text
 from kuiper.files.messages import warnings_to
 
 if TYPE_CHECKING:
@@ -195,7 +196,8 @@ def summary(config: dict[str, Any]) -> list[str]:
         security = "TLS" if conf["security"] == "tls" else "no TLS"
         rows.append(("runs", f"over {conf['transport']}, {security}, {clock}"))
         for process in config["processes"]:
-            rows.append((process["name"], f"{process['host']} {process['device']}{_nodes(process['nodes'])}"))
+            nodes = f", {nodes_text(process['nodes'])}" if process["nodes"] else ""
+            rows.append((process["name"], f"{process['host']} {process['device']}{nodes}"))
     return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
 
 
@@ -236,9 +238,3 @@ def _tensor_line(kind: str, sizes: dict[str, int]) -> str:
     """Return a line with the size and the first names of the model's tensors of one kind."""
     more = f" and {len(sizes) - 4} more" if len(sizes) > 4 else ""
     return f"  {kind:<10} {sum(sizes.values()):,} values: {', '.join(list(sizes)[:4])}{more}"
-
-
-def _nodes(nodes: list[int]) -> str:
-    if not nodes:
-        return ""
-    return f", node {nodes[0]}" if len(nodes) == 1 else f", nodes {nodes[0]}-{nodes[-1]}"

@@ -100,13 +100,10 @@ class _Reader:
         """Replace the value of a key by the hosts of a file."""
         if path is None:
             return
-        try:
+        with self.collecting():
             lines, self.host_files[name] = hostfile.read(path)
-        except InvalidSpec as error:
-            self.problems += error.problems
-            return
-        self.document.put((key,), [entry for entry, _ in lines], str(path))
-        self.document.locations.update({(key, index): location for index, (_, location) in enumerate(lines)})
+            self.document.put((key,), [entry for entry, _ in lines], str(path))
+            self.document.locations.update({(key, index): location for index, (_, location) in enumerate(lines)})
 
     @contextmanager
     def collecting(self) -> Iterator[None]:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from kuiper import registry
+from kuiper.files.messages import quote
 from kuiper.files.numerals import parse_bytes
 from kuiper.spec import slips
 from kuiper.spec.key import Key
@@ -118,10 +119,7 @@ def _check(key: Key, value: Any) -> tuple[Any, str]:
 
 def shown(value: Any) -> str:
     """Format a value for a message, in at most 60 characters."""
-    if value is None:
-        return "empty"
-    text = repr(value)
-    return text if len(text) <= 60 else text[:57] + "..."
+    return "empty" if value is None else quote(value)
 
 
 def seconds(text: str) -> float | None:

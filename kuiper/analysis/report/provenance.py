@@ -68,12 +68,10 @@ def first_error(run: Run) -> str:
 
 def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     """Return the environments that the runs had, and warnings where they are several."""
-    found: dict[tuple[str, ...], int] = {}
+    found: Counter[tuple[str, ...]] = Counter()
     for run in runs:
-        read = read_json(run.folder / "environment.json")
-        if read:
-            key = _described(read, run.config["job"])
-            found[key] = found.get(key, 0) + 1
+        if read := read_json(run.folder / "environment.json"):
+            found[_described(read, run.config["job"])] += 1
     if not found:
         return None, []
     header = ["runs", "code", "commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]

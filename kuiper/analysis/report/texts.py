@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import quote
@@ -29,7 +30,7 @@ def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterato
         caption = markdown_text(part.caption)
         yield f"![{caption}]({quote(figures[part.name][-1].as_posix())})\n\n{caption}"
     elif isinstance(part, Listing):
-        fence = "`" * max(3, 1 + max((len(run) for run in _runs_of_ticks(part.text)), default=0))
+        fence = "`" * max(3, 1 + max(map(len, re.findall("`+", part.text)), default=0))
         yield f"{markdown_text(part.title)}:\n\n{fence}\n{part.text}\n{fence}"
     elif isinstance(part, Grid):
         yield f"{markdown_text(part.caption)}\n"
@@ -40,10 +41,6 @@ def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterato
         yield from (f"\n{markdown_text(note)}" for note in part.notes)
     else:
         yield markdown_text(part)
-
-
-def _runs_of_ticks(text: str) -> list[str]:
-    return "".join(letter if letter == "`" else " " for letter in text).split()
 
 
 def latex(report: Report, figures: Figures) -> str:
