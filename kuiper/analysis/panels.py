@@ -277,11 +277,9 @@ def _unit(curves: Sequence[Curve], x: X, end: float | None) -> tuple[float, str]
         return 1.0, "Epochs"
     if x is X.EPSILON:
         return 1.0, "Epsilon"
-    return (1.0, _step_label(curves)) if x is X.ROUND else _time_unit(curves, x, longest)
-
-
-def _step_label(curves: Sequence[Curve]) -> str:
-    return " or ".join(dict.fromkeys(curve.unit for curve in curves)).capitalize()
+    if x is X.ROUND:
+        return 1.0, " or ".join(dict.fromkeys(curve.unit for curve in curves)).capitalize()
+    return _time_unit(curves, x, longest)
 
 
 def _time_unit(curves: Sequence[Curve], x: X, longest: float) -> tuple[float, str]:

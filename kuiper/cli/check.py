@@ -94,7 +94,8 @@ def check(
             for line in notes:
                 note(line)
             count = len(getattr(error, "problems", [error]))
-            print(f"{as_called(str(error))}\n\n{_counted(count, 'problem')}; nothing was started", file=sys.stderr)
+            problems = "1 problem" if count == 1 else f"{count} problems"
+            print(f"{as_called(str(error))}\n\n{problems}; nothing was started", file=sys.stderr)
         return error.exit_code
     seeds = [config["conf"]["seed"] for config in configs]
     if as_json:
@@ -218,10 +219,6 @@ def _study(spec: Spec) -> str:
     keys = [f"{len(axis)} {' and '.join(axis.values)}" for axis in spec.study.axes]
     line = f"  {'study':<10} {len(spec.each())} jobs like this one: {' x '.join(keys)}"
     return f"{line}\n  {'search':<10} {cost_text(spec.study)}" if spec.study.search else line
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def _call(group: Any) -> str:

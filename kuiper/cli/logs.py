@@ -73,7 +73,7 @@ def logs(
 
     sources = [source for one in found for source in readers(one, rank)]
     shown = _lines(len(found) > 1, sources, quiet, as_json)
-    excerpts, separate = [ErrorExcerpts() for _ in sources], _separator(as_json)
+    excerpts, begun = [ErrorExcerpts() for _ in sources], False
     notices = HostNotices()
     waits_until, going = None, follow
     try:
@@ -84,7 +84,9 @@ def logs(
                 parts = [one.pick(lines) for one, lines in zip(excerpts, read_new(sources, not going), strict=True)]
                 for excerpt in merged_errors(parts):
                     if any(matches(line) for line in excerpt):
-                        separate()
+                        if begun and not as_json:
+                            print()
+                        begun = True
                         for line in excerpt:
                             shown(line)
             for line in () if errors else merge_new(sources, whole=not going):
@@ -134,19 +136,6 @@ def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool)
             print(each if quiet else f"{named(line):{width}} | {each}", flush=True)
 
     return show
-
-
-def _separator(as_json: bool) -> Callable[[], None]:
-    """Return a function that prints an empty line between two excerpts."""
-    begun = False
-
-    def separate() -> None:
-        nonlocal begun
-        if begun and not as_json:
-            print()
-        begun = True
-
-    return separate
 
 
 def _say_gaps(sources: Sequence[Reader]) -> None:

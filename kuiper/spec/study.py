@@ -163,11 +163,6 @@ class Study:
         return found
 
 
-def seeds(values: Sequence[int], origin: KeyPath) -> Axis:
-    """Return the axis of a list of seeds."""
-    return Axis({"seed": list(values)}, {"seed": origin})
-
-
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return job_conf with other values for some keys.
 

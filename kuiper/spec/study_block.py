@@ -12,7 +12,7 @@ from kuiper.spec import schema
 from kuiper.spec.launcher_block import Reader
 from kuiper.spec.schema import STUDY, TUNE
 from kuiper.spec.source import OVERRIDES, KeyPath
-from kuiper.spec.study import MAX_CELLS, Axis, Study, matches, seeds
+from kuiper.spec.study import MAX_CELLS, Axis, Study, matches
 from kuiper.spec.study_search import with_search
 
 BLOCK = "study"
@@ -166,7 +166,7 @@ def _seeds(reader: Reader, job_conf: dict[str, Any]) -> Axis | None:
     if wrong:
         reader.problem(at, wrong, "write `seed: [1, 2, 3]` for a job with each, or one whole number")
         return None
-    return seeds(values, at)
+    return Axis({"seed": list(values)}, {"seed": at})
 
 
 def _report_twice(reader: Reader, axes: list[Axis]) -> None:

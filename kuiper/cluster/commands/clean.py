@@ -107,7 +107,8 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     jobs = [job for job in everything if log_path is None or job.paths.log_path == log_path]
     found.other_log_paths = sorted({str(job.paths.log_path) for job in everything if job not in jobs})
     statuses = watch.observe(jobs, detailed=True)
-    here = [_local_address(path) for path in {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}]
+    log_paths = {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}
+    here = [Address(LOCAL, base=str(path)) for path in log_paths]  # on this machine, a log_path is kuiper's folder
     addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
     reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
     found.failures = _messages(reports.values())
@@ -147,11 +148,6 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
         if whole and (unknown_runs := sorted(set(report["marked"]) - known)):
             found.unknown_runs[address.host] = unknown_runs
     return found
-
-
-def _local_address(log_path: Path) -> Address:
-    """Return the address of this machine with a log_path as kuiper's folder."""
-    return Address(LOCAL, base=str(log_path))
 
 
 def _inventory(address: Address) -> Inventory:

@@ -13,7 +13,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -97,17 +97,14 @@ class ReopeningConnection(Connection):
         return ChannelSession(channel)
 
     def create_session(self) -> paramiko.Channel:
-        return self.retry_once(super().create_session)
-
-    def retry_once(self, begin: Callable[[], Any]) -> Any:
         try:
-            return begin()
+            return super().create_session()
         except paramiko.ChannelException:
             raise
         except (paramiko.SSHException, EOFError, OSError):
             self.close()
             self.open()
-            return begin()
+            return super().create_session()
 
     @contextlib.contextmanager
     def time_limit(self, seconds: float) -> Iterator[None]:

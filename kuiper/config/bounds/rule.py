@@ -6,7 +6,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.config import sizes
-from kuiper.config.bounds.rows import Arrival, arrival, declared, expected, grows_with_less_f, silent_nodes
+from kuiper.config.bounds.rows import arrival, declared, expected, grows_with_less_f, silent_nodes
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import shown
@@ -30,19 +30,19 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
             f"write at most {live}, or set a deadline",
         )
     pres, f = conf["pre_aggregator"], expected(conf, f, arriving.rows)
-    message, _ = registry.refusal(pres, rule, arriving.rows, f)
+    message, remedy = registry.refusal(pres, rule, arriving.rows, f)
     if not message:
         return
     least = registry.min_rows_of_chain(pres, rule, f)
     if arriving.rows >= least:  # a parameter, not the number of rows
-        report("aggregator", message, registry.refusal(pres, rule, arriving.rows, f)[1])
+        report("aggregator", message, remedy)
         return
     missing = least - arriving.rows
     enough = conf[arriving.key] + missing if arriving.key in conf else least
     remedy = f"write `{arriving.key}: {enough}` or more"
 
     def fits(lower: int) -> bool:
-        rows = _rows(conf, arriving, declared(conf) - lower)
+        rows = arriving.rows + declared(conf) - lower if grows_with_less_f(conf) else arriving.rows
         return registry.is_defined(pres, rule, rows, expected(conf, lower, rows))
 
     if (most := registry.largest_f(declared(conf), fits)) is not None:
@@ -60,11 +60,6 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
         remedy,
         *([f"num_workers={enough}"] if arriving.key == "num_workers" else []),
     )
-
-
-def _rows(conf: dict[str, Any], arriving: Arrival, less: int) -> int:
-    """Return the number of rows that would arrive with a smaller f: if n - f are waited for, as many more."""
-    return arriving.rows + less if grows_with_less_f(conf) else arriving.rows
 
 
 def trust_conflict(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
