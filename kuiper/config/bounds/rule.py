@@ -42,6 +42,7 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
     remedy = f"write `{arriving.key}: {enough}` or more"
 
     def fits(lower: int) -> bool:
+        # if n - f are waited for, as many more rows arrive as f is smaller
         rows = arriving.rows + declared(conf) - lower if grows_with_less_f(conf) else arriving.rows
         return registry.is_defined(pres, rule, rows, expected(conf, lower, rows))
 
