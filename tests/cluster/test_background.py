@@ -145,6 +145,23 @@ def test_a_host_that_is_cut_off_from_the_server_is_replaced(network: Lab, tmp_pa
     assert digests(job["run_dir"]) == expected and status("job")["processes"][1]["host"] == spare.address
 
 
+def test_one_of_two_peers_that_are_cut_off_from_each_other_is_replaced(network: Lab, tmp_path: Path, limit: Path) -> None:
+    conf = {key: value for key, value in CONF.items() if key not in ("worker_momentum", "f", "aggregator")}
+    conf |= {"algorithm": "d_psgd", "topology": "ring", "join_timeout": 25, "silence": 5}
+    limit.write_text("99")
+    expected = digests(forked.follow(write_spec(tmp_path, "calm", conf, 0, allow=["held"]), simulate=True))
+    limit.write_text("6")
+    server, first, second, spare = network.hosts
+    job = submit(spec(few(network, 3), tmp_path, "job", conf, recover={"spares": [spare.address], "every": "1s"}, **MORE))
+    wait_for(lambda: step(server, job) == 6)
+    subprocess.run(first.inside(["ip", "route", "add", "blackhole", second.address]), check=True)
+    limit.write_text("99")
+    done = manager("wait", "job")
+    assert done.returncode == 0 and "keep failing" in log(job), done.stderr
+    assert digests(job["run_dir"]) == expected
+    assert spare.address in [process["host"] for process in status("job")["processes"]]
+
+
 def test_tries_that_a_full_disk_prevents_use_no_attempt(network: Lab, tmp_path: Path, limit: Path, expected: Any) -> None:
     _, host, spare, _ = network.hosts
     runs = f"{host.home}/kuiper/runs"

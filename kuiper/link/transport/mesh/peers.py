@@ -37,6 +37,8 @@ _CLOSE_SECONDS = 5.0
 _WATCH_SECONDS = 1.0
 _OTHERS_SECONDS = 5.0
 """How long the others are waited for once one has joined with different data."""
+_DIAL_GRACE_SECONDS = 2 * handshake.HANDSHAKE_SECONDS
+"""Processes wait this much longer than others dial them, so that the one that knows the cause reports it first."""
 _ENDED_SECONDS = 0.5
 _TIMING = struct.Struct("<qq")
 log = logging.getLogger(__name__)
@@ -61,7 +63,8 @@ class Mesh:
 
     Attributes:
         drained: frames that were received and thrown away, by rank of the peer.
-        on_end: called with the name of a peer whose streams have ended, and the reason, before the handler is.
+        on_end: called with the name of a peer whose streams have ended or that cannot be dialed, and the reason,
+            before the handler is.
         on_timing: called with the rank of a peer and the numbers of its `send_timing`; None refuses them.
     """
 
@@ -188,7 +191,7 @@ class Mesh:
             HostError: rank 0 was lost before it sent the directory.
         """
         if self.rank == 0:
-            self._send_directory(time.monotonic() + timeout)
+            self._send_directory(time.monotonic() + timeout + _DIAL_GRACE_SECONDS)
         else:
             self._connect_others(timeout)
         return set(self.alive)
@@ -441,7 +444,8 @@ class Mesh:
             try:
                 self._dial(rank, *endpoints[rank], deadline)
             except KuiperError as error:
-                problems[rank] = error.message
+                problems[rank] = f"could not be joined ({error.message})"
+                self.on_end(self.names[rank], problems[rank])
 
         with ThreadPoolExecutor(_DIALS_AT_ONCE) as pool:
             list(
@@ -456,7 +460,10 @@ class Mesh:
             )
         others = {rank for rank in range(1, len(self.names)) if rank != self.rank and self._talks_to(rank)}
         with self._changed:
-            self._changed.wait_for(lambda: endpoints.keys() & others <= self._joined | problems.keys(), _left(deadline))
+            self._changed.wait_for(
+                lambda: endpoints.keys() & others <= self._joined | problems.keys(),
+                _left(deadline + _DIAL_GRACE_SECONDS),
+            )
             absent = others - self._joined
         for rank in self._acceptor.give_up(absent):
             self.handler.gone(rank, problems.get(rank, "did not join"))
