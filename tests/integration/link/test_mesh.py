@@ -347,6 +347,24 @@ def test_peers_that_do_not_come_are_told_and_the_others_go_on(mesh) -> None:
         mesh(2).join(*meshes[0].endpoint, timeout=5)
 
 
+@pytest.mark.parametrize("leaving", [3, 0], ids=["a peer", "rank 0"])
+def test_nobody_waits_for_a_peer_after_a_process_has_ended_while_they_connect(mesh, leaving: int) -> None:
+    meshes = [mesh(rank) for rank in range(4)]
+    endpoints = [listen(one) for one in meshes]
+    for one in meshes[1:]:
+        one.join(*endpoints[0], timeout=20)
+    assert meshes[0].wait_joined(20) == {1, 2, 3}
+    threads = [threading.Thread(target=one.connect_all, args=(3600,), daemon=True) for one in meshes[:3]]
+    for thread in threads:
+        thread.start()
+    await_alive(meshes[1], {0, 2})  # so the directory has named rank 3, which never dials
+    meshes[leaving].close(failed=True)
+    for rank in {0, 1, 2} - {leaving}:
+        threads[rank].join(60)
+        assert not threads[rank].is_alive()
+    assert (3, "did not join") in meshes[1].handler.lost and (3, "did not join") in meshes[2].handler.lost
+
+
 def test_listen_takes_the_first_free_port(mesh) -> None:
     taken = socket.create_server(("127.0.0.1", 0))
     port = taken.getsockname()[1]

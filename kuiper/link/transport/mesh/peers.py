@@ -305,16 +305,15 @@ class Mesh:
         """Handle a control frame: the directory from rank 0, the message of a peer that it is ready, or timing."""
         plain = header == wire.Header(wire.CONTROL, header.flags, 0, 0, 0, header.length)
         most = directory.longest(len(self.names))
-        first = peer.rank not in self._ready and self._directory is None  # each comes once
         is_timing = (header.flags, header.length) == (TIMING, _TIMING.size) and 0 in (self.rank, peer.rank)
         if plain and is_timing and self.on_timing:
             self.on_timing(peer.rank, *_TIMING.unpack(read(header.length)))
-        elif plain and first and header.flags == DIRECTORY and peer.rank == 0 and header.length <= most:
+        elif plain and header.flags == DIRECTORY and peer.rank == 0 and header.length <= most:
             endpoints = directory.read(read(header.length), len(self.names), self.hosts[0])
             with self._changed:
                 self._directory = endpoints
                 self._changed.notify_all()
-        elif plain and first and header.flags == READY and self.rank == 0 and header.length == 0:
+        elif plain and (header.flags, header.length) == (READY, 0) and self.rank == 0 and peer.rank not in self._ready:
             with self._changed:
                 self._ready.add(peer.rank)
                 self._changed.notify_all()
@@ -417,16 +416,29 @@ class Mesh:
                 self._changed.wait_for(lambda: self._closing, _WATCH_SECONDS)
 
     def _send_directory(self, deadline: float) -> None:
+        """Send the directory, and wait until all are ready. It is sent again without a process that ends meanwhile."""
+
+        def connected() -> list[Peer]:
+            return [peer for peer in peers if self._peers.get(peer.rank) is peer]
+
+        def waiting() -> list[Peer]:
+            return [peer for peer in connected() if peer.rank not in self._ready]
+
+        def is_ready_or_outdated() -> bool:
+            return not waiting() or connected() != peers
+
         with self._changed:
             peers = [self._peers[rank] for rank in sorted(self._peers)]
-            endpoints = {peer.rank: self._endpoints[peer.rank] for peer in peers}
-        for peer in peers:
-            peer.post(control_frame(DIRECTORY, directory.write(endpoints)))
-        with self._changed:
-            self._changed.wait_for(
-                lambda: all(peer.rank in self._ready or peer.cutting.is_set() for peer in peers),
-                _left(deadline),
-            )
+        while True:
+            with self._changed:
+                peers, receivers = connected(), waiting()
+                endpoints = {peer.rank: self._endpoints[peer.rank] for peer in peers}
+            for peer in receivers:
+                peer.post(control_frame(DIRECTORY, directory.write(endpoints)))
+            with self._changed:
+                self._changed.wait_for(is_ready_or_outdated, _left(deadline))
+                if not waiting() or not _left(deadline):
+                    return
 
     def _connect_others(self, timeout: float) -> None:
         if not self.returns:  # all begin together, however often each was restarted
@@ -459,11 +471,13 @@ class Mesh:
                 )
             )
         others = {rank for rank in range(1, len(self.names)) if rank != self.rank and self._talks_to(rank)}
+
+        def is_settled() -> bool:
+            awaited = others.intersection(self._directory or ()) - self._joined - problems.keys()
+            return not awaited or 0 not in self._peers
+
         with self._changed:
-            self._changed.wait_for(
-                lambda: endpoints.keys() & others <= self._joined | problems.keys(),
-                _left(deadline + _DIAL_GRACE_SECONDS),
-            )
+            self._changed.wait_for(is_settled, _left(deadline + _DIAL_GRACE_SECONDS))
             absent = others - self._joined
         for rank in self._acceptor.give_up(absent):
             self.handler.gone(rank, problems.get(rank, "did not join"))
