@@ -30,11 +30,13 @@ from kuiper.files.wandb_run import OFFLINE_RUNS, STATE, WandbRun
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
 from kuiper.record.privacy import epsilon_note
+from kuiper.record.trackers.ast_race import retry_interrupted_parses
 from kuiper.record.trackers.points import PointReader
 from kuiper.record.trackers.wandb_log import repair_all
 from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 
 log = logging.getLogger(__name__)
+retry_interrupted_parses()
 
 _TIMEOUT = 30.0
 """Seconds for which wandb retries at the start and at the end of a run, unless its own variables say otherwise."""
