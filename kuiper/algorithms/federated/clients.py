@@ -56,6 +56,7 @@ class Clients(ServerAlgorithm):
         local_dp: what clients do to their updates before they send them.
         local_steps: optimiser steps on each client.
         local_epochs: passes of each client over its samples, rounded up to whole batches, in place of local_steps.
+            A client with less than one batch takes one step per epoch.
         weighting: 'samples' or 'uniform'; only the plain average can weight, any other rule
             takes the updates as they are, with f scaled to the cohort that arrived.
 
@@ -83,9 +84,12 @@ class Clients(ServerAlgorithm):
         if self._own is not None:
             self._own.keeps_optimizer = self.keeps_optimizer_state
         self.steps_of = np.full(len(job.nodes), local_steps)
+        self._repeated_steps = np.zeros_like(self.steps_of)  # They only repeat samples, and take no virtual time.
         if local_epochs is not None:
             batches = job.learner.samples(job.nodes) * local_epochs / job.learner.batch_size
-            self.steps_of = np.maximum(np.ceil(batches.round(9)), 1).astype(np.int64)
+            needed = np.maximum(np.ceil(batches.round(9)), 1).astype(np.int64)
+            self.steps_of = np.maximum(needed, math.ceil(round(local_epochs, 9)))
+            self._repeated_steps = self.steps_of - needed
         self.weighting = weighting
         samples = job.learner.samples(job.nodes).mean() if weighting == "samples" else 1.0
         self.unit_weight = 2.0 ** round(math.log2(samples))  # division by it is exact
@@ -148,7 +152,7 @@ class Clients(ServerAlgorithm):
     @cached_property
     def update(self) -> Channel:
         columns = ("loss", "samples", *(["utility"] if self.guided else []), *self._number_columns)
-        layout, work = SUM if self.sums else EDGE, self.steps_of * self.job.learner.batch_size
+        layout, work = SUM if self.sums else EDGE, (self.steps_of - self._repeated_steps) * self.job.learner.batch_size
         channel = self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
         return replace(channel, attached=self.job.learner.model.messages.upload_format.size)
 

@@ -46,7 +46,7 @@ def batches_per_call(conf: Mapping[str, Any], data: Dataset) -> int:
     algorithm = conf["algorithm"]
     if epochs := algorithm.get("local_epochs"):
         samples = len(data.train) * (1 - conf["client_holdout"]) / conf["num_workers"]
-        return max(1, math.ceil(round(epochs * samples / conf["batch_size"], 9)))
+        return max(1, math.ceil(round(max(epochs, epochs * samples / conf["batch_size"]), 9)))
     if registry.unit(conf) == "round":
         return int(algorithm.get("local_steps", DEFAULT_LOCAL_STEPS))
     return int(min(algorithm.get("local_steps", 1), conf["steps"] or math.inf))
