@@ -6,6 +6,8 @@ from typing import Protocol
 
 from torch import Tensor
 
+SMALLEST_LR = 2.0**-126  # the smallest normal float32
+"""A smaller learning rate, as at the end of an exponential decay, counts as 0: updates cannot be divided by it."""
 State = dict[str, Tensor]
 
 

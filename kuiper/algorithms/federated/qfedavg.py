@@ -11,6 +11,7 @@ from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
 from kuiper.link import Gathered, Link
+from kuiper.optim.base import SMALLEST_LR
 
 
 class QFedAvg(FedAvg):
@@ -49,6 +50,8 @@ class QFedAvg(FedAvg):
 
     def mean_update(self, step: int, updates: Gathered, weights: np.ndarray) -> torch.Tensor:
         lr = self.job.optimizer.lr * self.lr_scale(step)
+        if lr < SMALLEST_LR:  # The formula tends to the weighted mean.
+            return (self.job.learner.weighted_sum(updates.rows, weights) / weights.sum()).to(updates.rows.dtype)
         norms = torch.linalg.vector_norm(updates.rows, dim=1, dtype=torch.float64).cpu().numpy() / lr
         losses = np.maximum(updates.columns["loss"], 1e-10)
         total = (self.q * losses ** (self.q - 1) * norms**2 + weights / lr).sum()

@@ -14,6 +14,7 @@ from kuiper.algorithms.federated.control_variates import ControlVariates
 from kuiper.algorithms.parts import JobParts
 from kuiper.link import Gathered
 from kuiper.optim import State
+from kuiper.optim.base import SMALLEST_LR
 
 
 class Scaffold(ControlVariates):
@@ -25,6 +26,8 @@ class Scaffold(ControlVariates):
 
     With `local_epochs` each client has its own K. The server then aggregates twice: the updates for the model, and for
     c the updates as if all had taken the same number of steps.
+
+    Updates at a learning rate of 0 say nothing about gradients, so such a round keeps all variates.
     """
 
     def __init__(self, job: JobParts, **base: Any) -> None:
@@ -51,6 +54,8 @@ class Scaffold(ControlVariates):
         return super().train(theta, nodes, step, own, offsets=mean - variates, **terms)
 
     def learn_from(self, rows: torch.Tensor, row: torch.Tensor, step: int, own: State) -> None:
+        if self._lr(step) < SMALLEST_LR:
+            return
         rows = self._normalized(rows, self._trained) if self._steps_differ else rows
         own["variate"] += self.mean_gradient(rows, step) - row[self.job.learner.size : -1]
 
@@ -66,6 +71,8 @@ class Scaffold(ControlVariates):
         return super().mean_update(step, updates, weights)
 
     def correct(self, step: int, change: torch.Tensor, clients: int, state: State) -> tuple[torch.Tensor, State]:
+        if self._lr(step) < SMALLEST_LR:
+            return change, {"variate": state["variate"]}
         part = clients / len(self.job.nodes)
         gradient = self.mean_gradient(change if self._normalized_mean is None else self._normalized_mean, step)
         return change, {"variate": state["variate"] + part * (gradient - state["variate"])}
@@ -76,5 +83,7 @@ class Scaffold(ControlVariates):
 
     def mean_gradient(self, updates: torch.Tensor, step: int) -> torch.Tensor:
         """Return the mean gradient (..., parameters), c - c_k included, that updates (..., d) are made of."""
-        lr = self.job.optimizer.lr * self.lr_scale(step)
-        return updates[..., : self.job.learner.parameters] / (-lr * self.reach)
+        return updates[..., : self.job.learner.parameters] / (-self._lr(step) * self.reach)
+
+    def _lr(self, step: int) -> float:
+        return self.job.optimizer.lr * self.lr_scale(step)

@@ -10,6 +10,7 @@ from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
 from kuiper.algorithms.parts import JobParts
 from kuiper.optim import State
+from kuiper.optim.base import SMALLEST_LR
 from kuiper.topology import Exchange
 
 
@@ -36,6 +37,6 @@ class QuasiGlobal(GossipMethod):
         after = block.moved(x, direction)
         if self.exchanges(block.step):
             after = await block.mixed(after)
-        if block.lr:
+        if block.lr >= SMALLEST_LR:
             m = self.beta * m + (1 - self.beta) / block.lr * (x - after)
         return after, {"quasi-global momentum": m}
