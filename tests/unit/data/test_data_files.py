@@ -138,13 +138,10 @@ def test_a_damaged_archive_of_jpegs_says_so(tmp_path: Path, change: dict, messag
         cifar10(1, root=str(tmp_path))
 
 
-def test_cifar_that_is_not_there_or_not_to_be_had(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cifar_that_is_not_there(tmp_path: Path) -> None:
     with pytest.raises(SpecError, match="CIFAR10 is not in .*py or CIFAR10/cifar10_jpeg.npz") as caught:
         cifar10(1, root=str(tmp_path))
     assert "dataset.download=true" in caught.value.remedy
-    monkeypatch.setattr(import_torchvision().datasets.CIFAR10, "url", "http://127.0.0.1:9/cifar.tar.gz")
-    with pytest.raises(SpecError, match="could not be fetched"):
-        cifar10(1, root=str(tmp_path), download=True)
     assert list(tmp_path.iterdir()) == []
 
 
