@@ -40,9 +40,12 @@ def dirichlet(
     """Skew by label: class c is shared out in proportions drawn from Dirichlet(alpha, ..., alpha).
 
     Small alpha gives a class to a few nodes; large alpha tends to equal shares of every class
-    (Hsu, Qi & Brown 2019). A node left with fewer than `min_samples` is filled, one sample at a
+    (Yurochkin et al. 2019). A node left with fewer than `min_samples` is filled, one sample at a
     time, from the node that then holds most. Others draw the whole partition again until it fits,
     which for many nodes and small alpha never ends.
+
+    Hsu, Qi & Brown (2019) instead draw the class proportions of equally large nodes from Dirichlet(alpha * prior).
+    Their alpha is about this one times the number of classes.
 
     Args:
         labels: (N,) class of each sample.

@@ -1,10 +1,11 @@
 _target_: kuiper.data.partition.dirichlet
-_doc_: label skew with Dirichlet(alpha) proportions; smaller alpha is more skewed
-_source_: Hsu, Qi & Brown 2019
+_doc_: splits each class among the nodes in Dirichlet(alpha) proportions; smaller alpha is more skewed
+_source_: Yurochkin et al. 2019
 _targets_: classes
 _per_node_: min_samples
 _choices_: {rounding: [unbiased, up]}
 _bounds_: {alpha: [1.0e-3, null], min_samples: [1, null]}
+# the alpha of Hsu, Qi & Brown 2019 is about this one times the number of classes
 alpha: 0.5
 min_samples: 1
 # up repeats the partitions of releases up to 0.3.0, in which node 0 holds a sample of every class
