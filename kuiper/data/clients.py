@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import unicodedata
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -17,8 +18,8 @@ import torch
 from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.client_maps import map_batches, pickled_map
-from kuiper.files.messages import for_key, quote, warn
+from kuiper.files.client_maps import INDEX, LABEL, map_batches, map_column, pickled_map
+from kuiper.files.messages import FileError, for_key, quote, warn
 from kuiper.files.pickles import is_pickle
 from kuiper.files.user_paths import in_full
 
@@ -26,6 +27,7 @@ log = logging.getLogger(__name__)
 
 NOBODY = -1
 """Client of a sample that no client holds."""
+_LABEL_NOISE = 0.1  # A map with a larger share of other labels describes other samples.
 _FORMAT = "give a CSV (client_id,sample_path,label_name,label_id) or a pickle {sample name: client}"
 
 
@@ -78,26 +80,25 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
         path: of the map, in full. A table with the columns client_id and sample_path, where clients are numbered
             as they appear; or a pickle {sample name: client number}, of which nothing is run.
             A sample is found by its path below the training set, its file name, that without its suffix, or the part
-            before `__`. Where a data set has no names, row i of a table is sample i.
+            before `__`. Where a data set has no names, a column such as `sample_index` or `image_id` gives the
+            position of each sample. Without one, row i of a table is sample i.
 
     Raises:
-        SpecError: the file cannot be read, is no map, or has none of the samples; `path` is relative.
+        SpecError: the file cannot be read, is no map, has none of the samples or other labels; `path` is relative.
     """
     file = in_full("path", path, "partition")
     with for_key("partition.path"):
         pickled = is_pickle(file)
         names, numbers = _read_pickle(file) if pickled else _read_table(file, data.train_names is not None)
-    total = len(data.train)
-    if data.train_names is None:
-        if len(numbers) != total or pickled:
-            raise SpecError(
-                f"partition.path: {file} has {len(numbers)} samples, and the data set {total}, without names",
-                "give a CSV with one row for each training sample, in their order",
-            )
-        clients = numbers
-    else:
-        client_of = _by_sample(names, numbers.tolist(), file)
-        clients = np.array([_client(name, client_of) for name in data.train_names.tolist()], np.int64)
+        total = len(data.train)
+        if data.train_names is None:
+            rows = _rows_by_position(file, len(numbers), total, pickled)
+        else:
+            row_of = _by_sample(names, numbers.tolist(), file)
+            rows = np.array([_row(name, row_of) for name in data.train_names.tolist()], np.int64)
+        if not pickled and data.train.labels is not None:
+            _check_labels(file, data, rows)
+    clients = np.where(rows == NOBODY, NOBODY, numbers[rows])
     lost = int((clients == NOBODY).sum())
     if lost == total:
         raise SpecError(
@@ -110,26 +111,76 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
     return replace(data, train_clients=torch.from_numpy(clients), test_clients=None)
 
 
+def _rows_by_position(file: Path, count: int, total: int, pickled: bool) -> np.ndarray:
+    """Return the row (N,) of each sample in a map of `count` rows, or `NOBODY`, for a data set without names."""
+    cells = [] if pickled else map_column(file, INDEX)
+    index = [int(cell) if cell.isdecimal() else -1 for cell in cells]
+    if count == total and sorted(index) == list(range(1, total + 1)):
+        index = [at - 1 for at in index]
+    uses = Counter(index)
+    invalid = [cell for cell, at in zip(cells, index, strict=True) if not 0 <= at < total or uses[at] > 1]
+    if index and not invalid:
+        rows = np.full(total, NOBODY)
+        rows[index] = np.arange(count)
+        return rows
+    if invalid:
+        cause = f"has the sample index {quote(invalid[0])}, which is repeated or not a number from 0 to {total - 1}"
+        if count != total:
+            raise FileError(file, cause, "give each sample's position in the training set, once")
+        warn(file, f"{cause}; ignoring that column, so row i describes training sample i")
+    if count != total or pickled:
+        cause = f"has {count} samples, and the data set {total}, without names"
+        raise FileError(file, cause, f"give a CSV with a column {INDEX}, or a row for each training sample in order")
+    return np.arange(total)
+
+
+def _check_labels(file: Path, data: Dataset, rows: np.ndarray) -> None:
+    """Compare the labels of a map, if it has any, with those of the samples that its `rows` (N,) were matched to."""
+    try:
+        cells = map_column(file, LABEL)
+    except FileError as error:
+        log.warning("partition.path: the labels of the map were not checked: %s", error.message)
+        return
+    matched = zip(rows.tolist(), data.labels.tolist(), strict=True) if cells else ()
+    pairs = Counter((cells[row], label) for row, label in matched if row != NOBODY and cells[row])
+    names, numbers = data.names, [str(label) for label in range(max(data.classes, 2))]
+    spellings = [each for each in (names, numbers) if {cell for cell, _ in pairs} <= set(each)]
+    commonest = {cell: label for (cell, label), _ in reversed(pairs.most_common())}
+    expected = [{(each[label], label) for label in range(len(each))} for each in spellings] or [set(commonest.items())]
+    wrong = min((pairs.keys() - each for each in expected), key=len)
+    if not wrong:
+        return
+    (cell, label), count = min(wrong), sum(pairs[pair] for pair in wrong)
+    cause = (
+        f"has other labels than the data set for {count} of {pairs.total()} samples, "
+        f"such as {quote(cell)} for one of class {quote(names[label] if label < len(names) else label)}"
+    )
+    if spellings and data.train_names is None and count > _LABEL_NOISE * pairs.total():
+        remedy = f"give each sample's position, from 0, in a column {INDEX}; or remove the labels if they should differ"
+        raise FileError(file, cause, remedy)
+    warn(file, f"{cause}; the data set's labels are used")
+
+
 def _portable(name: str) -> str:
     """Return a path in one spelling, whether Linux, macOS or Windows wrote it."""
     return unicodedata.normalize("NFC", name).replace("\\", "/").removeprefix("./")
 
 
 def _by_sample(names: list[str], clients: list[int], file: Path) -> dict[str, int]:
-    client_of = dict(zip(map(_portable, names), clients, strict=True))
-    if len(client_of) < len(names):
-        shared = [name for name, client in zip(names, clients, strict=True) if client_of[_portable(name)] != client]
+    row_of = {_portable(name): row for row, name in enumerate(names)}
+    if len(row_of) < len(names):
+        shared = [name for row, name in enumerate(names) if clients[row_of[_portable(name)]] != clients[row]]
         if shared:
             warn(file, f"gives samples such as {quote(shared[0])} to several clients; the last row counts")
-    return client_of
+    return row_of
 
 
-def _client(name: str, client_of: Mapping[str, int]) -> int:
+def _row(name: str, row_of: Mapping[str, int]) -> int:
     name = _portable(name)
     file = name.rpartition("/")[2]
     stem = file.rpartition(".")[0] or file
     forms = (name, file, stem, stem.partition("__")[0])
-    return next((client_of[form] for form in forms if form in client_of), NOBODY)
+    return next((row_of[form] for form in forms if form in row_of), NOBODY)
 
 
 def _read_table(file: Path, with_names: bool) -> tuple[list[str], np.ndarray]:

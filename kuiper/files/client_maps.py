@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.messages import FileError
+from kuiper.files.messages import FileError, warnings_to
 from kuiper.files.pickles import is_pickle, read_pickle
 from kuiper.files.table import Columns, Table, read_batches
 
@@ -20,15 +22,28 @@ ALIASES = {
     "samples": ("num_samples", "count"),
 }
 _CLASS = {"label_name": ("label", "class", "category", "label_id")}
+INDEX, LABEL = "sample_index", "label_name"
+_OPTIONAL = {
+    INDEX: ("sample_idx", "image_index", "data_index", "image_id", "sample_id", "example_id", "index", "idx", "row"),
+    LABEL: ("class_name", "label", "class", "label_id", "class_id"),
+}
 _FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
 _COUNTS = ("client_id", "label_name", "samples")
 LISTING = Columns(_FEDSCALE[:2], _FEDSCALE[2:], ALIASES, layouts=[_FEDSCALE, _FEDSCALE[:3]], fallbacks=_CLASS)
 
 
-def map_batches(path: Path, with_paths: bool) -> Iterator[Table]:
-    """Yield the column `client_id` of a client map, and `sample_path` if asked."""
+def map_batches(path: Path, with_paths: bool, optional: str = "") -> Iterator[Table]:
+    """Yield the column `client_id` of a client map, `sample_path` if asked, and the `optional` one if it is there."""
     names = _FEDSCALE[: 1 + with_paths]
-    return read_batches(path, Columns(names, (), ALIASES, [names], ignore_rest=True, unused=_FEDSCALE[len(names) :]))
+    columns = Columns(names, (), ALIASES, [names], ignore_rest=True, unused=_FEDSCALE[len(names) :])
+    return read_batches(path, replace(columns, fallbacks={optional: _OPTIONAL[optional]} if optional else {}))
+
+
+def map_column(path: Path, name: str) -> list[str]:
+    """Return the column `INDEX` or `LABEL` of a client map; [] if it has none."""
+    with warnings_to(lambda _: None):  # Reading the clients has reported them.
+        batches = takewhile(lambda batch: name in batch, map_batches(path, with_paths=False, optional=name))
+        return [cell for batch in batches for cell in batch.labels(name, allow_empty=True)]
 
 
 def pickled_map(path: Path) -> dict[Any, Any]:

@@ -36,9 +36,10 @@ class Columns:
         others: also read every other named column, under its name in the file.
         ignore_rest: if the columns come first in the file, ignore whatever follows them in a row.
         unused: names of columns that are not read, and that must not be taken for another column by position.
-        fallbacks: names such as "label" that can mean several columns. They count only where no layout fits.
+        fallbacks: names such as "label" that can mean several columns. A layout that fits comes first.
         numeric: columns that will only be read as numbers. Unless this is None, a large delimited file is read in
             large batches, in which these columns may be arrays.
+        keeps_empty_rows: a row of empty cells in delimited text is data. Blank lines are still skipped.
     """
 
     required: Sequence[str] = ()
@@ -50,6 +51,7 @@ class Columns:
     unused: Sequence[str] = ()
     fallbacks: Mapping[str, Sequence[str]] = field(default_factory=dict)
     numeric: Collection[str] | None = None
+    keeps_empty_rows: bool = False
 
     def matches(self, header: Sequence[str]) -> dict[str, list[int]]:
         """Return the positions at which `header` names each column. An exact name wins over other spellings."""
@@ -89,9 +91,9 @@ class Columns:
             cause = "is taken for a header with unknown names" if is_header else "has no header"
             warn(location, f"{cause}; reading by position: {order}")
             found |= assumed
-        elif is_header:
+        if is_header:
             loose = Columns(list(self.fallbacks), aliases=self.fallbacks).matches(first_row)
-            found |= {name: positions[0] for name, positions in loose.items() if name not in found}
+            found |= {name: at for name, (at, *_) in loose.items() if name not in found and at not in assumed.values()}
         if missing := [name for name in self.required if name not in found]:
             raise FileError(
                 location,

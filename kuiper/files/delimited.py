@@ -55,7 +55,8 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
     done = 0
     has_units = header is None or len(sample) < 2 or all(map(_UNIT.fullmatch, sample[1][1]))
     is_ambiguous = dialect.separator in (" ", origin.mark) or (dialect.separator == ";" and not origin.mark)
-    if columns.numeric is not None and not has_units and not is_ambiguous:
+    starts_empty = columns.keeps_empty_rows and not has_units and sample[1][0] > start + 1
+    if columns.numeric is not None and not (has_units or is_ambiguous or starts_empty):
         done = sum(1 for _ in islice(stream, sample[1][0] - 1))
         block, more = "".join(islice(stream, size)), stream.read(_BLOCK)
         is_large, block = len(more) == _BLOCK, block + more + stream.readline()
@@ -72,12 +73,16 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
             done, block = done + count, stream.read(_BLOCK) + stream.readline()
         remaining = chain(io.StringIO(block), stream)
 
-    for line, cells in dialect.rows(remaining, path, skipped=done):
+    blank_line = 0
+    for line, cells in dialect.rows(remaining, path, skipped=done, keep_blank=columns.keeps_empty_rows):
         if line < start + has_header:
             if line < start and not has_header:
                 warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
             continue
-        if line == start + 1 and has_header and expected > 1 and all(map(_UNIT.fullmatch, cells)):
+        if not cells:
+            blank_line = blank_line or line
+            continue
+        if line == start + 1 and has_header and expected > 1 and width(cells) and all(map(_UNIT.fullmatch, cells)):
             warn(f"{path}:{line}", f"skipped a row of units, {quote(cells)}; values are not converted")
             continue
         if cells == header and not all(map(numerals.is_number, cells)) and expected > 1:
@@ -100,6 +105,8 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
             lines, rows = [], []
         lines.append(line)
         rows.append(tuple(cells))  # unlike lists, tuples of strings do not burden the garbage collector
+    if expected == 1 and rows and 0 < blank_line < lines[-1]:
+        warn(f"{path}:{blank_line}", 'skipped a blank line, so later rows move up; write "" for an empty value')
     if rows and _may_be_totals(rows[-1]) and _has_a_sum(rows[-1], rows_above(lines[-1]), origin.mark or "."):
         rows.pop()
         warn(f"{path}:{lines.pop()}", "skipped a row of totals")

@@ -35,12 +35,15 @@ class Dialect:
     padded: bool = True
     quoted: bool = True
 
-    def rows(self, lines: Iterable[str], path: object, strict: bool = False, skipped: int = 0) -> Iterator[Row]:
+    def rows(
+        self, lines: Iterable[str], path: object, strict: bool = False, skipped: int = 0, keep_blank: bool = False
+    ) -> Iterator[Row]:
         """Yield the rows that are not blank.
 
         Args:
             strict: refuse text after a closing quote, even in a one-line row.
             skipped: the number of lines of the file that precede `lines`.
+            keep_blank: also yield rows of empty cells, and blank lines as rows without cells.
         """
         csv.field_size_limit(max(csv.field_size_limit(), MAX_CELL))
         last, start = "", skipped + 1
@@ -62,6 +65,8 @@ class Dialect:
                 for cells in reader:
                     if cells and (cells[0].strip() or "".join(cells).strip()):
                         yield start, cells
+                    elif keep_blank:
+                        yield start, cells if (len(cells) > 1 and self.separator != " ") or last.strip() else []
                     start = skipped + reader.line_num + 1
                 return
             except csv.Error as error:
