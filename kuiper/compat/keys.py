@@ -40,11 +40,15 @@ def as_stored(choice: Any) -> Any:
 def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
     """Return a user's group file with today's `rounding`, or without it if the user's own target only inherits it.
 
-    The same goes for `positive`, which the task binary gained after 0.4.0.
+    The same goes for `positive`, which the task binary gained after 0.4.0. A schedule's own target still gets a
+    `step_every` that its group file sets.
     """
+    is_own_target = not str(choice.get("_target_")).startswith("kuiper.")
+    if is_own_target and choice.get("_beside_") == ["step_every"] and not choice.get("_inline_"):
+        return _without(choice, "_beside_") if choice.get("step_every") else choice
     inherits_positive = choice.get("_losses_") == ["bce"] and choice.get("positive", 1) is None
     if inherits_positive and choice.get("_target_") != "kuiper.tasks.binary.Binary":
-        return _without_positive(choice)
+        return _without(choice, "positive")
     if choice.get("_target_") in ROUNDING:
         return {**choice, "rounding": choice.get("rounding", "unbiased")}
     if choice.get("rounding") == "unbiased" and choice.get("_choices_") == {"rounding": ["unbiased", "up"]}:
@@ -52,9 +56,15 @@ def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
     return choice
 
 
-def _without_positive(choice: dict[str, Any]) -> dict[str, Any]:
-    nested = {key: _without_positive(choice[key]) for key in ("_types_", "_bounds_") if key in choice}
-    return {key: value for key, value in (choice | nested).items() if key != "positive"}
+def _without(choice: dict[str, Any], *names: str) -> dict[str, Any]:
+    nested = {key: _without(choice[key], *names) for key in ("_types_", "_bounds_", "_choices_") if key in choice}
+    return {key: value for key, value in (choice | nested).items() if key not in names}
+
+
+def _without_unset_step_every(choice: Any) -> Any:
+    """Return a schedule that does not set `step_every` as 0.5.0 stored it. Any other value is unchanged."""
+    is_unset = _is_group_file(choice) and choice.get("_beside_") == ["step_every"] and not choice.get("step_every")
+    return _without(choice, "step_every", "_beside_") if is_unset else choice
 
 
 def added_values() -> dict[str, Any]:
@@ -65,7 +75,7 @@ def added_values() -> dict[str, Any]:
 def without_new_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return `conf` as config.yaml stores it: without the new keys that are at their defaults."""
     unset = {key for key in DEFAULTS.keys() - ALWAYS_STORED if conf.get(key) == DEFAULTS[key]}
-    return {key: value for key, value in conf.items() if key not in unset}
+    return {key: _without_unset_step_every(value) for key, value in conf.items() if key not in unset}
 
 
 def with_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
@@ -100,4 +110,5 @@ def _comparable_choice(group: str, value: Any) -> Any:
     if built_in is None or "_target_" not in value or built_in.get("_target_") != value["_target_"]:
         return value
     merged = {**value, **{key: default for key, default in built_in.items() if key not in value}}
+    merged = _without_unset_step_every(merged)
     return {key: each for key, each in merged.items() if key in ("_name_", "_target_") or not key.startswith("_")}

@@ -24,6 +24,7 @@ from kuiper.spec.job_conf import VALUES
 
 Tree = dict[str, Any]
 _REFERENCE = re.compile(r"\$\{(oc\.select:)?\w[\w.,]*\}")
+_LENGTH = re.compile(r"(?<![\\,])\$\{(steps|rounds|epochs)\}")
 
 
 def composed(choices: Mapping[str, str], folder: Path | None) -> Tree:
@@ -116,6 +117,9 @@ def resolve(tree: Tree) -> dict[str, str]:
     needs_all = "${" in _REFERENCE.sub("", text)
     config = OmegaConf.create({key: value for key, value in tree.items() if needs_all or key in text})
     failed = {}
+    for length in _LENGTH.findall(repr(pending.get("schedule"))):
+        if tree.get(length) is None:
+            failed["schedule"] = f"refers to ${{{length}}}, and this job does not set `{length}`"
     for key in pending:
         try:
             value = config[key]

@@ -6,6 +6,7 @@ import inspect
 import itertools
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -16,6 +17,17 @@ from kuiper._base.score.names import VALIDATION
 from kuiper.errors import SpecError
 
 _MOMENTUM = 0.123
+
+
+@dataclass(frozen=True)
+class Precomputed:
+    """The factors of a scheduler that has run ahead, one for each period of `every` steps."""
+
+    factors: Sequence[float]
+    every: float
+
+    def __call__(self, step: int, steps: int) -> float:
+        return self.factors[min(int(max(step, 0) // self.every), len(self.factors) - 1)]
 
 
 class Plateau:
@@ -160,4 +172,4 @@ def scheduler_factors(
                 "with parameter groups, leave out absolute rates such as eta_min, or give one for each group",
             )
         factors.append(factor)
-    return lambda step, _steps: factors[min(int(max(step, 0) // every), len(factors) - 1)]
+    return Precomputed(factors, every)

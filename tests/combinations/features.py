@@ -91,7 +91,7 @@ PARAMETERS = {
                   "adamw": {"lr": 0.01, "eps": 1e-4}, "adagrad": {"eps": 1e-4}, "rmsprop": {"lr": 0.002, "eps": 1e-4}},
     "partition": {name: {"min_samples": 4} for name in ("class_ratios", "dirichlet", "long_tail", "zipf")},
     "pre_aggregator": {"clip": {"c": 0.1}},
-    "schedule": {"exponential": {"factor": 0.8}, "multistep": {"milestones": [1], "factor": 0.5}, "step": {"every": 2, "factor": 0.5}},
+    "schedule": {"exponential": {"factor": 0.8, "step_every": 2}, "multistep": {"milestones": [1], "factor": 0.5}, "step": {"every": 2, "factor": 0.5}},
     "topology": {"social": {"name": "florentine_families"}},
 }
 """Parameters that make a choice small, or make it act within a few steps. ROOT is the folder of `files.py`.

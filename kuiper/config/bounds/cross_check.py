@@ -22,6 +22,7 @@ from kuiper.config.bounds import (
     processes,
     rule,
     run,
+    schedule,
     servers,
     topology,
 )
@@ -43,6 +44,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
     """
     for needed, check in (
         ({"algorithm", *LENGTHS}, run.length),
+        ({"algorithm", "schedule"}, schedule.check_unit),
         (COUNTS, attackers.counts),
         ({"num_workers", "num_byzantine", "byzantine"}, attackers.byzantine),
         ({"algorithm", "byzantine_timing"}, attackers.timing),

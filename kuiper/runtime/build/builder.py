@@ -40,6 +40,7 @@ from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
 from kuiper.runtime.build import own_parts, torch_objects
+from kuiper.runtime.build.schedule_report import reported
 from kuiper.runtime.build.server import ServerBuilder
 from kuiper.selection.forced import Forced
 from kuiper.topology import Topology
@@ -207,7 +208,7 @@ class Builder(ServerBuilder):
             theta=(learner if isinstance(learner, PersonalLearner) else learner.model).theta.clone(),
             learner=learner,
             optimizer=optimizer,
-            schedule=self.schedule(learner, optimizer),
+            schedule=reported(self.conf, self.schedule(learner, optimizer), self.steps(learner)),
             own_models=bool(self.conf["algorithm"].get("_own_models_")),
             local_statistics=self.values.buffers == "local",
         )

@@ -15,6 +15,7 @@ from kuiper._base.score import Score
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
+from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
@@ -211,14 +212,12 @@ class ModelBuilder(DataBuilder):
         """Return the factor of the learning rate as a function of the step and the length, by default the job's."""
         group = self.conf["schedule"]
         of_lightning = self.conf["optimizer"]["_target_"] == LIGHTNING_OPTIMIZER and is_constant(group)
+        steps, per_epoch = length or self.steps(learner), len(learner.data.trainable) / learner.batch_size / self.n
         if not (group.get("_inline_") or of_lightning):
-            return self.factory("schedule")
+            return stretched(self.factory("schedule"), per_epoch if step_every(group) == "epoch" else step_every(group))
         in_rounds = registry.unit(self.conf) == "round"
-        if group.get("step_every") == "epoch" and in_rounds:
-            raise SpecError("schedule.step_every: is epoch, and this job counts in rounds", "give a number of rounds")
         inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
         rates = self._learning_rates(learner) if learner._updates_only else getattr(inner, "learning_rates", [inner.lr])
-        steps, per_epoch = length or self.steps(learner), len(learner.data.trainable) / learner.batch_size / self.n
         if of_lightning:
             found = torch_objects.lightning_schedule(learner.model, rates, steps, None if in_rounds else per_epoch)
             made = found or self.factory("schedule")
