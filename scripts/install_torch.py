@@ -15,6 +15,7 @@ Only torch and torchvision come from these. Their dependencies are left to the i
 from __future__ import annotations
 
 import os
+import platform
 import re
 import subprocess
 import sys
@@ -26,7 +27,14 @@ sys.path.insert(0, str(ROOT))
 
 # kuiper's dependencies are not installed yet. These two modules need only the standard library.
 from kuiper.agent.survey import nvidia_driver  # noqa: E402
-from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, OF_TORCH_BUILD, cuda_builds, index_of  # noqa: E402
+from kuiper.cluster.prepare.torch_builds import (  # noqa: E402
+    CUDA_BUILDS,
+    OF_TORCH_BUILD,
+    cuda_builds,
+    dropped_in,
+    index_of,
+    why_no_wheel,
+)
 
 PINNED = dict(re.findall(r"^(torch|torchvision)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
 PYPI_BUILD = "cu130"
@@ -125,11 +133,21 @@ def unavailable(builds: list[str]) -> str:
     )
 
 
+def known_cause(builds: list[str]) -> str:
+    """Return lines with the cause and the remedy if PyTorch has no wheel for this machine; else ""."""
+    if first := dropped_in(PINNED["torch"], builds):
+        return f"\nPyTorch has no such build from {first} on: update the driver, or repeat with another TORCH"
+    name, version = platform.libc_ver()
+    libc = None if sys.platform != "linux" else f"{name} {version}" if name == "glibc" else ""
+    known = why_no_wheel(PINNED["torch"], builds, platform.python_version(), libc)
+    return f"\n{known[0]}: {known[1]}\nto change Python, run `make clean`, and repeat with PYTHON=..." if known else ""
+
+
 def replace(choice: str, builds: list[str]) -> None:
     """Install torch for a choice. Exit with a message if that fails, which leaves the installed one as it is."""
     if builds:
         if not (build := install(builds)):
-            sys.exit(unavailable(builds))
+            sys.exit(unavailable(builds) + known_cause(builds))
         print(f"installed the {build} build of PyTorch")
         return
     if choice == "auto" and sys.platform == "linux":
@@ -138,7 +156,7 @@ def replace(choice: str, builds: list[str]) -> None:
             return
         print(f"{unavailable(['cpu'])}; installing the default build, which takes several GB", flush=True)
     if not install([]):
-        sys.exit(1)
+        sys.exit(f"PyTorch {PINNED['torch']} could not be installed{known_cause([])}")
 
 
 def main() -> int | str:

@@ -245,6 +245,7 @@ def test_errors_name_the_package_and_leave_no_environment(site: Site) -> None:
     assert refused.returncode == 4 and "no-such-thing" in refused.stderr, refused.stderr
     refused = manager("setup", site.spec(1, options={"torch": "cu118", "download": "host"}))
     assert refused.returncode == 4 and f"no source has torch {TORCH} as cu118" in refused.stderr, refused.stderr
+    assert "pip install 'torch<2.8' torchvision" in refused.stderr
     assert not list(Path(site.hosts[0].home).glob("kuiper/code/*/bin"))
 
 

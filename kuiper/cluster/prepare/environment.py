@@ -34,7 +34,7 @@ from kuiper.cluster.prepare.survey import (
     environment,
     survey,
 )
-from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of
+from kuiper.cluster.prepare.torch_builds import cuda_builds, index_of, why_no_wheel
 from kuiper.cluster.prepare.wheels import Wheels
 from kuiper.errors import HostError, Unreachable
 
@@ -202,6 +202,9 @@ class HostEnvironment:
         if needs == "wheels":
             why = f"it cannot download the packages: {why}" if why else "environment.download is submitter"
             remedy = "see docs/cluster.md#troubleshooting"
+            python, libc = lack["markers"]["python_version"], self._facts["system"]["libc"]
+            if known := why_no_wheel(self._packages.pins["torch"], list(order["builds"]), python, libc):
+                why, remedy = f"{why}\n{known[0]}", known[1]
         if needs == "python" or needs in supplied or self._spec.environment.download == "host":
             raise HostError(f"{name}: {why}", remedy)
         supplied.append(needs)

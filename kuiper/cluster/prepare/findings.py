@@ -28,7 +28,7 @@ from kuiper.cluster.prepare.survey import (
     code_folder_name,
     surveyed_host,
 )
-from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds
+from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds, dropped_in
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK
 from kuiper.spec.hostnames import is_loopback, not_reached
@@ -123,6 +123,8 @@ def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     elif builds:
         install = f"run `make install TORCH={builds[0]}` there"
         install += ", or write `environment: auto`" if code_folder_name(spec, name) else ""
+    if nvidia and (first := dropped_in(facts["torch"], builds)):
+        install = f"install `torch<{first}`, since later releases have no build for this host; then {install}"
     if cuda == "":
         cause, remedy = f"{torch} is built without CUDA", install
     elif not nvidia:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections.abc import Sequence
 
 INDEX = "https://download.pytorch.org/whl"
@@ -26,6 +27,10 @@ CUDA_BUILDS = {
 
 A driver runs every CUDA release of its major version. The capabilities are from PyTorch's support matrix (RELEASE.md).
 """
+_DROPPED_IN = {"cu121": "2.6", "cu124": "2.7", "cu118": "2.8", "cu128": "2.12", "cu129": "2.12", "cu126": "2.15"}
+"""The first release of torch without each build."""
+_PYTHON_SINCE = {"3.12": "2.4", "3.13": "2.6", "3.14": "2.9"}
+"""A release from which on torch has wheels for each Python."""
 
 
 def cuda_builds(driver: str, capabilities: Sequence[float]) -> list[str]:
@@ -35,6 +40,42 @@ def cuda_builds(driver: str, capabilities: Sequence[float]) -> list[str]:
         for build, (oldest, low, high) in CUDA_BUILDS.items()
         if int(driver.partition(".")[0]) >= oldest and all(low <= one <= high for one in capabilities)
     ]
+
+
+def _release(text: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", text)[:2]))
+
+
+def dropped_in(torch: str, builds: Sequence[str]) -> str:
+    """Return the first release without any of these builds, if `torch` is that or a later one; else ""."""
+    if not builds or not _DROPPED_IN.keys() >= set(builds):
+        return ""
+    first = max((_DROPPED_IN[build] for build in builds), key=_release)
+    return first if _release(torch) >= _release(first) else ""
+
+
+def why_no_wheel(torch: str, builds: Sequence[str], python: str, libc: str | None) -> tuple[str, str] | None:
+    """Return the cause and the remedy if PyTorch publishes no wheel for a machine; None if no cause is known.
+
+    This only explains a failed download. It refuses nothing beforehand, since a site may have wheels of its own.
+
+    Args:
+        builds: the builds that suit the machine.
+        libc: such as "glibc 2.36"; "" for another C library, and None outside Linux.
+    """
+    if libc == "" or (libc and _release(libc) < (2, 28) and _release(torch) >= (2, 7)):
+        cause = f"torch {torch} needs glibc 2.28 or newer, and the system has {libc or 'another C library'}"
+        return cause, "use a system or container with a newer glibc, or an environment with torch from conda-forge"
+    if first := dropped_in(torch, builds):
+        return (
+            f"torch has no build for this driver and these GPUs ({', '.join(builds)}) from release {first} on",
+            f"run `pip install 'torch<{first}' torchvision` on this machine, whose release the hosts get; "
+            "with GPUs of compute capability 7.5 or higher, updating the driver to 580 also helps",
+        )
+    known = [one for one, since in _PYTHON_SINCE.items() if _release(torch) >= _release(since)]
+    if known and _release(python) > _release(known[-1]):
+        return f"Python {python} may be too new for torch {torch}", f"use Python {known[-1]}"
+    return None
 
 
 def index_of(build: str, mirror: str | None = None) -> str:
