@@ -32,6 +32,7 @@ class Run:
     summary: str = "{}"
     exit_code: int | None = None
     tags: list[str] = field(default_factory=list)
+    group: str | None = None
 
     def points(self, name: str) -> list[tuple[int, float]]:
         """Step and value of each row that has a metric."""
@@ -80,6 +81,7 @@ class WandbServer(ThreadingHTTPServer):
             path = given.get("id") or path
             entity, project, run_id = path.split("/")
             run = self.runs.setdefault(path, Run())
+            run.group = given.get("groupName") or run.group
             if given.get("tags") is not None:
                 run.tags = given["tags"]
             return {"upsertBucket": {"bucket": {

@@ -61,6 +61,7 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         "after": after,
         "endpoint": read(folder, "endpoint.json"),
         "wandb": read(folder, "wandb.json"),
+        "trackers_off": read(folder, "trackers.json"),
         "degraded": read(folder, "degraded.json"),
         "caveats": read(folder, "caveats.json"),
         "starting": read(folder, "starting.json"),

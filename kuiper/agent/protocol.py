@@ -196,6 +196,7 @@ class Identity(_Identity, total=False):
     attempt: int  # proc.json
     started: float  # proc.json
     hung: str  # proc.json: why the agent has last killed an earlier attempt
+    last_failure: str  # proc.json: how the last attempt ended, unless it only followed a rollback
     failures: Failures  # proc.json: those before this attempt
     time: float  # job.json: when the submitter recorded itself
 
@@ -246,6 +247,7 @@ class ProcessFacts(_OptionalFacts, _StatusFiles):
     heartbeat: Heartbeat | None
     endpoint: dict[str, Any] | None
     wandb: dict[str, str] | None
+    trackers_off: dict[str, str] | None  # the reason, by tracker
     degraded: dict[str, Any] | None
     caveats: dict[str, Any] | None
     starting: dict[str, Any] | None

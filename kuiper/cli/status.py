@@ -23,7 +23,7 @@ def status(
     """Print the state of a job or study; with `watch`, until it ends."""
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.watch import observe
-    from kuiper.display.dashboards import wandb_lines
+    from kuiper.display.dashboards import tracker_lines
     from kuiper.display.notices import leave, unreached
     from kuiper.display.output import console, fail, print_json, status_json
     from kuiper.errors import PartlyDone, UsageError
@@ -55,7 +55,7 @@ def status(
     if not (live or as_json or quiet):
         console().print(_views(found, seen))
     failures = unreached(seen)
-    for line in () if as_json or quiet else wandb_lines(found, seen):
+    for line in () if as_json or quiet else tracker_lines(found, seen):
         print(line)
     if failures:
         fail(PartlyDone("\n".join(failures.values()), "its last known state is shown"), as_json)

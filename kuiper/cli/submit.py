@@ -242,7 +242,6 @@ def _follow(
     devices: DeviceWarnings | None,
 ) -> bool:
     """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
-    from kuiper.display.dashboards import wandb_lines
     from kuiper.display.follow import follow, view
     from kuiper.display.output import note
     from kuiper.display.summary import job_summary
@@ -255,8 +254,6 @@ def _follow(
             status = follow(job, view(quiet), warnings.get(job.run_id), watcher, devices)
             if not as_json:
                 print("\n".join(job_summary(job, status, quiet)))
-            for line in () if as_json or quiet else wandb_lines([job], [status]):
-                print(f"  {line}")
     except KeyboardInterrupt:
         return False
     return True

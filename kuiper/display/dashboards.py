@@ -1,4 +1,4 @@
-"""Lines about the wandb runs of jobs, for `status` and `collect`."""
+"""Lines about the trackers of jobs, for `status`, `collect` and the final summary."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from kuiper.cluster.runs.states import JobStatus
 
 
-def wandb_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
-    """Yield the URL of one job's run, or of the projects of several, and say if any has fallen back to offline."""
+def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
+    """Yield the URL of one job's run, or of the projects of several, and name the trackers that failed."""
     states = [
         status.processes[0].wandb or read_json(job.paths.process(job.processes[0].name).folder / STATE) or {}
         for job, status in zip(jobs, statuses, strict=True)
@@ -29,6 +29,13 @@ def wandb_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[
     if reasons := [state["offline"] for state in states if state.get("offline")]:
         count, name = ("", jobs[0].run_id) if len(jobs) == 1 else (f" in {len(reasons)} jobs", jobs[0].series)
         yield f"wandb went offline{count} ({reasons[0]}); `{program()} collect {name}` shows how to upload"
+    if reasons := [state["unsent"] for state in states if state.get("unsent")]:
+        yield f"wandb lacks metrics that could not be forwarded ({reasons[0]}); `{program()} wait` tries again"
+    off = [status.processes[0].trackers_off for status in statuses if status.processes]
+    for tracker in sorted({tracker for each in off for tracker in each}):
+        reasons = [each[tracker] for each in off if tracker in each]
+        count = "" if len(jobs) == 1 else f" in {len(reasons)} of {len(jobs)} jobs"
+        yield f"tracker {tracker} went off{count} and lacks metrics: {reasons[0]}"
 
 
 def sync_lines(jobs: Sequence[Job]) -> Iterator[str]:

@@ -10,6 +10,8 @@ from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline
+from kuiper.display.dashboards import tracker_lines
+from kuiper.display.identical import identical_lines
 from kuiper.display.output import evaluation_text, marks_text, score_text, short
 from kuiper.display.search import search_lines
 from kuiper.files.caveats import caveat_lines
@@ -35,6 +37,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
     if status.evaluation:
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
     yield from (f"  {line}" for line in caveat_lines(status.caveats))
+    yield from (f"  {line}" for line in tracker_lines([job], [status]))
     if first.training_perf.exists():
         yield f"  training_perf: {short(first.training_perf)}"
     else:
@@ -47,6 +50,8 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     """Yield the summary of a study. A large one lists only the jobs that need attention."""
     name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
     yield headline(jobs, statuses)
+    yield from identical_lines(jobs, statuses)
+    yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     if lines := search_lines(jobs, statuses):
         yield from lines
         return

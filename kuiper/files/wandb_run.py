@@ -12,7 +12,7 @@ FROM_LOGIN = "KUIPER_WANDB_LOGIN"
 """Variable that is set beside a key that `submit` took from `wandb login`. Such a key alone turns no upload on."""
 STATE = "wandb.json"
 """File in rank 0's folder: {url} once the run has been online, {offline: the reason} after a fallback, and
-{forwarded: the size of metrics.jsonl} once the submitter has sent all of it."""
+{forwarded: the size of metrics.jsonl} once the submitter has sent all of it, or {unsent: why} while it cannot."""
 FORWARD = "forward"
 """The mode in which the submitter uploads the metrics that it fetches, and the job itself does not use wandb."""
 OFFLINE_RUNS = "wandb/offline-run-*"

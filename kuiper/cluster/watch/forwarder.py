@@ -12,18 +12,19 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, Any
 
+from kuiper.cluster.files import read_json, write_json
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.watch import Seen
 from kuiper.errors import KuiperError
 from kuiper.files.early_end import is_paused
-from kuiper.files.wandb_run import FORWARD, WandbRun, forwarded_bytes, is_forwarded
+from kuiper.files.wandb_run import FORWARD, STATE, WandbRun, forwarded_bytes, is_forwarded
 
 RETRY_SECONDS = 60.0
 _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from kuiper.record.trackers.forward import main; main()"
@@ -45,6 +46,7 @@ class Forwarder:
         self._wanted: dict[str, bool] = {}
         self._sizes: dict[str, int] = {}
         self._done: dict[str, int] = {}
+        self._pending: set[Path] = set()
 
     def update(self, seen: Sequence[Seen], fetched: bool) -> None:
         """Forward what is new of jobs that were just observed.
@@ -61,8 +63,10 @@ class Forwarder:
             size = limit = first.metrics.stat().st_size
             if status.settled and size == (self._done.get(job.run_id) or forwarded_bytes(first.folder)):
                 self._done[job.run_id] = size
+                self._pending.discard(first.folder)
                 continue
             self._done.pop(job.run_id, None)
+            self._pending.add(first.folder)
             ending, running = ending or status.state.final, True
             if fetched and not status.settled:
                 limit, self._sizes[job.run_id] = self._sizes.get(job.run_id, 0), size
@@ -86,7 +90,8 @@ class Forwarder:
                     if not (run := WandbRun.of(config, os.environ)).uploads:
                         self._warn(f"WANDB_MODE is {run.mode}")
                     elif find_spec("wandb") is None:
-                        self._warn("it is not installed here (`pip install wandb`)")
+                        folder = job.paths.process(job.processes[0].name).folder
+                        self._warn("it is not installed here (`pip install wandb`)", [folder])
                     else:
                         self._wanted[job.run_id] = True
         return self._wanted[job.run_id]
@@ -112,9 +117,13 @@ class Forwarder:
             if code := self._process.returncode:
                 self._errors.seek(0)
                 last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
-                self._warn(last_line or f"exit code {code}")
+                self._warn(last_line or f"exit code {code}", self._pending)
                 self._retry_at = time.monotonic() + RETRY_SECONDS
         self._process = None
 
-    def _warn(self, reason: str) -> None:
+    def _warn(self, reason: str, folders: Iterable[Path] = ()) -> None:
+        """Warn, and keep the reason for `status` in these folders until their runs are opened again."""
+        for folder in folders:
+            with suppress(OSError):
+                write_json(folder / STATE, {**(read_json(folder / STATE) or {}), "unsent": reason})
         self._tell(f"warning: cannot forward metrics to wandb: {reason.rstrip('.')}; a later `kuiper wait` sends them")

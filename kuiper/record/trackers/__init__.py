@@ -4,7 +4,7 @@ Each tracker reads the file from its first line, in a thread of its own. A resum
 checkpoint by then, so a tracker sees every step once, including those that it missed before the interruption.
 
 A tracker must not harm a run: only the end of a run waits for it, for a limited time, and a failure is a warning in
-the log.
+the log and an entry in trackers.json, which `status` shows.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ import logging
 import queue
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
+from kuiper.record.atomic import write_json
 from kuiper.record.trackers.points import PointReader
 
 _CLOSE_SECONDS, _FAILED_SECONDS = 90.0, 5.0
@@ -57,11 +58,28 @@ class Trackers:
     def __init__(self, names: Iterable[str], folder: Path, config: Mapping[str, Any], log: logging.Logger) -> None:
         self._waiting: list[_TrackerThread] = []
         self._running: list[_TrackerThread] = []
+        self._log, self._off_file = log, folder / "trackers.json"
+        self._off: dict[str, str] = {}
+        self._off_lock = threading.RLock()
+        if (names := list(names)) and self._off_file.exists():  # This attempt sends what the last one could not.
+            self._save_off()
         for name in names:
             try:  # here: imports in two threads at once can see each other half done
-                self._waiting.append(_TrackerThread(name, _module(name), folder, config, log))
+                self._waiting.append(_TrackerThread(name, _module(name), folder, config, self._turn_off))
             except ImportError as error:
-                log.warning("tracker %s is off from now on: %s; pip install %s", name, error, name)
+                self._turn_off(name, f"{error}; pip install {name}")
+            except Exception as error:  # such as a version of protobuf that does not suit it
+                self._turn_off(name, f"{type(error).__name__}: {error}")
+
+    def _turn_off(self, name: str, reason: str) -> None:
+        self._log.warning("tracker %s is off from now on: %s", name, reason)
+        with self._off_lock:
+            self._off[name] = " ".join(reason.split())
+            self._save_off()
+
+    def _save_off(self) -> None:
+        with suppress(OSError):  # A full disk may be why the tracker failed.
+            write_json(self._off_file, self._off)
 
     def start(self) -> None:
         """Start reading metrics.jsonl, which may only grow from now on; starting twice is fine."""
@@ -92,14 +110,16 @@ class _TrackerThread(threading.Thread):
         closing: receives whether the run has failed, once it is over. A signal handler may use this kind of queue.
     """
 
-    def __init__(self, name: str, module: Any, folder: Path, config: Mapping[str, Any], log: logging.Logger) -> None:
+    def __init__(
+        self, name: str, module: Any, folder: Path, config: Mapping[str, Any], on_off: Callable[[str, str], None]
+    ) -> None:
         super().__init__(name=f"kuiper-{name}", daemon=True)
         self.closing: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._tracker = name
         self._module = module
         self._folder = folder
         self._config = config
-        self._log = log
+        self._on_off = on_off
         self._failed: bool | None = None
         self._points = 0
 
@@ -112,7 +132,7 @@ class _TrackerThread(threading.Thread):
 
     def turn_off(self, reason: str) -> None:
         """Warn that the tracker gets nothing more."""
-        self._log.warning("tracker %s is off from now on: %s", self._tracker, reason)
+        self._on_off(self._tracker, reason)
 
     def run(self) -> None:
         try:

@@ -5,7 +5,10 @@ The jobs of a study are a group. Each is named after its cell, and has the value
 
 A run's history can only grow, so each start of a job skips the steps that the run has already: on the server, or in
 the offline folders of earlier starts. If the job has repeated such a step with other values, the run is tagged as
-superseded and a new one gets the whole record. A run that cannot be uploaded is written offline instead.
+superseded and leaves its group, and a new one gets the whole record. A run that cannot be uploaded is written offline
+instead.
+
+The metrics need only `wandb.init`, `Run.log` and `Run.finish`. Any other call that fails costs only its own feature.
 """
 
 from __future__ import annotations
@@ -15,8 +18,8 @@ import logging
 import math
 import os
 import shutil
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -60,21 +63,48 @@ class Wandb:
         self._folder, self._config, self._chosen = folder, config, chosen
         self._first_id, self._settings = first_id, settings
         self._score = Score.of(config)
+        self._failed_features: set[str] = set()
         self._open(run_ids(folder, first_id)[0])
 
     def _open(self, run_id: str) -> None:
         """Start or continue a run, which has all steps before `_first_step`."""
-        first_offline = 0 if self._chosen.uploads else repair_all(self._folder, run_id)
+        self._has_time_axis, first_step = False, None
+        if not self._chosen.uploads:
+            with self._optional("continue a run after a resume"):
+                first_step = repair_all(self._folder, run_id)
         self._run = run = _init(self._folder, self._config, self._chosen, run_id, **self._settings)
-        self._first_step = max(first_offline, run.starting_step)
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
         if self._chosen.uploads:
-            write_json(self._folder / STATE, {"url": run.url})
-            self._tag("degraded", bool(run.summary.get("degraded")))  # `wandb.init` has replaced the tags
-        run.define_metric("*", step_metric="step")
-        best = "min" if self._score.lower_is_better else "max"
-        run.define_metric(f"test/{self._score.name}", step_metric="step", summary=f"{best},last")
-        run.define_metric(f"{_BY_TIME}/{self._score.name}", step_metric="test/clock")
+            with self._optional("continue a run after a resume"):
+                first_step = int(run.summary.get("step", -1)) + 1  # `run.step` can be 0 after a resume
+            url = None
+            with self._optional("give the run's URL"):
+                url = run.url
+            write_json(self._folder / STATE, {"url": url})
+            with self._optional("tag the run"):
+                self._tag("degraded", bool(run.summary.get("degraded")))  # `wandb.init` has replaced the tags
+        with self._optional("set the charts' axes"):
+            run.define_metric("*", step_metric="step")
+            best = "min" if self._score.lower_is_better else "max"
+            run.define_metric(f"test/{self._score.name}", step_metric="step", summary=f"{best},last")
+        self._first_step = first_step or 0
+        if first_step is None and not self._sent.is_empty():
+            self._supersede(last_step=-1)
+
+    @contextmanager
+    def _optional(self, feature: str) -> Iterator[None]:
+        """Turn a failure of calls that the metrics do not depend on into one warning."""
+        try:
+            yield
+        except Exception as error:  # of any kind that another release of wandb raises
+            if feature not in self._failed_features:
+                self._failed_features.add(feature)
+                log.warning("wandb gets the metrics, but cannot %s: %s: %s", feature, type(error).__name__, error)
+
+    def _define_time_axis(self, name: str) -> None:
+        self._has_time_axis = True
+        with self._optional("set the charts' axes"):
+            self._run.define_metric(f"{_BY_TIME}/{self._score.name}", step_metric=name)
 
     def log(self, step: int, values: Mapping[str, float], time: float) -> None:
         evaluated = "test/clock" in values  # nothing more comes for this step
@@ -82,22 +112,26 @@ class Wandb:
         results = values.get("train/loss"), values.get("test/loss"), score  # times differ in every attempt
         is_next, self._previous = (step, evaluated) > self._previous, (step, evaluated)
         if step >= self._first_step:
+            if evaluated and not self._has_time_axis:
+                self._define_time_axis("test/train_clock" if "test/train_clock" in values else "test/clock")
             by_time = {} if score is None else {f"{_BY_TIME}/{self._score.name}": score}
             self._sent.add(step, evaluated, results)
             self._run.log({"step": step, **values, **by_time, "_timestamp": time}, step=step, commit=evaluated)
             self._first_step = step + evaluated  # after a rollback, the submitter reads the record again
             if evaluated:
-                self._mark_degraded()
-                self._mark_caveats()
+                with self._optional("tag the run"):
+                    self._mark_degraded()
+                    self._mark_caveats()
         elif is_next and not self._sent.has(step, evaluated, results):
             self._supersede(step)
 
     def _supersede(self, last_step: int) -> None:
         """End the run, which has steps that the job has discarded, and send the record up to a step to a new one."""
-        self._tag("superseded", True)
-        self._run.summary["superseded_by"] = successor = run_ids(self._folder, self._first_id)[1]
+        run_id, successor = run_ids(self._folder, self._first_id)
         self._run.finish()
         self._sent.close()
+        with self._optional(f"mark the run {run_id} as superseded"):
+            _retire(self._folder, self._config, self._chosen, run_id, successor, **self._settings)
         self._open(successor)
         for point in PointReader.of(self._folder, self._config).new():
             if point.step > last_step:
@@ -141,9 +175,10 @@ class Wandb:
         for end in self._events("end"):
             if end["step"] + 1 < self._first_step:  # an earlier attempt got further
                 self._supersede(end["step"])
-        self._mark_degraded()
-        self._mark_caveats()
-        self._mark_early_end()
+        with self._optional("tag the run"):
+            self._mark_degraded()
+            self._mark_caveats()
+            self._mark_early_end()
         self._sent.close()
         self._run.finish(exit_code=int(failed))
 
@@ -166,7 +201,8 @@ def start_forwarded(folder: Path, config: Mapping[str, Any]) -> Wandb:
     """Open a job's run on the submitter, beside other runs, and without the submitter's own hardware statistics."""
     chosen = WandbRun.of(config, os.environ)._replace(mode="online")
     own = {"reinit": "create_new", "x_disable_stats": True, "x_disable_meta": True, "disable_git": True}
-    return Wandb(folder, config, chosen, config["job"]["run_id"], **own)
+    known = {name: value for name, value in own.items() if _has_setting(name)}
+    return Wandb(folder, config, chosen, config["job"]["run_id"], **known)
 
 
 def fall_back(folder: Path, config: Mapping[str, Any], error: Exception) -> Wandb:
@@ -194,25 +230,44 @@ def _state(folder: Path) -> dict[str, str]:
     return dict(json.loads((folder / STATE).read_bytes())) if (folder / STATE).exists() else {}
 
 
-def _init(folder: Path, config: Mapping[str, Any], chosen: WandbRun, run_id: str, **more: Any) -> wandb.Run:
+def _retire(
+    folder: Path, config: Mapping[str, Any], chosen: WandbRun, run_id: str, successor: str, **more: Any
+) -> None:
+    """Move a finished run out of its group. Only `wandb.init` can set a group both online and offline."""
+    with _init(folder, config, chosen, run_id, superseded=True, **more) as run:
+        run.summary["superseded_by"] = successor
+        if run.summary.get("degraded"):
+            run.tags = (*(run.tags or ()), "degraded")
+
+
+def _has_setting(name: str) -> bool:
+    return hasattr(wandb.Settings(), name)
+
+
+def _init(
+    folder: Path, config: Mapping[str, Any], chosen: WandbRun, run_id: str, superseded: bool = False, **more: Any
+) -> wandb.Run:
     job, conf = config["job"], config["conf"]
     cell: Mapping[str, str] = job.get("cell") or {}
     values = [f"{axis}={value}" for axis, value in cell.items()]
     tags = [job["mode"], *(conf[group]["_name_"] for group in _TAGGED if group in conf), *values]
     tags += ["fork"] if job.get("parent") else []
+    tags += ["superseded"] if superseded else []
+    suffix = " (superseded)" if superseded else ""
     settings: dict[str, Any] = {"mode": chosen.mode, "silent": True, "console": "off", **more}
     if "WANDB_INIT_TIMEOUT" not in os.environ:
         settings["init_timeout"] = _TIMEOUT
-    if chosen.uploads and hasattr(wandb.Settings(), "finish_timeout"):  # from wandb 0.27
+    if chosen.uploads and _has_setting("finish_timeout_raises"):  # from wandb 0.27
         settings["finish_timeout"] = float(os.environ.get("WANDB_FINISH_TIMEOUT", _TIMEOUT))
         settings["finish_timeout_raises"] = True
-    elif chosen.uploads:  # older versions go on retrying after init_timeout, which would block the fallback
+    elif chosen.uploads and _has_setting("x_graphql_retry_max"):
+        # Older versions go on retrying after init_timeout, which would block the fallback.
         settings["x_graphql_retry_max"] = 3
     return wandb.init(
         project=chosen.project,
         entity=chosen.entity,
-        group=job.get("series") or job["job_name"],
-        name=",".join(values) or f"{job['job_name']} {job['run_id']}",
+        group="superseded" if superseded else job.get("series") or job["job_name"],
+        name=(",".join(values) or f"{job['job_name']} {job['run_id']}") + suffix,
         id=run_id,
         resume="allow",
         dir=str(folder),

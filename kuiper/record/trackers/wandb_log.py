@@ -13,8 +13,6 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-from wandb.proto import wandb_internal_pb2
-
 from kuiper.files.wandb_run import OFFLINE_RUNS
 
 _FILE_HEADER, _BLOCK = 7, 32768
@@ -35,6 +33,8 @@ def repair(run: Path) -> int:
 
     A folder without any step is removed, and 0 is returned.
     """
+    from wandb.proto import wandb_internal_pb2  # private to wandb, and only needed after a resume
+
     next_step = 0
     for path in run.glob("*.wandb"):
         whole, history = 0, None

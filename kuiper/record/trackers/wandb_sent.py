@@ -23,6 +23,10 @@ class SentValues:
         """Return False if other values were sent, or if it is not known which."""
         return os.pread(self._file.fileno(), _SIZE, _SIZE * (2 * step + evaluated)) == _checksum(values)
 
+    def is_empty(self) -> bool:
+        """Return True if nothing was sent."""
+        return not os.fstat(self._file.fileno()).st_size
+
     def close(self) -> None:
         self._file.close()
 

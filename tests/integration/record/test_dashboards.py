@@ -64,6 +64,7 @@ def test_steps_that_are_repeated_with_other_values_go_to_a_new_run(config: dict,
     assert new.points("train/loss") == losses(9) == event_files(tmp_path, "train/loss") and not server.runs
     assert old.points("train/loss") == [*losses(3), *((step, 2 / step) for step in range(4, 7))]
     assert "superseded" in old.tags and not {"superseded", "degraded"} & set(new.tags)
+    assert (old.group, new.group) == ("superseded", "j")
     if config is ONLINE:
         assert "degraded" in old.tags and json.loads(old.summary)["superseded_by"] == f"{ID}-v2"
         assert json.loads((tmp_path / "wandb.json").read_text())["url"].endswith("-v2")
@@ -81,6 +82,53 @@ def test_a_run_that_is_ahead_of_its_record_or_cannot_be_compared_is_superseded(t
     record(tmp_path, ["wandb"], range(3, 6), ONLINE)
     [current] = (run for run in server.runs.values() if "superseded" not in run.tags)
     assert current.points("train/loss") == losses(5) and len(server.runs) == 3
+
+
+@pytest.mark.parametrize(("config", "lost"), [
+    (ONLINE, ["define_metric", "tags", "url"]), (ONLINE, ["summary"]), (CONFIG, ["proto"])], ids=["extras", "summary", "proto"])
+def test_the_metrics_arrive_without_any_optional_call(
+        config: dict, lost: list[str], tmp_path: Path, server: WandbServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    import wandb
+
+    def hidden_from_kuiper(owner: object, name: str) -> object:
+        if name in lost and sys._getframe(1).f_globals["__name__"].startswith("kuiper."):
+            raise AttributeError(name)
+        return object.__getattribute__(owner, name)
+
+    log_in(server)
+    monkeypatch.setattr(wandb.Run, "__getattribute__", hidden_from_kuiper)
+    record(tmp_path, ["wandb"], range(1, 4), config)
+    if "proto" in lost:
+        monkeypatch.setitem(sys.modules, "wandb.proto", None)
+    record(tmp_path, ["wandb"], range(4, 7), config)
+    if config is CONFIG:
+        sync(*sorted(tmp_path.glob("wandb/offline-run-*")))
+    [run] = (run for run in server.runs.values() if run.group == "j")
+    assert run.points("train/loss") == losses(6) and not (tmp_path / "trackers.json").exists()
+    assert len(server.runs) == (1 if "url" in lost else 2)
+
+
+def test_a_summary_that_lags_behind_the_history_repeats_no_step(tmp_path: Path, server: WandbServer) -> None:
+    log_in(server)
+    record(tmp_path, ["wandb"], range(1, 6), ONLINE)
+    [run] = server.runs.values()
+    run.summary = run.lines[1]
+    record(tmp_path, ["wandb"], range(6, 9), ONLINE)
+    assert run.points("train/loss") == losses(8)
+
+
+def test_a_tracker_that_went_off_is_named_until_it_works_again(tmp_path: Path) -> None:
+    (tmp_path / "site").mkdir()
+    broken = tmp_path / "site" / "wandb.py"
+    broken.write_text("raise TypeError('unsuitable protobuf')")
+    conf = {**CONF, "steps": 10, "schedule": "constant", "tracker": "wandb"}
+    path = write_spec(tmp_path, "off", conf, 0, setup_commands=[f"export PYTHONPATH=$PYTHONPATH:{broken.parent}"])
+    line = "tracker wandb went off and lacks metrics: TypeError: unsuitable protobuf"
+    assert line in manager("submit", str(path), "--simulate", "--follow").stdout
+    assert line in manager("status", "off").stdout
+    folder = Path(only(manager("status", "off", "--json"))["run_dir"], "ps")
+    record(folder, ["wandb"], range(11, 12))
+    assert "went off" not in manager("status", "off").stdout
 
 
 def test_an_outage_at_the_start_goes_offline_and_the_next_start_uploads_all(

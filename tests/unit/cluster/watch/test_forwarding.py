@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.watch import fetcher
 from kuiper.cluster.watch.watcher import Watcher
+from kuiper.display.dashboards import tracker_lines
 from tests.support.faults import wait_for
 from tests.support.folder_hosts import end, folders_as_hosts, job_on  # noqa: F401
 from tests.support.trackers import CONFIG
@@ -70,3 +72,8 @@ def test_without_a_login_the_watch_warns_and_ends(job: Job, server: WandbServer)
     [warning] = told
     assert warning.startswith("warning: cannot forward metrics to wandb: No API key") and not server.runs
     assert watcher.failure() is None
+    assert "could not be forwarded (No API key" in "".join(tracker_lines([job], observe([job])))
+    log_in(server)
+    watcher = Watcher([job], tell=told.append)
+    wait_for(lambda: watcher.refresh() and not watcher.busy)
+    assert list(tracker_lines([job], observe([job]))) == [f"wandb: {server.url}/ann/kuiper/runs/{job.run_id}"]
