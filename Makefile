@@ -9,6 +9,7 @@
 # make test-long    the long forms of random tests and of generated tables; CI runs every target but this one
 # make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
 # make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
+# make test-newest  the wheel in .venv-newest, with the newest libraries, even beyond our bounds (torch stays pinned); needs sshd
 # make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, examples/, and evals/gpu in small
 # make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
 #                   openssh-server, and root and iproute2 for links that are cut
@@ -29,7 +30,7 @@ PARALLEL = $(BIN)/python -m pytest --dist worksteal
 marked = -m '$(1) and not exhaustive' $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
 .PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-combinations test-long \
-  test-cluster test-slurm test-pretrained clean
+  test-newest test-cluster test-slurm test-pretrained clean
 
 install: .venv/installed
 
@@ -110,6 +111,25 @@ test-minimum: export NUMBA_CACHE_DIR := $(CURDIR)/.venv-minimum/kernels
 test-minimum: .venv-minimum/installed
 	.venv-minimum/bin/python -m pytest -m 'not docs' --disable-warnings $(MINIMUM_TESTS)
 
+NEWEST := $(CURDIR)/.venv-newest
+NEWEST_TESTS := tests/integration/repository/test_libraries.py tests/integration/record/test_dashboards.py \
+  tests/unit/record/test_trackers.py tests/unit/cluster/watch/test_forwarding.py tests/cluster/test_wandb_login.py \
+  tests/laws/test_rules_answers.py tests/laws/test_wide_rows.py
+
+# The tests run in a copy without the package's source, so that they can only import the wheel.
+test-newest: export NUMBA_CACHE_DIR := $(NEWEST)/kernels
+test-newest:
+	$(call environment,.venv-newest,--no-compile)
+	.venv-newest/bin/python scripts/newest_versions.py $(MINIMUM_EXTRAS) > .venv-newest/requirements.txt
+	.venv-newest/bin/$(PIP_INSTALL) --no-compile --no-warn-conflicts --upgrade --upgrade-strategy eager \
+	  -r .venv-newest/requirements.txt pytest pytest-timeout pytest-xdist hypothesis psutil
+	rm -rf .venv-newest/copy && mkdir .venv-newest/copy
+	cp -R kuiper configs examples evals tests README.md LICENSE $(PACKAGE) .venv-newest/copy
+	.venv-newest/bin/$(PIP_INSTALL) --no-deps --force-reinstall ./.venv-newest/copy
+	cd .venv-newest/copy && rm -rf kuiper build *.egg-info
+	@echo "not as in constraints.txt:" $$(.venv-newest/bin/pip list --format=freeze | grep -vixFf constraints.txt)
+	cd .venv-newest/copy && '$(NEWEST)/bin/python' -m pytest -n $(WORKERS) --dist worksteal -m 'not exhaustive' $(NEWEST_TESTS)
+
 .venv/pretrained: .venv/installed
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[pretrained,datasets]'
 	@touch $@
@@ -124,5 +144,5 @@ test-slurm: install
 	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rs --durations=10
 
 clean:
-	rm -rf .venv .venv-minimum site build *.egg-info .pytest_cache .hypothesis
+	rm -rf .venv .venv-minimum .venv-newest site build *.egg-info .pytest_cache .hypothesis
 	find . -name __pycache__ -prune -exec rm -rf {} +

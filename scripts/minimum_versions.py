@@ -13,14 +13,14 @@ from pathlib import Path
 from install_torch import PINNED
 
 
-def main(extras: str) -> None:
-    """Print the bounds of the core requirements and of the given extras."""
+def lower_bounds(extras: str) -> list[tuple[str, str]]:
+    """Return the names and lower bounds of the core requirements and of the given extras."""
     setup = ConfigParser()
     setup.read(Path(__file__).parents[1] / "setup.cfg")
     lists = [setup["options"]["install_requires"], *(setup["options.extras_require"][one] for one in extras.split(","))]
-    for name, bound in sorted(set(re.findall(r"^([\w.-]+)>=([\d.]+)", "\n".join(lists), re.MULTILINE))):
-        print(f"{name}=={PINNED.get(name, bound)}")
+    return sorted(set(re.findall(r"^([\w.-]+)>=([\d.]+)", "\n".join(lists), re.MULTILINE)))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    for name, bound in lower_bounds(sys.argv[1]):
+        print(f"{name}=={PINNED.get(name, bound)}")

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import os
+import pickle
 import shlex
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.cluster.jobs import SHORT, few, spec, status
 from tests.cluster.lab import Lab
 from tests.support.jobs import manager
-from tests.wandb_server import KEY, WandbServer, serve  # noqa: F401 - the fixture `server`
+from tests.support.pages import blocks
+from tests.wandb_server import KEY, WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.cluster
 
 
 def wandb(*words: str) -> None:
@@ -23,6 +26,7 @@ def wandb(*words: str) -> None:
     assert done.returncode == 0 and "ERROR" not in done.stderr, done.stderr
 
 
+@pytest.mark.usefixtures("forked_jobs")
 def test_the_login_travels_only_as_a_secret(lab: Lab, server: WandbServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wandb("login", "--host", server.url, KEY)
     monkeypatch.delenv("WANDB_BASE_URL")  # the login knows its server
@@ -50,3 +54,19 @@ def test_the_login_travels_only_as_a_secret(lab: Lab, server: WandbServer, tmp_p
     assert "wandb sync" not in manager("collect", "named").stdout
     folders = [tmp_path / "logs", *(Path(host.home) for host in few(lab, 2).hosts)]
     assert not [path for folder in folders for path in folder.rglob("*") if path.is_file() and KEY.encode() in path.read_bytes()]
+
+
+def test_the_job_of_the_readme_sends_its_training_perf_from_three_hosts(lab: Lab, server: WandbServer) -> None:
+    log_in(server)
+    files = {text.partition("\n")[0]: text for _, text in blocks("README.md")}
+    Path("mine.py").write_text(files["# mine.py"])
+    job = yaml.safe_load(files["# conf.yml"]) | few(lab, 3).spec("demo", secrets=[*server.environment(), "WANDB_API_KEY"])
+    job["job_conf"]["tracker"] = {"wandb": {"mode": "online"}}
+    Path("conf.yml").write_text(yaml.safe_dump(job))
+    done = manager("submit", "conf.yml", "--follow")
+    assert done.returncode == 0 and "wandb gets the metrics, but" not in done.stderr, done.stderr
+    [path], [run] = Path("logs/demo").glob("*/ps/training_perf"), server.runs.values()
+    perf = pickle.loads(path.read_bytes())["perf"]
+    for name, key in (("test/top_1", "top_1: "), ("test/loss", "loss"), ("test/clock", "clock")):
+        assert run.points(name) == [(step, entry[key]) for step, entry in perf.items()]
+    assert perf[30]["top_1: "] > 90
