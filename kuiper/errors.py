@@ -13,6 +13,8 @@ class Cause(StrEnum):
     NONE = ""
     ERROR = "error"  # any other error, such as an exception in the user's code
     REPEATED = "repeated"  # under `recover`, the same exception in the user's code at the same step as before
+    DEVICE = "device"  # an error of a GPU or its driver
+    MEMORY = "memory"  # an allocation has failed, on a GPU or on the host
     DIVERGED = "diverged"  # under `on_divergence: stop`
     DURATION = "duration"  # `limits.duration` is over
     TIME_LIMIT = "time_limit"  # of a scheduler

@@ -18,12 +18,19 @@ def stop(
 ) -> None:
     """Stop jobs or studies, and print their final states. Nothing is stopped unless all names are known."""
     from kuiper.cluster.files import names_locked
-    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.runs.active import runs_to_stop
+    from kuiper.cluster.runs.ledger import find, of_names, project_of
     from kuiper.cluster.runs.stop import stop_all, sweep_cancelled
+    from kuiper.cluster.runs.watch import observe_unfinished
     from kuiper.display.cells import headline, is_study
     from kuiper.display.output import job_json, print_json
 
-    named = [find(name, destructive=True) for name in dict.fromkeys([job] if isinstance(job, str) else job)]
+    named = []
+    for name in dict.fromkeys([job] if isinstance(job, str) else job):
+        newest = find(name, destructive=True)
+        ids = {one.run_id for one in newest}
+        earlier = [one for one in of_names([name], project_of(newest)) if one.run_id not in ids]
+        named.append(runs_to_stop(newest, observe_unfinished(earlier)))
     found = list({one.run_dir: one for same in named for one in same}.values())
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile
         if give_up is not None:
@@ -43,7 +50,8 @@ def stop(
             print(f"{headline(stopped, states)}; all their processes have exited{except_on}")
             continue
         for one, status in zip(stopped, states, strict=True):
-            print(f"{one.job_name} {one.run_id} is {status.state}; all its processes have exited{except_on}")
+            state = f"{status.state} and awaits recovery" if status.awaits_recovery else status.state
+            print(f"{one.job_name} {one.run_id} is {state}; all its processes have exited{except_on}")
 
 
 def _give_up(jobs: list[Job], host: str) -> list[Job]:

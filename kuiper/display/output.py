@@ -84,6 +84,7 @@ def job_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "smoke": job.smoke,
         "state": status.state.value,
         "reason": status.reason,
+        "awaits_recovery": status.awaits_recovery,
         "exit_code": status.state.exit_code if status.state.final else None,
         "evaluation": status.evaluation,
         "diverged": status.diverged,
@@ -112,7 +113,7 @@ def exit_code_after(statuses: Sequence[JobStatus], failure: KuiperError | None) 
 
 def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
     """`job_json` with every process."""
-    internal = "began", "blamed", "_cause"
+    internal = "began", "blamed", "last_active", "_cause"
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]
     return {**job_json(job, status), "processes": processes}
 
@@ -154,7 +155,8 @@ def divergence_text(step: int | None, unit: str = "step") -> str:
 
 def marks_text(status: JobStatus, unit: str = "step") -> str:
     """Return where a run diverged, why it is degraded or ended early, and its caveats; '' for a valid result."""
-    marks = divergence_text(status.diverged, unit), degraded_text(status.degraded, unit)
+    recovery = "awaits recovery" if status.awaits_recovery else ""
+    marks = recovery, divergence_text(status.diverged, unit), degraded_text(status.degraded, unit)
     return "; ".join(filter(None, [*marks, early_end_text(status.early_end, unit), *status.caveats]))
 
 

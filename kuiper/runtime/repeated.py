@@ -11,6 +11,7 @@ from kuiper._base import user_code
 from kuiper.errors import Cause, JobFailed, KuiperError, RecordError
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
+from kuiper.runtime.hardware_errors import hardware_cause
 
 
 class RepeatedErrors:
@@ -43,7 +44,8 @@ class RepeatedErrors:
 def _is_repeated(error: BaseException, folder: Path) -> bool:
     """Store the type, place and step of a user's exception, and return True if they were stored already."""
     place = [f"{frame.filename}:{frame.lineno}" for frame in user_code.own_frames(error)]
-    if isinstance(error, OSError) or not (place or user_code.failed_call(error)):  # another host may cure an OSError
+    may_be_the_host = isinstance(error, OSError) or hardware_cause(error)
+    if may_be_the_host or not (place or user_code.failed_call(error)):
         return False
     path, before = folder / "last_error.json", None
     with suppress(OSError, ValueError):

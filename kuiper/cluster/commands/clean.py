@@ -19,10 +19,12 @@ from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import PACK, code_folder, log_path_of
 from kuiper.cluster.prepare.code import is_leased, live_leases
 from kuiper.cluster.runs import ledger, watch
-from kuiper.cluster.runs.ledger import Job, is_alive
+from kuiper.cluster.runs.active import is_active, is_removable
+from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
+from kuiper.cluster.study.search.state import record_of
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -45,7 +47,7 @@ class OldRun:
     """A run that ended long enough ago to be removed.
 
     Attributes:
-        age: seconds since its end.
+        age: seconds since its last sign of life.
         bytes: its size on all hosts.
     """
 
@@ -114,9 +116,9 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     found.failures = _messages(reports.values())
     there = {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
     known = {job.run_id for job in everything}
-    removed_dirs = set()
+    removed_dirs, needed = set(), _needed_by_searches(jobs, statuses)
     for job, status in zip(jobs, statuses, strict=True):
-        if not _has_ended(job, status) or any(host_run.address not in there for host_run in job.host_runs):
+        if not is_removable(job, status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
         for host_run in job.host_runs:
             if pids := there[host_run.address]["marked"].get(job.run_id):
@@ -128,8 +130,8 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
             continue
         left = {node["node"]: node["marked"].get(job.run_id) for node in map(json.loads, lines)}
         found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids]
-        age = time.time() - max([one.ended for one in status.processes if one.ended], default=job.created)
-        if age >= older_than and all(_as_laid_out(job, host_run) for host_run in job.host_runs):
+        age = time.time() - (max(one.last_active for one in status.processes) or job.created)
+        if age >= older_than and job.run_id not in needed and all(_as_laid_out(job, run) for run in job.host_runs):
             away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in job.host_runs]
             each = {tuple(about["file"]): about["bytes"] for about in away if about}  # hosts may share it
             bytes_here = size(str(job.run_dir))
@@ -166,9 +168,12 @@ def _messages(results: Iterable[object]) -> list[str]:
     return [result.message for result in results if isinstance(result, KuiperError)]
 
 
-def _has_ended(job: Job, status: JobStatus) -> bool:
-    """True if the job has certainly ended on every host."""
-    return status.state.final and status.reached and not status.alive and not is_alive(job.submitter)
+def _needed_by_searches(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> set[str]:
+    """Return the ids of all runs of the searches that have an active run. Their next decisions need every score."""
+    active = (job for job, status in zip(jobs, statuses, strict=True) if job.series and is_active(job, status))
+    studies = {(job.series, job.paths.log_path): job for job in active}
+    searches = (job for job in studies.values() if record_of(job.series, [job]))
+    return {run.run_id for job in searches for run in ledger.find(job.series, job.project)}
 
 
 def _as_laid_out(job: Job, host_run: ledger.HostRun) -> bool:
@@ -195,7 +200,7 @@ def _still_ended(job: Job) -> bool:
     now = ledger.load(job.run_dir)
     if now is None:
         return not job.run_dir.exists()
-    return _has_ended(now, watch.observe([now], detailed=True)[0])
+    return is_removable(now, watch.observe([now], detailed=True)[0])
 
 
 def _end_leftovers(job: Job) -> None:

@@ -26,6 +26,8 @@ class Changes:
         pause_at: the step at which the next attempt pauses; 0 for none. None keeps the stored one.
         keep_warm: a key that later attempts share if they may be forked from the same process; "" if none follow.
         reached: by run id, the step that a checkpoint must exceed to refill the attempts of `recover`.
+        attempts: by run id, the attempts of `recover` that are used once this one has started.
+        is_automatic: a watcher asks for the attempt, so a `stop` prevents it.
     """
 
     conf: Mapping[str, Any] = field(default_factory=dict)
@@ -36,6 +38,8 @@ class Changes:
     pause_at: int | None = None
     keep_warm: str = ""
     reached: Mapping[str, int] = field(default_factory=dict)
+    attempts: Mapping[str, int] = field(default_factory=dict)
+    is_automatic: bool = False
 
 
 UNCHANGED = Changes()

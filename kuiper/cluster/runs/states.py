@@ -89,6 +89,7 @@ class ProcessStatus:
         began: True if it was started in this attempt, and not only queued. Not part of the JSON.
         blamed: of rank 0 under `recover`: for each restart since the newest checkpoint, the names of the processes
             that caused it. Not part of the JSON.
+        last_active: unix seconds of its end, or else of its last heartbeat or step. Not part of the JSON.
     """
 
     name: str
@@ -123,6 +124,7 @@ class ProcessStatus:
     began: bool = False
     caveats: Caveats = field(default_factory=dict)
     blamed: Sequence[Sequence[str]] = ()
+    last_active: float = 0.0
 
     @property
     def cause(self) -> Cause:
@@ -144,6 +146,8 @@ class JobStatus:
         early_end: why it ended before its last step; None if it did not. A paused job is STOPPED.
         caveats: reasons to doubt its result, by their labels.
         _causes: None if only `reason` tells. Not part of the JSON.
+        awaits_recovery: it was interrupted, and a watcher will resume it.
+        awaits_search: it is paused, and a watcher drives a search that may continue it. Not part of the JSON.
     """
 
     state: State
@@ -155,6 +159,8 @@ class JobStatus:
     early_end: EarlyEnd | None = None
     caveats: Caveats = field(default_factory=dict)
     _causes: frozenset[Cause] | None = field(default=None, compare=False)
+    awaits_recovery: bool = False
+    awaits_search: bool = False
 
     @property
     def causes(self) -> frozenset[Cause]:
@@ -229,6 +235,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         _cause=cause,
         began=proc is not None,
         blamed=failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
+        last_active=ended["ended"] if ended else max([beat or 0.0, *(event.get("time", 0.0) for event in events)]),
         **_progress(events),
     )
     if state is not State.RUNNING or proc is None:

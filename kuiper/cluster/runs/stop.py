@@ -40,7 +40,7 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
     """
     follow_moves(jobs)
     if deliberate:
-        for job in (job for job in jobs if (job.final or {}).get("state") != State.SUCCEEDED):
+        for job in (job for job in jobs if not _is_complete(job)):
             with suppress(OSError):  # a full disk must not prevent the stop
                 job.paths.stopped.touch()
         end_old_processes(jobs)
@@ -59,7 +59,21 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
             "\n".join(dict.fromkeys(failure.message for failure in failures)),
             "; ".join([*remedies, again]),
         )
-    return observe(jobs, detailed=True)
+    statuses = observe(jobs, detailed=True)
+    for job, status in zip(jobs, statuses, strict=True):
+        if deliberate and (status.awaits_recovery or status.awaits_search):
+            raise PartlyDone(
+                f"cannot write {job.paths.stopped}, so a watcher may start {job.job_name} again",
+                "free space there, and stop it again",
+            )
+    return statuses
+
+
+def _is_complete(job: Job) -> bool:
+    """Return True if a job has succeeded, and no recovery could start it again."""
+    final = job.final or {}
+    has_succeeded = final.get("state") == State.SUCCEEDED and State.LOST not in job.seen.values()
+    return has_succeeded and has_results(job, final.get("evaluation"))
 
 
 def stop_remaining(seen: Sequence[tuple[Job, JobStatus]]) -> None:

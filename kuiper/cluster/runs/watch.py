@@ -14,8 +14,10 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Observed
 from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.cluster.runs.active import as_watched
 from kuiper.cluster.runs.causes import named_cause
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, load, save
+from kuiper.cluster.runs.recovery_record import is_watched
 from kuiper.cluster.runs.states import (
     JobStatus,
     ProcessStatus,
@@ -64,7 +66,16 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
         with suppress(KuiperError), records_locked():  # a full disk: it is looked at again next time
             moved = follow_moves(changed)
             save([] if moved else changed)
-    return observe(seen, detailed) if moved else statuses
+    if moved:
+        return observe(seen, detailed)
+    pairs = zip(seen, statuses, strict=True)
+    return [as_watched(job, status) if status.state.final and is_watched(job) else status for job, status in pairs]
+
+
+def observe_unfinished(jobs: Sequence[Job]) -> list[Seen]:
+    """Observe those of some jobs that may be active."""
+    unfinished = [job for job in jobs if job.final is None or is_watched(job)]
+    return list(zip(unfinished, observe(unfinished), strict=True))
 
 
 def look(address: Address, folders: Sequence[str]) -> Observed | str:
