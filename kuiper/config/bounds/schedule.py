@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper.config.bounds.own_step import is_constant
 from kuiper.config.sizes import Conf
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -95,6 +96,8 @@ def warnings(conf: Conf, factors: Factors) -> list[str]:
     if not (settled or vanished or (is_cosine and group.get("T_max", steps) <= _EARLY * steps)):
         return []
     remedy = "lengthen it, or slow it down with `schedule.step_every`"
-    if unit == "step" and every == 1:
+    if is_constant(group):  # The rates are those of a LightningModule.
+        remedy = "lengthen the scheduler of configure_optimizers, or check its `interval`"
+    elif unit == "step" and every == 1:
         remedy = "it counts steps, so add `step_every: epoch` to it if its numbers are epochs"
     return [f"schedule: its decay is over within the first {_EARLY:.0%} of the job's {steps} {unit}s; {remedy}"]
