@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from contextlib import suppress
 from pathlib import Path
 
-from kuiper.compat.formats import read_json
 from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG, blank_statistics, release_of, stored_text
 
 
@@ -36,8 +36,8 @@ def _too_few_local_steps(run_dir: Path) -> dict[str, str]:
 
 def _smallest_client(run_dir: Path, is_even: bool) -> tuple[float, float]:
     """Return bounds on the size of the smallest client. labels.json of a large job has only some nodes and classes."""
-    labels = read_json(run_dir / "ps" / "labels.json") or {}
     with suppress(KeyError, TypeError, ValueError):
+        labels = json.loads(stored_text(run_dir / "ps" / "labels.json"))
         size = min(map(sum, labels["counts"]))
         lower = size if len(labels["nodes"]) == labels["all_nodes"] else size - 1 if is_even else 1
         return lower, size if len(labels["classes"]) == labels["all_classes"] else math.inf

@@ -8,6 +8,8 @@ import pytest
 import torch
 from torch.utils.data import DataLoader
 
+import kuiper
+from kuiper.analysis.groups import by_configuration
 from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -60,6 +62,14 @@ def test_older_runs_with_too_few_steps_are_marked(release, epochs, conf, expecte
     Simulation(tmp_path, fedavg(local_epochs=epochs) | {"partition": "iid"} | conf)
     (tmp_path / "environment.json").write_text(json.dumps({"packages": {"kuiper": release}}))
     assert list(caveats_in(tmp_path)) == expected
+
+
+@pytest.mark.filterwarnings("ignore::kuiper.files.caveats.CaveatWarning")
+def test_a_marked_run_is_not_averaged_with_corrected_ones(tmp_path):
+    folders = [simulate(tmp_path / str(seed), BASE | fedavg(local_epochs=5) | {"batch_size": 50, "seed": seed}) for seed in range(3)]
+    (folders[0] / "environment.json").write_text(json.dumps({"packages": {"kuiper": "0.5.0"}}))
+    groups = by_configuration(list(kuiper.load(*folders)))
+    assert sorted([run.config["conf"]["seed"] for run in group] for group in groups) == [[0], [1, 2]]
 
 
 @pytest.mark.parametrize("schedule, scheduler", [

@@ -251,7 +251,7 @@ def test_yaml_and_function_agree_on_parameters_and_defaults(path: Path) -> None:
         defaults |= {key: value for key, value in vars(Options()).items() if key in in_yaml}
         del defaults["targets"]  # given by the job's task
     assert in_yaml == {key: list(v) if isinstance(v, tuple) else v for key, v in defaults.items()}
-    assert content["_doc_"] and set(content.get("_bounds_", {})) <= set(in_yaml)
+    assert content["_doc_"] and set(content.get("_bounds_", {})) <= {*in_yaml, *beside}
 
 
 def test_small_tables_are_scikit_learns() -> None:
