@@ -17,6 +17,7 @@ import torch
 
 from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
+from kuiper.files import numerals
 from kuiper.files.cells import warn_of_similar
 from kuiper.files.client_maps import INDEX, LABEL, map_batches, map_column, pickled_map
 from kuiper.files.messages import FileError, for_key, quote, warn
@@ -114,7 +115,8 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
 def _rows_by_position(file: Path, count: int, total: int, pickled: bool) -> np.ndarray:
     """Return the row (N,) of each sample in a map of `count` rows, or `NOBODY`, for a data set without names."""
     cells = [] if pickled else map_column(file, INDEX)
-    index = [int(cell) if cell.isdecimal() else -1 for cell in cells]
+    values = (numerals.parse(cell, ".") for cell in cells)
+    index = [int(value) if value is not None and value.is_integer() else -1 for value in values]
     if count == total and sorted(index) == list(range(1, total + 1)):
         index = [at - 1 for at in index]
     uses = Counter(index)

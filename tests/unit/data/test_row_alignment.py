@@ -19,7 +19,7 @@ def clients(folder, text):
 
 @pytest.mark.parametrize("text, expected, warning", [
     ("user_id,image_id,class a,0,0 a,2,0 b,1,1 b,3,1", [0, 1, 0, 1], ""),
-    ("Index;Client;Label 0.0;a;cat 2.0;a;cat 1.0;b;dog 3.0;b;dog", [0, 1, 0, 1], ""),
+    ("Index;Client;Label 0.0;a;cat 2.00e+00;a;cat 1.0;b;dog 3.0;b;dog", [0, 1, 0, 1], ""),
     ("client,idx,class a,1,n07 a,3,n07 b,2,n03 b,4,n03", [0, 1, 0, 1], ""),
     ("site,idx a,0 a,2 b,1 b,3", [0, 1, 0, 1], "reading by position"),
     ("client,sample_index a,3 b,0", [1, -1, -1, 0], "2 of 4 training samples are not in it"),
