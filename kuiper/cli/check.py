@@ -142,7 +142,7 @@ def _data(conf: dict[str, Any]) -> str:
 
 def summary(config: dict[str, Any]) -> list[str]:
     """A resolved configuration in a few lines for a person."""
-    from kuiper.config.bounds import privacy
+    from kuiper.config.bounds import privacy, schedule
     from kuiper.config.bounds.ending import conditions
     from kuiper.config.bounds.rows import arrival, expected
     from kuiper.spec.schema import LENGTHS
@@ -168,6 +168,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
+        *schedule.summary_rows(conf),
     ]
     momentum = conf.get("worker_momentum")
     if momentum and momentum["_name_"] != "none":

@@ -172,7 +172,7 @@ METADATA: dict[str, Key] = {
         "mapping", "name in another library: {parameter: value} that are that library's, {} for the defaults"
     ),
     "_bounds_": Key("mapping", "parameter: [low, high], null for an open end"),
-    "_choices_": Key("mapping", "parameter: list of its only values"),
+    "_choices_": Key("mapping", "parameter: list of its only values, or of the words that an int may also be"),
     "_types_": Key("mapping", "parameter: type, where it may be null"),
 }
 FOR_READERS = (
@@ -305,6 +305,8 @@ def _key(name: str, default: Any, group: Mapping[str, Any]) -> Key:
     kind = _KINDS.get(stated) if stated else _kind(default)
     items = _kind(default[0]) if isinstance(default, list) and default else "int" if low is not None else "any"
     literals = (default,) if isinstance(default, str) and "${" in default else ()
+    if stated == "int" and choices and all(isinstance(each, str) for each in choices):
+        literals, choices = (*literals, *choices), ()
     null = default is None or (stated is not None and default != MISSING)
     return Key(kind or "any", low=low, high=high, choices=choices, literals=literals, null=null, items=items)
 

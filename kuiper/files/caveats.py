@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG, blank_statistics
+from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
+from kuiper.files.corrections import release_faults
 
 FILE = "caveats.json"
 """A process keeps {"caveats": {label: explanation}} there."""
@@ -42,7 +43,7 @@ def caveats_in(run_dir: Path) -> Caveats:
     """Return the caveats of a run from its directory. job.json has those of processes on other hosts."""
     folders = sorted((path.parent for path in run_dir.glob(f"*/{FILE}")), key=lambda one: (one.name != "ps", one))
     final = _read(run_dir / "job.json").get("final") or {}
-    return joined([*map(recorded, folders), final.get("caveats", {}), blank_statistics(run_dir)])
+    return joined([*map(recorded, folders), final.get("caveats", {}), release_faults(run_dir)])
 
 
 def caveat_lines(caveats: Mapping[str, str]) -> list[str]:
