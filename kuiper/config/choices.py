@@ -53,6 +53,8 @@ class Choice:
     locations: dict[str, str] = field(default_factory=dict)
     _nested: dict[str, Any] = field(default_factory=dict, init=False)
     """Values of dotted keys that reach into a parameter, such as `config.n_layer`."""
+    nulls: set[str] = field(default_factory=set, init=False)
+    """Parameters that a dotted key sets to null. They count as absent if null is not one of their values."""
 
     @property
     def is_inline(self) -> bool:
@@ -197,13 +199,22 @@ def choose(
         )
     for name, given in parameters.items():
         location = location_of(*path, name) if key == group else at
-        if name in choice.locations and not location.startswith(source.OVERRIDES):
+        is_override, is_null = location.startswith(source.OVERRIDES), key != group and given is None
+        if name in choice.nulls and not is_override:
+            continue
+        if name in choice.locations and not (is_override or is_null):
             raise _invalid(
                 location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
             )
+        choice.nulls = choice.nulls | {name} if is_null else choice.nulls - {name}
+        if is_null:  # Earlier keys within a mapping, such as `lora.r`, must not bring it back.
+            choice.parameters = {at: one for at, one in choice.parameters.items() if not str(at).startswith(f"{name}.")}
         if key != group and "." in name and name not in choice.parameters:
             choice._nested[name] = given
         choice.parameters[name], choice.locations[name] = given, location
+    for name in choice.nulls if choice.is_inline else ():
+        if not inline.is_argument(group, name):
+            choice.parameters.pop(name, None)
     if choice.is_inline:
         if group not in inline.GROUPS:
             raise _invalid(

@@ -15,7 +15,7 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
-from kuiper.config import advice, choices, inline, metadata, nested, targets, trackers, tree, uses
+from kuiper.config import advice, choices, inline, metadata, nested, pretrained, targets, trackers, tree, uses
 from kuiper.config.bounds import client_data, metrics, own_server, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
@@ -148,14 +148,31 @@ def _constant(value: str, *ignored: Any) -> str:
     return value
 
 
-def _merged(parameters: dict[str, Any], keys: dict[str, Key], defaults: dict[str, Any]) -> dict[str, Any]:
-    """Move a dotted parameter, such as `lora.r`, into the mapping that it belongs to, or into its default."""
-    merged = dict(parameters)
-    for name in parameters:
+def _merged(choice: Choice, keys: dict[str, Key], defaults: dict[str, Any]) -> dict[str, Any]:
+    """Return the parameters of a choice, without the nulls that mean "absent".
+
+    A dotted parameter, such as `lora.r`, moves into the mapping that it belongs to, or into its default.
+    """
+    merged = dict(choice.parameters)
+    for name in choice.parameters:
         outer, _, inner = str(name).partition(".")
         if inner and outer in keys and keys[outer].kind == "mapping" and isinstance(merged.get(outer), dict | None):
-            merged[outer] = {**(merged.get(outer, defaults.get(outer)) or {}), inner: merged.pop(name)}
+            mapping, value = merged.get(outer, defaults.get(outer)), merged.pop(name)
+            if name in choice.nulls and pretrained.refuses_null(defaults, name):
+                merged[outer] = mapping and {key: item for key, item in mapping.items() if key != inner}
+            else:
+                merged[outer] = _updated(mapping or {}, inner, value)
+        elif name in choice.nulls and not (name in keys and keys[name].null):
+            del merged[name]
     return merged
+
+
+def _updated(mapping: dict[str, Any], key: str, value: Any) -> dict[str, Any]:
+    """Return a mapping with a value at a key, whose dots lead into the mappings that exist."""
+    first, _, rest = key.partition(".")
+    if rest and key not in mapping and isinstance(mapping.get(first), dict):
+        return mapping | {first: _updated(mapping[first], rest, value)}
+    return mapping | {key: value}
 
 
 class _Composer:
@@ -209,7 +226,7 @@ class _Composer:
 
     def read(self, known: Catalogue) -> dict[str, Any]:
         """Sort job_conf into values, which are returned, and choices, in `self.chosen`."""
-        values = {}
+        values, nulls = {}, []
         for key, value in sorted(self.spec.job_conf.items(), key=lambda item: not item[0].startswith("algorithm")):
             group = key.partition(".")[0]
             named_inline = group in inline.GROUPS and inline.is_inline(self.spec.job_conf.get(group))
@@ -222,7 +239,10 @@ class _Composer:
                 values[key] = value
             elif group in known.groups or named_inline:
                 of_lightning = key == "optimizer" and self.spec.job_conf.get("train_step") == "lightning"
-                if value is None and (key not in EVERY_JOB or key == "attack" or of_lightning):
+                if value is None and key != group and not self.is_set(group, known):
+                    nulls.append(key)  # It applies to the default choice, which is not known yet.
+                    continue
+                if value is None and key == group and (key not in EVERY_JOB or key == "attack" or of_lightning):
                     continue  # as if it were not there: `-o aggregator=null`
                 self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
                 if group == "algorithm" and (algorithm := self.chosen[group]):  # read first, for its defaults
@@ -275,7 +295,19 @@ class _Composer:
                 self.chosen[group] = None
             elif choice and names[choice.name] in known.broken:
                 self.chosen[group] = None
+        for key in nulls:
+            if (choice := self.chosen.get(key.partition(".")[0])) and not choice.is_inline:
+                self.choose(key, None, partial(self.spec.location, "job_conf", key), known)
         return values
+
+    def is_set(self, group: str, known: Catalogue) -> bool:
+        """Return True if job_conf names a choice of a group, or gives it any value other than null."""
+        choice_prefixes = tuple(f"{group}.{name}." for name in known.files.get(group, ()))
+        return any(
+            value is not None or key.startswith(choice_prefixes)
+            for key, value in self.spec.job_conf.items()
+            if key.partition(".")[0] == group
+        )
 
     def take_moved(self, known: Catalogue) -> None:
         """Take a parameter of the algorithm that has become a group as the choice of that group."""
@@ -285,6 +317,8 @@ class _Composer:
             if algorithm is None or group not in algorithm.parameters:
                 continue
             value, location = algorithm.parameters.pop(group), algorithm.locations.pop(group)
+            if group in algorithm.nulls:
+                continue
             if self.chosen.get(group) and self.is_option(group) == location.startswith(OVERRIDES):
                 message = f"is set twice: also as a parameter of the algorithm, at {location}"
                 self.report(group, message, f"keep one: `{group}: ...` beside the algorithm")
@@ -391,7 +425,7 @@ class _Composer:
             yield (name,), registry.as_list(value) if name == "pre_aggregator" else value
         for group, known in keys.items():
             choice = self.choice(group)
-            for name, value in () if choice.is_inline else _merged(choice.parameters, known, conf[group]).items():
+            for name, value in () if choice.is_inline else _merged(choice, known, conf[group]).items():
                 if name in known:
                     yield (group, name), value
                 else:

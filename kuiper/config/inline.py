@@ -76,6 +76,11 @@ def is_inline(value: Any) -> bool:
     return isinstance(value, Mapping) and "_target_" in value
 
 
+def is_argument(group: str, name: str) -> bool:
+    """Return True if a key of an inline object goes to its target, and False if kuiper reads it."""
+    return not name.startswith("_") and name not in _METADATA.get(group, {}).get("_beside_", ())
+
+
 def has_no_task(job_conf: Mapping[str, Any]) -> bool:
     """Return True if the user's functions give all the scores, unless the spec names a task."""
     return bool(job_conf.get("train_step") or (job_conf.get("local_update") and job_conf.get("evaluate")))

@@ -51,6 +51,12 @@ def check_pretrained(conf: Conf, spec: Spec, simulate: bool, report: Report) -> 
         report("model.frozen_dtype", "is bfloat16, and no weight is frozen", "set `lora` or `freeze`, or remove it")
 
 
+def refuses_null(choice: Conf, name: str) -> bool:
+    """Return True if a dotted parameter, such as `lora.r`, is a LoRA option that cannot be null."""
+    outer, _, option = name.partition(".")
+    return choice.get("_inputs_") == "raw" and outer == "lora" and not (option in _LORA and _LORA[option].null)
+
+
 def _check_lora(model: Conf, report: Report) -> None:
     lora = model["lora"]
     if not model.get("weights", True):

@@ -277,7 +277,7 @@ class Spec:
         return replace(
             self,
             job_name=f"{self.job_name}/{cell.name}",
-            job_conf=laid(self.job_conf, kept | cell.settings),
+            job_conf=laid(self.job_conf, kept | cell.settings, self.path.parent / "groups"),
             document=replace(self.document, locations=self.document.locations | moved),
             study=None,
             cell=cell,

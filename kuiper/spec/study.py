@@ -5,13 +5,16 @@ from __future__ import annotations
 import hashlib
 import itertools
 import math
+import os
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
+from kuiper import registry
 from kuiper.spec.source import KeyPath
 
 MAX_CELLS = 10_000
@@ -163,27 +166,39 @@ class Study:
         return found
 
 
-def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:
     """Return job_conf with other values for some keys.
 
     A choice replaces the one that was there with all its parameters; `optimizer.lr` and `optimizer.sgd.lr` replace
-    that parameter, wherever job_conf or another of the settings does.
+    that parameter, wherever job_conf or another of the settings does. `folder` holds the user's group files.
     """
     conf = dict(job_conf)
     for key, value in sorted(settings.items(), key=lambda pair: "." in pair[0]):
         group, _, below = key.partition(".")
         is_inline = f"{group}._target_" in conf or (isinstance(conf.get(group), dict) and "_target_" in conf[group])
-        parameter = below if is_inline else below.rpartition(".")[2]  # No name of a choice precedes an inline one.
+        choice, parameter = ("", below) if is_inline else _split(key, folder)
         for other in [other for other in conf if other.partition(".")[0] == group]:
-            within = other.startswith(f"{key}.") and other not in settings
-            if not below or within or (not is_inline and "." in other and other.rpartition(".")[2] == parameter):
+            named, written = ("", other.partition(".")[2]) if is_inline else _split(other, folder)
+            within = written.startswith(f"{parameter}.") and other not in settings
+            if not below or within or written == parameter:
                 del conf[other]
+                if below and named and not choice:  # `optimizer.adam.lr` may be the only key that chooses adam.
+                    conf = {group: named} | conf
         if below and isinstance(conf.get(group), dict):
             conf[group] = _without(conf[group], parameter)
             if not conf[group]:
                 del conf[group]
         conf[key] = value
     return conf
+
+
+def _split(key: str, folder: Path | None) -> tuple[str, str]:
+    """Return the choice that a dotted key names, or "", and its parameter."""
+    group, _, below = key.partition(".")
+    name, _, rest = below.partition(".")
+    if rest and (name in registry.table(group) or (folder and os.path.isfile(folder / group / f"{name}.yaml"))):
+        return name, rest
+    return "", below
 
 
 def _without(choice: Mapping[str, Any], parameter: str) -> dict[str, Any]:
