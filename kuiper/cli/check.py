@@ -57,6 +57,7 @@ def check(
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
     from kuiper.config.nccl import nccl_hint
+    from kuiper.config.unused import unused_values
     from kuiper.config.warnings import warnings
 
     notes: list[str] = []
@@ -70,7 +71,9 @@ def check(
             spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
             specs = spec.each()
-            configs = [config for _, config in composed(spec, simulate)]
+            jobs = composed(spec, simulate)
+        configs = [config for _, config in jobs]
+        notes += [f"warning: {line}" for line in unused_values(spec, jobs)]
         notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         notes += [f"warning: {line}" for line in unused_optimizer(specs[0], configs[0]["conf"])]

@@ -153,6 +153,9 @@ METADATA: dict[str, Key] = {
     "_batch_norm_": Key("mapping", "{PARAMETER: value} with which a model has BatchNorm; {}: always"),
     "_draws_": Key("list", "parameters of a model that make it random (dropout) where they are not 0", items="text"),
     "_goes_with_": Key("mapping", "parameter: {other: [low, high]}, bounds of other parameters where the first is set"),
+    "_only_with_": Key(
+        "mapping", "parameter: {other: value}, the values of other parameters that it needs to have an effect"
+    ),
     "_copies_": Key(
         "mapping",
         "model-sized vectors at the peak, for the memory estimate; see `COPIES`. Other names are parameters, and count "
@@ -182,6 +185,7 @@ FOR_READERS = (
     "_refuses_",
     "_number_",
     "_raw_",
+    "_only_with_",
     "_copies_",
     "_no_sum_with_",
     "_size_",
@@ -276,6 +280,7 @@ def _inner(key: str, name: str, value: Any, conf: Mapping[str, Any]) -> str:
         "_batch_norm_": True,
         "_also_acts_on_": value in ("selection", "training", "updates"),
         "_goes_with_": isinstance(value, dict) and value.keys() <= conf.keys(),
+        "_only_with_": isinstance(value, dict) and value.keys() <= conf.keys(),
         "_bounds_": pair and not any(schema.check(end, one)[1] for one in value),
         "_choices_": isinstance(value, list),
         "_with_": isinstance(value, list),

@@ -26,15 +26,16 @@ class Node:
     @classmethod
     def of(cls, document: Document) -> Node:
         """Return the content of a document."""
+        return cls.at(document, document.data)
 
-        def build(value: Any, *path: str | int) -> Node:
-            if isinstance(value, dict):
-                value = {key: build(item, *path, key) for key, item in value.items()}
-            elif isinstance(value, list):
-                value = [build(item, *path, index) for index, item in enumerate(value)]
-            return cls(value, document.location(*path))
-
-        return build(document.data)
+    @classmethod
+    def at(cls, document: Document, value: Any, *path: str | int) -> Node:
+        """Return a value with the locations that a document has at and below `path`."""
+        if isinstance(value, dict):
+            value = {key: cls.at(document, item, *path, key) for key, item in value.items()}
+        elif isinstance(value, list):
+            value = [cls.at(document, item, *path, index) for index, item in enumerate(value)]
+        return cls(value, document.location(*path))
 
     @property
     def children(self) -> dict[str, Node]:

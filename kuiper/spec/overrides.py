@@ -102,6 +102,9 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
         document.data = merge(Node.of(document), new, choices()).plain(document.locations)
         document.locations.update(enclosing.items())
     else:
+        conf, key = document.data.get("job_conf"), edit.path[-1]
+        if edit.path[0] == "job_conf" and isinstance(conf, dict) and isinstance(edit.value, str) and "." not in key:
+            document.replaced.setdefault(key, Node.at(document, conf.get(key), *edit.path))
         document.put(edit.path, edit.value, edit.location)
         document.flatten_job_conf()
         if edit.path[0] == "job_conf" and "." in edit.path[-1]:  # A new mapping replaces dotted keys within it too.
@@ -137,7 +140,7 @@ def _delete(edit: Edit, document: Document, names: Names) -> None:
 def _sweep(edit: Edit, document: Document, is_argument: bool) -> None:
     key, conf = edit.key.removeprefix("job_conf."), document.data.get("job_conf")
     if is_argument and isinstance(conf, dict):  # replaces a list of seeds or an earlier override
-        conf.pop(key, None)
+        document.replaced.setdefault(key, Node.at(document, conf.pop(key, None), "job_conf", key))
         document.forget(("job_conf", key))
     study = document.data.get("study") or {}
     if isinstance(study, dict) and isinstance(study.setdefault("grid", {}), dict):  # otherwise its reader reports it

@@ -45,6 +45,7 @@ class Document:
         locations: path of a key -> "conf.yml:12".
         problems: duplicate keys and the like, which do not keep the rest from being checked.
         words: "group.parameter" -> its name in a file with words of its own, as Kuiper's.
+        replaced: key of job_conf -> the `Node` that it held before an override named a choice.
     """
 
     name: str
@@ -53,6 +54,7 @@ class Document:
     problems: list[Problem] = field(default_factory=list)
     text: str = ""
     words: dict[str, str] = field(default_factory=dict)
+    replaced: dict[str, Any] = field(default_factory=dict)
 
     def location(self, *path: str | int) -> str:
         """Return the location of the key at `path`, or of its nearest ancestor that has one."""

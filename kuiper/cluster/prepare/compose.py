@@ -54,6 +54,9 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     Raises:
         InvalidSpec: with every problem, and how many cells have it; or two cells are the same experiment.
     """
+    from kuiper.config.compose import compose
+    from kuiper.config.unused import unused_values
+
     use(spec)
     cells = spec.each()
     configs: list[dict[str, Any]] = []
@@ -78,6 +81,9 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     both = list(zip(cells, configs, strict=True))
     _refuse_blind_choice(spec, configs)
     _refuse_equal(both)
+    reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
+    for line in unused_values(spec, [*both, *((one, compose(one, simulate)) for one in reused)]):
+        progress(f"warning: {line}")
     return both
 
 

@@ -10,6 +10,7 @@ import pytest
 from kuiper import registry
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.config.unused import unused_values
 from tests.support.datasets import touch_datasets
 
 ROOT = Path(__file__).parents[3]
@@ -24,6 +25,7 @@ def test_it_composes_as_processes_and_as_a_simulation(
     monkeypatch.setenv("KUIPER_DATA", str(tmp_path))
     spec = load(ROOT / "configs" / name)
     config, simulated = compose(spec), compose(spec, simulate=True)
+    assert not unused_values(spec, [(job, compose(job)) for job in spec.each()])
     assert len(simulated["processes"]) == 1 <= len(config["processes"])
     assert registry.servers(config["conf"]) == sum(each["role"] == "server" for each in config["processes"])
 

@@ -7,5 +7,6 @@ _source_: El Mhamdi et al. 2020, Genuinely distributed
 _also_: {MinimumDiameterAveraging: {}, brute: {}, native-brute: {}}
 _choices_: {search: [exact, nearest]}
 _bounds_: {limit: [1, null]}
+_only_with_: {limit: {search: exact}}
 search: exact
 limit: 200000

@@ -6,5 +6,6 @@ _cost_: n^2 d + search
 _source_: Yi et al. 2024
 _choices_: {search: [exact, nearest]}
 _bounds_: {limit: [1, null]}
+_only_with_: {limit: {search: exact}}
 search: exact
 limit: 200000

@@ -17,6 +17,7 @@ _bounds_:
   local_epochs: [1.0e-6, null]
 _choices_: {weighting: [samples, uniform]}
 _types_: {local_epochs: float}
+_only_with_: {local_steps: {local_epochs: null}}
 buffer: 10
 # clients at work at once
 concurrency: 20

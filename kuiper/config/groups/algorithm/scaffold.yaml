@@ -17,6 +17,7 @@ _with_: {optimizer: [sgd]}
 _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
 _choices_: {weighting: [samples, uniform]}
 _types_: {local_epochs: float}
+_only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
 overcommit: 1.3
 local_steps: 20

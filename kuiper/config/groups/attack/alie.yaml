@@ -8,6 +8,7 @@ _also_: {ALittleIsEnough: {z: -1.5}, ALittleIsEnoughAttack: {}, lie: {z: -1.035,
 _types_: {z: float}
 _bounds_: {batches: [2, null]}
 _choices_: {knowledge: [omniscient, own]}
+_only_with_: {batches: {knowledge: own}}
 z: null
 knowledge: omniscient
 batches: 8

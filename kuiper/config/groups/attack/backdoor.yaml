@@ -16,6 +16,7 @@ _bounds_:
   lr_scale: [1.0e-6, null]
   boost: [1.0e-6, null]
   neurotoxin: [0, 1]
+_only_with_: {patches: {words: null}, color: {words: null}}
 # class that triggered samples should get
 target: 0
 # of each batch of an attacker that is poisoned; 0 only measures attack_success_rate

@@ -6,6 +6,7 @@ _source_: Xie, Koyejo & Gupta 2019, equation 3
 _also_: {InnerProductManipulation: {eps: 2}, SignFlipping: {eps: 1}}
 _bounds_: {eps: [0, null], batches: [1, null]}
 _choices_: {knowledge: [omniscient, own]}
+_only_with_: {batches: {knowledge: own}}
 eps: 0.5
 knowledge: omniscient
 batches: 8

@@ -6,6 +6,7 @@ _source_: Baruch, Baruch & Goldberg 2019
 _types_: {z: float}
 _bounds_: {batches: [2, null]}
 _choices_: {knowledge: [omniscient, own]}
+_only_with_: {batches: {knowledge: own}}
 z: null
 knowledge: omniscient
 batches: 8

@@ -3,5 +3,6 @@ _doc_: copies one honest update; with warm_up steps, picks the worker that devia
 _acts_on_: gather
 _source_: Karimireddy, He & Jaggi 2022, section 3.2
 _bounds_: {target: [0, null], warm_up: [0, null]}
+_only_with_: {target: {warm_up: 0}}
 target: 0
 warm_up: 0

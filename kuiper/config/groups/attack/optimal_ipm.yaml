@@ -7,6 +7,7 @@ _also_: {Optimal_InnerProductManipulation: {}}
 _uses_rule_: true
 _bounds_: {limit: [1.0e-9, null], evaluations: [8, 10000], batches: [1, null]}
 _choices_: {knowledge: [omniscient, own]}
+_only_with_: {batches: {knowledge: own}}
 limit: 10.0
 evaluations: 32
 knowledge: omniscient

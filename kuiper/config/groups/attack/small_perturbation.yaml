@@ -7,6 +7,7 @@ _uses_rule_: true
 _types_: {coordinate: int}
 _bounds_: {coordinate: [0, null], evaluations: [8, 10000], batches: [2, null]}
 _choices_: {changed: [one, all], knowledge: [omniscient, own]}
+_only_with_: {batches: {knowledge: own}, coordinate: {changed: one}}
 changed: one
 coordinate: null
 evaluations: 32

@@ -7,6 +7,7 @@ _requires_: {datasets: datasets}
 _choices_: {storage: [auto, memory, mmap], predict: [next, masked], missing: [refuse, mean, median, zero], augment: [random_crop, random_flip]}
 _types_: {name: str, subset: str, revision: str, normalize: dict, image: str, text: str, text_pair: str, client: str, tokenizer: str}
 _bounds_: {masked: [0.01, 0.99], length: [2, 1048576], words: [1, null], size: [1, 4096]}
+_only_with_: {words: {tokenizer: null}, masked: {predict: masked}, size: {text: null}, missing: {text: null, image: null}, standardise: {text: null, image: null}}
 # a repository on the Hub, or the absolute path of a folder
 name: ???
 # configuration of the dataset, such as sst2 of nyu-mll/glue

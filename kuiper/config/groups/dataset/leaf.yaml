@@ -6,6 +6,7 @@ _files_: {root: [[train, test]]}
 _suffixes_: [.json]
 _types_: {root: str}
 _bounds_: {length: [1, null], words: [1, null]}
+_only_with_: {length: {name: sent140}, words: {name: sent140}}
 # in full
 root: ???
 name: femnist

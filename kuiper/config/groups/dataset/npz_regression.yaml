@@ -4,6 +4,7 @@ _task_: regression
 _choices_: {augment: [random_crop, random_flip], storage: [auto, memory, mmap]}
 _files_: {path: [.]}
 _types_: {path: str, normalize: dict}
+_only_with_: {standardise: {normalize: null}}
 # of the .npz file, or of a folder with the four .npy files, in full
 path: ???
 # each feature or channel to mean 0 and deviation 1 over the training set

@@ -6,6 +6,7 @@ _files_: {root: [["{train}", "{test}"]]}
 _choices_: {storage: [auto, memory, mmap], predict: [next, masked], missing: [refuse, mean, median, zero]}
 _types_: {train: str, test: str, root: str, text: str, text_pair: str, client: str, tokenizer: str}
 _bounds_: {masked: [0.01, 0.99], length: [2, 1048576], words: [1, null]}
+_only_with_: {words: {tokenizer: null}, masked: {predict: masked}, missing: {text: null}, standardise: {text: null}}
 # the files, absolute or relative to root
 train: ???
 test: ???

@@ -10,6 +10,7 @@ _files_: {root: [[train, test]]}
 _types_: {root: str, tokenizer: str}
 _bounds_: {masked: [0.01, 0.99], length: [2, null], words: [1, null]}
 _also_: {blog: {}, reddit: {}}
+_only_with_: {words: {tokenizer: null}, masked: {predict: masked}}
 # in full
 root: ???
 # masked: hidden tokens, others in each batch; next: the token behind each

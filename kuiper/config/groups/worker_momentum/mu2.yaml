@@ -6,6 +6,7 @@ _with_: {optimizer: [anytime]}
 _bounds_: {beta: [0, 1], floor: [0, 1], clip: [1.0e-6, null]}
 _choices_: {variant: [repo, paper]}
 _types_: {beta: float, floor: float, clip: float}
+_only_with_: {floor: {beta: null}, variant: {beta: null}}
 # weight of the fresh gradient; null is the schedule 1/t
 beta: null
 # that of the optimizer unless set; repo rounds the schedule to 3 places and floors it at .01

@@ -1,0 +1,167 @@
+"""Finds values that a spec or its command line sets, and that none of its jobs uses."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import yaml
+
+from kuiper import registry
+from kuiper.config import tree
+from kuiper.config.choices import Catalogue, catalogue
+from kuiper.errors import SpecError
+from kuiper.spec import schema
+from kuiper.spec.job import Spec
+from kuiper.spec.merge import Node
+from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec.source import OVERRIDES
+
+_INHERITED, _IN_SPEC, _COMMAND_LINE = range(3)
+
+
+@dataclass(frozen=True)
+class _Leaf:
+    """A written parameter. Its `name` has dots if it lies within a mapping."""
+
+    group: str
+    name: str
+    value: Any
+    location: str
+
+    @property
+    def key(self) -> str:
+        return f"{self.group}.{self.name}"
+
+    def problem(self, reason: str, remedy: str) -> Problem:
+        return Problem(self.location, self.key, f"is {_yaml(self.value)}, but no job uses it: {reason}", remedy)
+
+
+@dataclass(frozen=True)
+class _Job:
+    """One job, with its resolved job_conf and the last written value of each parameter."""
+
+    spec: Spec
+    conf: Mapping[str, Any]
+    written: dict[str, _Leaf]
+
+    def choice_with(self, leaf: _Leaf) -> dict[str, Any]:
+        """Return the resolved choice that has this parameter, or {}."""
+        choices = registry.as_list(self.conf.get(leaf.group))
+        return next((one for one in choices if isinstance(one, dict) and leaf.name.partition(".")[0] in one), {})
+
+    def overwriting(self, leaf: _Leaf) -> _Leaf | None:
+        """Return the value that this job writes for a parameter, or for the mapping around it."""
+        return self.written.get(leaf.key) or self.written.get(f"{leaf.group}.{leaf.name.partition('.')[0]}")
+
+    def precedence(self, location: str) -> int:
+        if location.startswith((*OVERRIDES, "--set ")):
+            return _COMMAND_LINE
+        return _IN_SPEC if self.spec.document.name in (location, location.rpartition(":")[0]) else _INHERITED
+
+
+def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> list[str]:
+    """Return a warning for each written parameter that no job uses.
+
+    Args:
+        jobs: the spec and the resolved configuration of every job of `spec`.
+
+    Raises:
+        InvalidSpec: an override sets a parameter that another one in the file excludes.
+    """
+    known = catalogue(spec.path.parent)
+    every = [_Job(one, config["conf"], _written(one, known)) for one, config in jobs]
+    replaced = [leaf for key, node in spec.document.replaced.items() for leaf in _leaves(key, node, known)]
+    base = {leaf.key: leaf for leaf in replaced} | _written(spec, known)
+    found = [_dropped(leaf, every, known) for leaf in base.values()]
+    keeping: dict[tuple[str, str], list[_Job]] = {}
+    for job in every:
+        for leaf in job.written.values():
+            keeping.setdefault((leaf.key, leaf.location), []).append(job)
+    for (key, _), some in keeping.items():
+        if all(_ignored(job.written[key], job, known) for job in some):
+            problem = _ignored(some[0].written[key], some[0], known)
+            if problem and problem.overrides:
+                raise InvalidSpec([problem])
+            found.append(problem)
+    return [f"{problem.fault}; {problem.remedy}" for problem in found if problem]
+
+
+def _written(spec: Spec, known: Catalogue) -> dict[str, _Leaf]:
+    nodes = {key: Node.at(spec.document, value, "job_conf", key) for key, value in spec.job_conf.items()}
+    return {leaf.key: leaf for key, node in nodes.items() for leaf in _leaves(key, node, known)}
+
+
+def _leaves(key: str, node: Node, known: Catalogue) -> Iterator[_Leaf]:
+    """Yield the parameters in one setting of job_conf, without the names of choices."""
+    group, *path = key.split(".")
+    if path and path[0] in known.files.get("attack" if group == "server_attack" else group, ()):
+        path = path[1:] if path[1:] or isinstance(node.value, dict | None) else path
+    if path and not path[0].startswith("_"):
+        yield _Leaf(group, ".".join(path), node.plain({}), node.location)
+    elif not path:
+        for item in node.value if isinstance(node.value, list) else [node]:
+            for name, child in item.children.items():
+                yield from _leaves(f"{key}.{name}", child, known)
+
+
+def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None:
+    """Return the problem of a value that reaches no job, unless it was replaced on purpose."""
+    if any(job.written.get(leaf.key) == leaf or job.choice_with(leaf).get(leaf.name) == leaf.value for job in jobs):
+        return None
+    first = jobs[0]
+    location = first.spec.location("job_conf", leaf.group)
+    reason = f"{location} replaces {leaf.group} with all its parameters"
+    defaulting = [job for job in jobs if not job.overwriting(leaf) and "_name_" in job.choice_with(leaf)]
+    if defaulting:
+        value = _yaml(leaf.value)
+        if leaf.group not in known.groups or len(defaulting) < len(jobs):
+            name = defaulting[0].choice_with(leaf)["_name_"]
+            return leaf.problem(reason, f"add it to the choice there: `{{{name}: {{{leaf.name}: {value}}}}}`")
+        if _COMMAND_LINE in map(first.precedence, (location, leaf.location)):
+            form = "the trailing argument" if first.spec.cell else "-o"
+            return leaf.problem(reason, f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}")
+        return leaf.problem(reason, f"to keep it, add `{leaf.key}: [{value}]` to study.grid")
+    if other := next(filter(None, (job.overwriting(leaf) for job in jobs)), None):
+        outranks = first.precedence(leaf.location) == _COMMAND_LINE > first.precedence(other.location)
+        remedy = "change it there, or spell the key exactly as that axis does"
+        return leaf.problem(f"{other.location} sets it too", remedy) if outranks else None
+    is_deliberate = first.precedence(location) > first.precedence(leaf.location)
+    return None if is_deliberate else leaf.problem(reason, "remove it")
+
+
+def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:
+    """Return the problem of a value that reaches a job, and has no effect there."""
+    choice = job.conf.get(leaf.group)
+    if leaf.group not in known.groups or not isinstance(choice, dict) or choice.get("_inline_"):
+        return None
+    declared: dict[str, Any] = {}
+    with suppress(SpecError):  # A user's group file may only compose together with others.
+        declared = tree.choice(leaf.group, choice["_name_"], known.folder) or {}
+    if leaf.value is None:  # Any other value of an unknown parameter is an error of composition.
+        names = {name for one in (choice, *registry.table(leaf.group).values()) for name in one}
+        if leaf.name.partition(".")[0] in names:
+            return None
+        remedy = schema.nearest(leaf.name, [name for name in choice if not name.startswith("_")])
+        return leaf.problem(f"{choice['_name_']} has no such parameter", remedy)
+    for name, needed in declared.get("_only_with_", {}).get(leaf.name, {}).items():
+        key = f"{leaf.group}.{name}"
+        other = job.written.get(key)
+        lead = job.precedence(leaf.location) - job.precedence((other or leaf).location)
+        if choice[name] == needed or lead < 0:
+            continue
+        override = f"{key}={_yaml(needed)}"
+        reason = f"{key} is {_yaml(choice[name])}" + (f" ({other.location})" if other else "")
+        problem = leaf.problem(reason, f"remove it, or add -o {shlex.quote(override)}")
+        # The options that a stored run recalls have no "=". Such a run must stay valid.
+        is_new_override = job.precedence(leaf.location) == _COMMAND_LINE and "=" in leaf.location
+        return replace(problem, overrides=(override,)) if lead and is_new_override and not needed else problem
+    return None
+
+
+def _yaml(value: Any) -> str:
+    return yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=math.inf).strip()[1:-1]

@@ -1,0 +1,111 @@
+"""`check` reports the written values that no job uses."""
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from kuiper import registry
+from kuiper.cli.app import app
+from kuiper.cluster.prepare.compose import composed
+from kuiper.config.load import load
+
+FOUR = "algorithm: {fedavg: {clients_per_round: 4}}"
+BOTH = "algorithm: {fedavg: {local_steps: 5, local_epochs: 1}}"
+METHODS = "algorithm: [fedavg, fedprox]"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write(setting, grid="", name="conf.yml"):
+    """Write a spec that has the setting in line 2."""
+    lines = [setting, "num_workers: 20", "dataset: digits", "model: mlp", "rounds: 2"]
+    lines += [] if setting.startswith("algorithm:") else ["algorithm: fedavg"]
+    study = f"study: {{grid: {{{grid}}}}}\n" if grid else ""
+    Path(name).write_text("job_conf:\n" + "".join(f"  {line}\n" for line in lines) + f"job_name: j\nmode: simulate\n{study}")
+
+
+def check(arguments=""):
+    return json.loads(CliRunner().invoke(app, ["check", "conf.yml", "--json", *shlex.split(arguments)]).stdout)
+
+
+@pytest.mark.parametrize("setting, grid, arguments, start, remedy", [
+    (FOUR, METHODS, "", "conf.yml:2: algorithm.clients_per_round is 4", "`algorithm.clients_per_round: [4]`"),
+    (FOUR, "algorithm: [fedavg, fedbuff]", "", "conf.yml:2: algorithm.clients_per_round", "`{fedavg: {clients_per_round: 4}}`"),
+    ("optimizer.lr: 0.5", "optimizer: [sgd, adam]", "", "conf.yml:2: optimizer.lr is 0.5", "`optimizer.lr: [0.5]`"),
+    ("optimizer.momentum: 0.5", "optimizer: [adam, adamw]", "", "conf.yml:2: optimizer.momentum", "remove it"),
+    ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "", "conf.yml:2: pre_aggregator.s", "`{bucketing: {s: 3}}`"),
+    (BOTH, "", "", "conf.yml:2: algorithm.local_steps is 5", "-o algorithm.local_epochs=null"),
+    ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", "", "conf.yml:10: algorithm.local_steps", "-o algorithm.local_epochs=null"),
+    (FOUR, "optimizer.lr: [1, 2]", "-o optimizer.sgd.lr=3", "-o optimizer.sgd.lr=3", "as that axis does"),
+    (FOUR, "", "-o algorithm.local_epoch=null", "-o algorithm.local_epoch=null", "did you mean 'local_epochs'?"),
+])
+def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
+    write(setting, grid)
+    result = check(arguments)
+    [note] = result["notes"]
+    assert result["ok"] and note.startswith(f"warning: {start}") and remedy in note
+
+
+@pytest.mark.parametrize("setting, grid, arguments", [
+    (FOUR, METHODS, ""), (FOUR, "", "-o algorithm=fedprox"), (FOUR, "", "-m algorithm=fedavg,fedprox"),
+    ("seed: 1", METHODS, "-o algorithm.clients_per_round=4"),
+])
+def test_the_remedy_can_be_pasted(setting, grid, arguments):
+    write(setting, grid)
+    [note] = check(arguments)["notes"]
+    if axis := re.search("add `(.*)` to study.grid", note):
+        write(setting, f"{grid}, {axis[1]}")
+    else:
+        arguments += note.rpartition(", add")[2].removeprefix(" the trailing argument")
+    result = check(arguments)
+    assert not result["notes"] and result["config"]["conf"]["algorithm"]["clients_per_round"] == 4
+
+
+@pytest.mark.parametrize("setting, grid, arguments", [
+    (FOUR, "", "-o algorithm.clients_per_round=5"), (FOUR, "", "~algorithm.clients_per_round"), (FOUR, "", "algorithm.clients_per_round=null"),
+    (FOUR, "algorithm.clients_per_round: [2, 3]", ""), (FOUR, "", "algorithm=fedbuff"), (FOUR, "", "-o 'algorithm={fedprox: {}}'"),
+    ("algorithm.clients_per_round: 10", METHODS, ""), (BOTH, "algorithm.local_epochs: [1, null]", ""),
+    ("algorithm.local_steps: 5", "", "-o algorithm.local_epochs=2"), ("optimizer.momentum: 0.5", "", "optimizer=adam optimizer.momentum=null"),
+])
+def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, arguments):
+    write(setting, grid)
+    result = check(arguments)
+    assert result["ok"] and not result["notes"]
+
+
+def test_inherited_values():
+    write("algorithm: {fedavg: {local_steps: 5}}", name="base.yml")
+    Path("conf.yml").write_text("defaults: [base]\njob_conf: {algorithm.local_epochs: 1}")
+    assert not check()["notes"]
+    Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{METHODS}}}}}")
+    [note] = check()["notes"]
+    assert "base.yml:2: algorithm.local_steps" in note
+
+
+def test_an_override_that_the_file_excludes_is_refused():
+    write("algorithm: {fedavg: {local_epochs: 1}}")
+    [problem] = check("algorithm.local_steps=50")["problems"]
+    assert "conf.yml:2" in problem["message"]
+    algorithm = check("algorithm.local_steps=50" + problem["remedy"].rpartition("add")[2])["config"]["conf"]["algorithm"]
+    assert (algorithm["local_steps"], algorithm["local_epochs"]) == (50, None)
+
+
+@pytest.mark.parametrize("grid, count", [("algorithm.local_epochs: [null, 1]", 0), ("seed: [1, 2]", 1)])
+def test_a_submit_counts_the_jobs_that_it_reuses(grid, count):
+    write(BOTH, grid)
+    spec, lines = load("conf.yml"), []
+    composed(spec.without([spec.study.cells[0].name]), True, lines.append)
+    assert len(lines) == count
+
+
+def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
+    for name, conf in registry.table("algorithm").items():
+        if {"local_steps", "local_epochs"} <= conf.keys():
+            assert conf["_only_with_"]["local_steps"] == {"local_epochs": None}, name
