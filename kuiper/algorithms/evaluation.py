@@ -37,6 +37,7 @@ class Evaluator:
         learner, recorder = self.training.learner, self.recording.recorder
         with recorder.phase("evaluate"):
             buffers.release()
+            self.compare_with_start(step, theta[None, : learner.parameters])
             scores = learner.evaluate(theta)
             scores |= self.scores_of_nodes(theta, [scores[learner.model.task.leading.name]])
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
@@ -65,6 +66,7 @@ class Evaluator:
             mean = ordered_mean(models) if len(models) > 1 else models[0]
             average = learner.evaluate(mean) if len(models) > 1 else each[0]
             parameters = models[:, : learner.parameters]
+            self.compare_with_start(step, parameters)
             squares = squared_distances_from_mean(parameters)
             leading = learner.model.task.leading
             values = [score[leading.name] for score in each]
@@ -95,6 +97,15 @@ class Evaluator:
             self.save_model(
                 step, mean, average, f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
             )
+
+    def compare_with_start(self, step: int, parameters: torch.Tensor, private: str = "") -> None:
+        """Record if the trainable parameters (m, d) still have their initial values.
+
+        Args:
+            private: a text that changes with the tensors that stay on clients.
+        """
+        if parameters.numel():
+            self.recording.recorder.weight_changes.observe(step, (digest(theta) + private for theta in parameters))
 
     def scores_of_nodes(self, theta: torch.Tensor, values: list[float]) -> dict[str, Any]:
         """Return the spread of the leading score over honest nodes, if the job asks for it.

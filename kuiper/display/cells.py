@@ -67,11 +67,13 @@ def _counted_as(status: JobStatus) -> str:
 
 def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
+    from kuiper.display.identical import identical_lines
     from kuiper.display.search import search_lines
 
     study = is_study(jobs)
     if study:
         yield headline(jobs, statuses)
+        yield from identical_lines(jobs, statuses)
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
