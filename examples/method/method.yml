@@ -14,7 +14,7 @@ study:
     seed: [1, 2]
   search:
     space: {optimizer.lr: {log: [0.1, 3]}}
-    trials: 4
+    trials: 8
     race: true                       # skip runs of learning rates that cannot win
     worst_over: attack
 labels: {local_update: Method, local_update=none: FedAvg, local_update=method.client: Mine}

@@ -12,7 +12,7 @@ from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
-from kuiper.analysis.outcomes import COSTS, Target, is_censored, outcome
+from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, is_censored, outcome
 from kuiper.analysis.statistics import LEVEL, holm, paired_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
@@ -49,7 +49,7 @@ class Entry:
         mean: over the seeds that have a score; None without one, or if another may reach the target later.
         half_width: of the mean's 95 % confidence interval; None for one seed.
         values: score of each seed.
-        best: True for the best of its column, and for those that are not distinguishable from it.
+        best: True if no entry of its column that can win has a better mean.
         missing: seeds whose run is not there or has not ended.
         failed: seeds whose run failed.
         diverged: seeds whose run diverged.
@@ -63,6 +63,8 @@ class Entry:
         not_reached: seeds whose run ended before it reached the target.
         not_tuned: seeds of a method for which no value could be chosen.
         speedup: the baseline's mean divided by this one; None without a baseline.
+        p_value: of the test against the best of its column, Holm-corrected; None if no test ran.
+        marks: the labels that qualify the cost of each seed of `values` that has any, such as "diverged later".
     """
 
     mean: float | None
@@ -83,6 +85,13 @@ class Entry:
     not_reached: int = 0
     not_tuned: int = 0
     speedup: float | None = None
+    p_value: float | None = None
+    marks: dict[int | None, list[str]] = field(default_factory=dict)
+
+    @property
+    def like_best(self) -> bool:
+        """True if the entry is not the best, and a test found no significant difference from the best."""
+        return not self.best and self.p_value is not None and self.p_value >= LEVEL
 
     @property
     def _result(self) -> Result:
@@ -100,7 +109,9 @@ class Entry:
 
     @property
     def may_win(self) -> bool:
-        """True if there is a score that is not only of degraded runs, and no run diverged, failed or was stopped."""
+        """True if a run that is not degraded has a score, and none diverged, failed, stopped or lost the target."""
+        if any(label in SETBACKS for labels in self.marks.values() for label in labels):
+            return False
         return self.mean is not None and self.count > self.degraded_included and not self._result.lost
 
     @property
@@ -112,6 +123,7 @@ class Entry:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early:
             said.append("ended early" if self.ended_early == total else f"{self.ended_early} of {total} ended early")
+        said += counted_labels(self.marks.values(), self.count)
         return ", ".join([*said, *counted_labels(self.caveats.values(), self.count)])
 
     def mean_text(self, score: Score) -> str:
@@ -162,7 +174,8 @@ def entries(
         if different := [axis for axis in runs.axes if axis != SEED and cell.get(axis) != other.get(axis)]:
             raise UsageError(
                 f"the runs differ in {' and '.join(different)} too, which the table does not show",
-                f"add {different[0]} to its rows or columns, take the worst over it, or choose one of its values",
+                f"add {different[0]} to its rows or columns, or take the worst over it with --table --worst-over "
+                f"{different[0]} (in Python, worst_over)",
             )
         found.setdefault(key, {}).setdefault(seed, {})[along] = each
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in found.items()}
@@ -175,6 +188,8 @@ def entries(
         entry._cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"
         if run.caveats and seed in entry.values:
             entry.caveats[seed] = sorted({*entry.caveats.get(seed, ()), *run.caveats})
+        if seed in entry.values and (marks := target.setbacks(run) if target else []):
+            entry.marks[seed] = sorted({*entry.marks.get(seed, ()), *marks})
     return made
 
 
@@ -202,17 +217,17 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
 
 
 def mark_best(column: Sequence[Entry], score: Score) -> None:
-    """Set `best` of the entry with the best mean, and of those that a test does not tell from it.
+    """Set `best` of the entries with the best mean, and `p_value` of those that can be tested against it.
 
-    The test is Student's paired one over the seeds that both have, at 5 % for all of the column together (Holm). With
-    one seed in common there is no test, and only an equal mean is as good. A worst that lacks a value of another is
-    never best. Nothing is marked if an entry was not evaluated or was ended by `stop_at`, because that entry
-    might be the best.
+    The test is `paired_p` over the seeds that both have, at least two, with Holm's correction for the column. A worst
+    case that lacks a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by
+    `stop_at`, because that entry might be the best.
     """
     most = len({value for entry in column for value in entry.worst_of})
     able = [entry for entry in column if entry.may_win and len(entry.worst_of) == most]
     if not able or len(column) == 1 or any(entry.unmeasured or entry._cut_at_target for entry in column):
         return
+    able.sort(key=lambda entry: -entry.count)  # Of equal means, the one with most seeds allows most tests.
     top = (min if score.lower_is_better else max)(able, key=lambda entry: entry.mean or 0.0)
     tested, p_values = [], []
     for entry in able:
@@ -222,4 +237,4 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
             tested.append(entry)
             p_values.append(paired_p(*([each.values[seed] for seed in common] for each in (top, entry))))
     for entry, p_value in zip(tested, holm(p_values), strict=True):
-        entry.best = p_value >= LEVEL
+        entry.p_value = p_value

@@ -15,17 +15,30 @@ _GREEK = (
     "alpha beta gamma delta varepsilon zeta eta theta iota kappa lambda mu nu xi pi rho sigma tau upsilon varphi chi "
     "psi omega Gamma Delta Theta Lambda Xi Pi Sigma Phi Psi Omega"
 )
+_SYMBOLS = {
+    "ϵ": "epsilon", "ϕ": "phi", "ϑ": "vartheta", "ϱ": "varrho", "ς": "varsigma", "µ": "mu", "Υ": "Upsilon",
+    "∆": "Delta", "ℓ": "ell", "∞": "infty", "∂": "partial", "∇": "nabla", "∑": "sum", "∏": "prod", "∫": "int",
+    "√": "surd", "≤": "leq", "≥": "geq", "≠": "neq", "≈": "approx", "∼": "sim", "≃": "simeq", "≡": "equiv",
+    "∝": "propto", "≪": "ll", "≫": "gg", "∈": "in", "∉": "notin", "⊂": "subset", "⊆": "subseteq", "∪": "cup",
+    "∩": "cap", "∅": "emptyset", "∀": "forall", "∃": "exists", "→": "rightarrow", "←": "leftarrow", "↑": "uparrow",
+    "↓": "downarrow", "↔": "leftrightarrow", "⇒": "Rightarrow", "±": "pm", "×": "times", "·": "cdot", "⋅": "cdot",
+    "∘": "circ", "∗": "ast", "⊕": "oplus", "⊗": "otimes", "⊙": "odot", "⊤": "top", "⊥": "perp", "‖": "|", "∥": "|",
+    "⟨": "langle", "⟩": "rangle", "⌊": "lfloor", "⌋": "rfloor", "⌈": "lceil", "⌉": "rceil",
+}  # fmt: skip
 _LATEX = {
+    **{symbol: f"$\\{name}$" for symbol, name in _SYMBOLS.items()},
+    **{small: f"$_{{{plain}}}$" for small, plain in zip("₀₁₂₃₄₅₆₇₈₉₊₋ᵢⱼₖₘₙₚₜ", "0123456789+-ijkmnpt", strict=True)},
+    **{small: f"$^{{{plain}}}$" for small, plain in zip("⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻ⁱᵏⁿᵗᵀ", "0123456789+-ikntT", strict=True)},
     **{letter: f"$\\{name}$" for letter, name in zip("αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ", _GREEK.split(), strict=True)},
     "`": r"\textasciigrave{}", "\n": " ", "\r": " ",
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}",
     **{character: f"\\{character}" for character in "&%$#_{}"},
     **{character: f"${character}$" for character in "<>|"},  # as text they are other ones in LaTeX's first fonts
     "[": "{[}", "*": "{*}",  # at the beginning of a row they would belong to the end of the one before
-    '"': "''", "±": r"$\pm$", "–": "--", "−": "$-$", "×": r"$\times$", "·": r"$\cdot$", "…": r"\ldots{}",
-    "∞": r"$\infty$", "≤": r"$\leq$", "≥": r"$\geq$",
+    '"': "''", "–": "--", "−": "$-$", "…": r"\ldots{}", "†": r"$^\dagger$", "′": "$'$",
 }  # fmt: skip
 """Characters that LaTeX would read as commands, and those that its older engines do not know."""
+_BEYOND_PDFLATEX = re.compile(r"[^\x00-\u017f—‘’“”]")
 
 _MARKDOWN = re.compile(r"\\(?! )|[`*\[\]|$~{]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_])|^[#>]|^[-+](?=[ -])|#$")
 """Characters that Markdown would read as markup. An underscore inside a word, as in multi_krum, is not."""
@@ -125,7 +138,9 @@ def latex_table(
         for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
-    table = []
+    shown = " ".join([escaped(caption), *map(escaped, above), top, *lines])
+    unknown = " ".join(dict.fromkeys(_BEYOND_PDFLATEX.findall(shown)))
+    table = [f"% pdfLaTeX may not know {unknown}: use LuaLaTeX or XeLaTeX with a suitable font."] if unknown else []
     at_once = max(1, ROWS // max((line.count(r"\\") for line in lines), default=1))  # a row may have several lines
     for first in range(0, max(1, len(lines)), at_once):
         title = r"\tablename~\thetable{} (continued)\par" if first else rf"\caption{{{escaped(caption)}}}{labelled}"

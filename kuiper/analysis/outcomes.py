@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from kuiper._base.score import Score
 from kuiper.analysis.runs import Run, X
+from kuiper.errors import UsageError
 from kuiper.files.early_end import is_paused
 from kuiper.files.seeds import (
     DEGRADED,
@@ -24,6 +25,9 @@ from kuiper.files.seeds import (
 
 COSTS = {"steps_to_target": X.ROUND, "rounds_to_target": X.ROUND, "time_to_target": X.TIME, "bytes_to_target": X.BYTES}
 """The values of a table that need a target, each with what it counts."""
+DIVERGED_LATER, TARGET_LOST = SETBACKS = "diverged later", "target lost"
+TOLERANCE = 0.1
+"""The fraction of a target's value by which a last score may miss it without having lost it."""
 
 
 def outcome(run: Run, value: Any) -> Outcome:
@@ -70,14 +74,57 @@ class Target:
         """
         if run._excluded:
             return DEGRADED
-        values = run.values if self.score.name == run.score.name else [
-            each.get(self.score.name, math.nan) for each in run.evaluations
-        ]  # fmt: skip
-        index = next((index for index in run.before_divergence if self.score.reaches(values[index], self.value)), None)
+        index = self._first(run)
         if index is None:
             why = final(run)
             return why if isinstance(why, str) else UNREACHED
         return float(run.along(x)[index]) if run.along(x) and index in run._own else UNMEASURED
+
+    def setbacks(self, run: Run) -> list[str]:
+        """Return the label of a run that reached the target and then diverged or ended far from it; else nothing."""
+        if self._first(run) is None:
+            return []
+        if run.diverged is not None:
+            return [DIVERGED_LATER]
+        shortfall = (self.value - self._values(run)[-1]) * (-1 if self.score.lower_is_better else 1)
+        return [TARGET_LOST] if shortfall > TOLERANCE * abs(self.value) else []
+
+    def _values(self, run: Run) -> Sequence[float]:
+        if self.score.name == run.score.name:
+            return run.values
+        return [each.get(self.score.name, math.nan) for each in run.evaluations]
+
+    def _first(self, run: Run) -> int | None:
+        """Return the index of the first evaluation that reached the target."""
+        values = self._values(run)
+        return next((index for index in run.before_divergence if self.score.reaches(values[index], self.value)), None)
+
+
+def parse_target(given: float | str, score: Score, option: str = "--target ") -> float:
+    """Read the target of a score. A percentage of 1 or less needs a percent sign.
+
+    Args:
+        option: the text before the value in messages.
+
+    Raises:
+        UsageError: it is no number, or no percentage, or may have been meant as a fraction.
+    """
+    has_sign = score.unit == "%" and str(given).endswith("%")
+    try:
+        value = float(str(given)[:-1] if has_sign else given)
+    except (TypeError, ValueError):
+        value = math.nan
+    if score.unit != "%":
+        if not math.isfinite(value):
+            raise UsageError(f"{option}{given!r} must be a number", f"write the {score.label} to reach: {option}10")
+    elif not 0 < value <= 100:
+        raise UsageError(f"{option}{given!r} must be a number above 0 and up to 100, percent", f"for 90 %: {option}90")
+    elif value <= 1 and not has_sign:
+        raise UsageError(
+            f"{option}{given} is {value:g} %, and accuracies are in percent",
+            f"for {100 * value:g} % write {option}{100 * value:g}; to mean {value:g} %, {option}'{value:g}%'",
+        )
+    return value
 
 
 def is_censored(costs: Result) -> bool:

@@ -20,16 +20,16 @@ def paired_p(first: Sequence[float], second: Sequence[float]) -> float:
         first, second: values of two methods, seed by seed; at least two.
 
     Returns:
-        1 where all pairs are equal. Where all differ by the same amount, 0 if a method's values do not vary, else
-        2^(1 - n), that of a test of signs: few test samples make equal differences likely. Equal means equal up to
-        `ROUNDING`: a t-test would take rounding errors for a tiny variance.
+        1 if all pairs are equal. If all differ by the same amount, the t statistic is undefined, and the result is
+        that of the sign test, 2^(1 - n): few test samples or evaluations make equal differences likely. Equal means
+        equal up to `ROUNDING`, because a t-test would take rounding errors for a tiny variance.
     """
     difference = np.asarray(first, dtype=float) - np.asarray(second, dtype=float)
     rounding = ROUNDING * np.abs([first, second]).max()
     if np.ptp(difference) <= rounding:
         if abs(difference.mean()) <= rounding:
             return 1.0
-        return 0.5 ** (len(difference) - 1) if np.ptp(first) > rounding else 0.0
+        return 0.5 ** (len(difference) - 1)
     error = difference.std(ddof=1) / np.sqrt(len(difference))
     return float(2 * stdtr(len(difference) - 1, -abs(difference.mean() / error)))
 

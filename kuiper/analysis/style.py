@@ -12,7 +12,7 @@ from kuiper.analysis.fonts import families, missing_glyphs
 
 # Okabe & Ito's palette, which colour-blind readers can tell apart; without its yellow, too pale on white.
 COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#56B4E9", "#E69F00", "#000000")
-MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", ">")
+MARKERS = ("o", "s", "^", "D", "v", "p", "*", "<", ">")  # no cross, which marks a run that diverged
 DASHES: tuple[Any, ...] = ("-", (0, (5, 2)), (0, (1, 1.4)), (0, (6, 2, 1, 2)))
 INK, GREY, FAINT = "#202020", "#595959", "#E6E6E6"
 FORMATS = {".png": "png", ".pdf": "pdf", ".svg": "svg", ".eps": "eps"}

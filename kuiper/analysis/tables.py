@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,12 +15,12 @@ from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS, Entry, cost_named, entries, mark_best, score_named
 from kuiper.analysis.formats import Grid
 from kuiper.analysis.groups import caveat_notes
-from kuiper.analysis.outcomes import COSTS, Target
+from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
 from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.analysis.units import number, scale
-from kuiper.cluster.study.search.state import AT_EDGE
+from kuiper.cluster.study.search.state import is_advice
 from kuiper.errors import UsageError
 from kuiper.files.caveats import counted_labels
 from kuiper.files.display_names import DisplayNames
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     import pandas
 
 __all__ = ["Choice", "Entry", "Table", "choose", "save", "table", "text"]
+LIKE_BEST = "†"
 
 
 @dataclass(repr=False)
@@ -79,18 +81,33 @@ class Table:
         speedup = f" In parentheses: the speed-up over {baseline}." if baseline else ""
         said = f"{self.score.label[:1].upper()}{self.score.label[1:]}{unit}{worst}"
         if counts[-1] < 2:
-            return f"{said}, one seed.{speedup}" + (" Bold: the best of its column." if self._marked else "")
+            return f"{said}, one seed.{speedup}{self._legend}"
         seeds = str(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]}"
-        marked = "" if not self._marked else (
-            " Bold: the best of its column, and those with no significant difference from it"
-            " (paired t-test over the seeds, Holm-corrected, 5%)."
-        )  # fmt: skip
         spread = "standard deviation" if self._std else "95% confidence interval"
-        return f"{said}: mean ± {spread} over {seeds} seeds.{speedup}{marked}"
+        return f"{said}: mean ± {spread} over {seeds} seeds.{speedup}{self._legend}"
 
     @property
-    def _marked(self) -> bool:
-        return any(entry.best for entry in self.cells.values())
+    def _legend(self) -> str:
+        """The meaning of the marks. It names a test only if one ran."""
+        ranked = {column for (_, column), entry in self.cells.items() if entry.best}
+        if not ranked:
+            return ""
+        others = {at: one for at, one in self.cells.items() if at[1] in ranked and one.mean is not None and not one.best}
+        untested = [self._name(*at) for at, entry in others.items() if entry.p_value is None]
+        said = " Bold: the best of its column."
+        if len(untested) < len(others):
+            said += (
+                f" {LIKE_BEST}: no significant difference from it (paired t-test over the seeds, or sign test if all"
+                " differences are equal; Holm-corrected, 5%)."
+            )
+            said += f" Not tested: {'; '.join(untested)}." if untested else ""
+        elif untested and any(entry.count > 1 for entry in self.cells.values()):
+            said += " No significance test was possible."
+        return said
+
+    def _name(self, row: str, column: str) -> str:
+        """Return the name of an entry in a sentence."""
+        return " ".join([", ".join(self._row_text(row)), *self._column_text(column)])
 
     def _row_text(self, row: str) -> list[str]:
         """Return the values of a row as they are shown."""
@@ -116,6 +133,7 @@ class Table:
                 "stopped": entry.stopped, "not_tuned": entry.not_tuned,
                 **({"not_reached": entry.not_reached} if self.value in COSTS else {}),
                 **({"std": entry.std} if self._std else {}), **({"speedup": entry.speedup} if self._baseline else {}),
+                "p_value": entry.p_value, "marks": ", ".join(counted_labels(entry.marks.values(), entry.count)),
             }
             for row in self.row_values for column in self.column_values
             if (entry := self.cells.get((row, column)))
@@ -158,7 +176,7 @@ def table(
     value: str | None = None,
     worst_over: str | None = None,
     *,
-    target: float | None = None,
+    target: float | str | Target | None = None,
     baseline: Mapping[str, str | float] | None = None,
     std: bool = False,
 ) -> Table:
@@ -171,8 +189,10 @@ def table(
             columns, what methods are compared under, such as the attack; "" for a single column.
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
             None: the leading score, or steps_to_target if there is a target or a baseline.
-        worst_over: an axis; for each seed only the worst run along it counts.
-        target: of the leading score. None: that of the runs' `stop_at`, or else nearly the best.
+        worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
+            stay, and the worst case becomes one more column.
+        target: of the leading score, in percent for an accuracy. None: that of the runs' `stop_at`, or else nearly the
+            best.
         baseline: {axis: value}. Each cost gets its speed-up over the entry with these values and otherwise its own.
         std: show the standard deviation in place of the confidence interval.
 
@@ -183,6 +203,17 @@ def table(
         raise UsageError(f"{runs!r} are no runs", "load them first: table(load('NAME'))")
     if not len(runs):
         raise UsageError("there is no run to tabulate", "load a job or a study that has begun")
+    for name, given in (("rows", rows), ("columns", columns), ("value", value), ("worst_over", worst_over)):
+        if not isinstance(given, str | None):
+            raise UsageError(f"{name} is {given!r}, and must be a string", "write a name; for several axes, 'a,b'")
+    if not isinstance(baseline, Mapping | None):
+        raise UsageError(f"baseline is {baseline!r}, and must be a dict", "write baseline={'algorithm': 'fedavg'}")
+    if not isinstance(target, Target | None):
+        target = Target(runs.score, parse_target(target, runs.score, "target="))
+    if worst_over and worst_over == columns:
+        part = partial(table, runs, value=value, target=target, baseline=baseline, std=std)
+        each = part(rows, columns)
+        return with_worst(each, part(each.rows, "", worst_over=worst_over))
     value = value or ("steps_to_target" if baseline or target is not None else runs.score.name)
     if value not in COSTS and (target is not None or (baseline and value not in UNITS)):
         raise UsageError(
@@ -191,7 +222,12 @@ def table(
     asked = {axis for names in (rows, columns) for axis in axis_names(names)}
     for axis in (*asked, *filter(None, [worst_over])):
         runs.check_axis(axis)
-    if runs.tune and runs.tune["over"] not in asked:
+    if worst_over in (SEED, *asked):
+        raise UsageError(
+            f"cannot take the worst over {worst_over}, which the table {'averages' if worst_over == SEED else 'shows'}",
+            "name a setting that is not in the table, or the only axis of its columns",
+        )
+    if runs.tune and runs.tune["over"] not in (worst_over, *asked):
         runs, _ = choose(runs)
     free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis not in (SEED, worst_over, *asked)]
     if columns is None:
@@ -205,13 +241,17 @@ def table(
     if twice := set(axis_names(rows)) & set(axis_names(columns)):
         raise UsageError(f"{min(twice)} is in both the rows and the columns", "name it only once")
     central_dp = any("noise_multiplier" in run.evaluations[-1] for run in runs if run.evaluations)
-    goal = target_of(runs, target) if value in COSTS else None
+    goal = (target or target_of(runs)) if value in COSTS else None
     score = cost_named(value, goal, runs[0].unit) if goal else score_named(value, runs.score, central_dp)
     found = entries(runs, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
     row_parts, column_parts = combinations(runs, rows), combinations(runs, columns)
     notes = [*runs.notes, *caveat_notes(runs)]
     if value == "time_to_target" and len({run.virtual for run in runs if run.rounds}) > 1:
         notes.append("Some clocks are virtual and others wall clocks: their times do not compare.")
+    if any(TARGET_LOST in labels for entry in found.values() for labels in entry.marks.values()):
+        notes.append(f"Target lost: the last score misses the target by more than {TOLERANCE:.0%} of its value.")
+    if worst_over and worst_over in runs._tuned_per:
+        notes.append(f"Each {runs.display_names.key(worst_over)} was tuned by itself, so the worst case is optimistic.")
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
     if any(entry.ended_early for entry in found.values()):
@@ -230,14 +270,25 @@ def table(
         mark_best(list(there.values()), score)
         most = len({value for entry in there.values() for value in entry.worst_of})
         notes += [
-            f"{' '.join([', '.join(made._row_text(row)), *made._column_text(column)])} was run with "
-            f"{names.key(worst_over or '')} "
+            f"{made._name(row, column)} was run with {names.key(worst_over or '')} "
             f"{' and '.join(names.value(worst_over or '', each) for each in entry.worst_of)} only, "
             "and is not compared in that column."
             for row, entry in there.items()
             if len(entry.worst_of) < most
         ]
     return made
+
+
+def with_worst(made: Table, worst: Table) -> Table:
+    """Return a table with the worst case over its columns, the only column of `worst`, as its last column."""
+    name = "worst of all" if "worst" in made.column_values else "worst"
+    note = f"The last column is the worst {made._names.key(made.columns)} of each seed, then the mean over the seeds."
+    return replace(
+        made,
+        column_values=[*made.column_values, name],
+        cells=made.cells | {(row, name): entry for (row, _), entry in worst.cells.items()},
+        notes=list(dict.fromkeys([*made.notes, *worst.notes, note])),
+    )
 
 
 def target_of(runs: Runs, value: float | None = None) -> Target:
@@ -275,7 +326,10 @@ def as_grid(made: Table) -> Grid:
     rows = []
     for row in made.row_values:
         found = [made.cells.get((row, column)) for column in made.column_values]
-        texts = [(made.entry_text(one), bool(one and one.best)) for one in found]
+        texts = [
+            (made.entry_text(one) + (LIKE_BEST if one and one.like_best else ""), bool(one and one.best))
+            for one in found
+        ]
         rows.append([*((name, False) for name in made._row_text(row)), *texts])
     return Grid([*keys, *header], rows, made.caption, made.notes, len(keys), above)
 
@@ -297,7 +351,7 @@ def text(table: Table, form: str, label: str = "") -> str:
     grid = as_grid(table)
     if form == "md":
         return formats.markdown(grid)
-    advice = [note for note in grid.notes if AT_EDGE in note]  # for the author, not for the paper's readers
+    advice = [note for note in grid.notes if is_advice(note)]  # for the author, not for the paper's readers
     return formats.latex(replace(grid, notes=[note for note in grid.notes if note not in advice]), label, advice)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import warnings
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -97,6 +96,7 @@ def plot(
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, with_names
     from kuiper.analysis.headline import cautions
+    from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.panels import View
     from kuiper.analysis.plot import check_output
     from kuiper.analysis.runs import load_runs
@@ -184,43 +184,6 @@ def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: boo
         if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
             return chosen
     return compared(loaded)
-
-
-def parse_target(text: str, score: Score) -> float:
-    """Return a --target for a score; a percentage as `parse_percent` reads it.
-
-    Raises:
-        UsageError: it is no number, or no percentage.
-    """
-    if score.unit == "%":
-        return parse_percent(text)
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
-    if not math.isfinite(value):
-        raise UsageError(f"--target {text!r} must be a number", f"write the {score.label} to reach: --target 10")
-    return value
-
-
-def parse_percent(text: str) -> float:
-    """A --target; below 1 only with a percent sign.
-
-    Raises:
-        UsageError: it is no percentage, or may have been meant as a fraction.
-    """
-    try:
-        value = float(text.removesuffix("%"))
-    except ValueError:
-        value = math.nan
-    if not 0 < value <= 100:
-        raise UsageError(f"--target {text!r} must be a number above 0 and up to 100, percent", "for 90 %: --target 90")
-    if value <= 1 and not text.endswith("%"):
-        raise UsageError(
-            f"--target {text} is {value:g} %, and accuracies are in percent",
-            f"for {100 * value:g} % write --target {100 * value:g}; to mean {value:g} %, --target {value:g}%",
-        )
-    return value
 
 
 def _with_evaluation(

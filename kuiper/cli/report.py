@@ -68,6 +68,14 @@ def report(
         bool,
         typer.Option("--table", help="Write only one table, by default to table.tex. FILE.tex has the label tab:FILE."),
     ] = False,
+    worst_over: Annotated[
+        str | None,
+        typer.Option(
+            metavar="AXIS",
+            help="With --table, take each seed's worst run over this setting, such as attack. If --columns names it "
+            "too, add the worst case as a column.",
+        ),
+    ] = None,
 ) -> None:
     """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
@@ -75,11 +83,11 @@ def report(
     are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals.
     """
     from kuiper.analysis.groups import caveat_notes
+    from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.report.content import compose
     from kuiper.analysis.report.write import FORMATS, write, write_data
     from kuiper.analysis.tables import table, write_table
     from kuiper.analysis.tuning import load_chosen
-    from kuiper.cli.plot import parse_target
     from kuiper.display.called import program
     from kuiper.display.output import note, print_json
     from kuiper.files.caveats import CaveatWarning
@@ -92,6 +100,8 @@ def report(
         raise UsageError(
             "--table writes no HTML and no figures", "write .tex, .md, .csv or .parquet, without --figures"
         )
+    if worst_over and not alone:
+        raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
     output = output or Path(f"{'table' if alone else 'report'}{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
@@ -103,7 +113,7 @@ def report(
     options: dict[str, Any] = {"target": goal, "baseline": _parse_baseline(baseline or ()), "std": std}
     files = [output]
     if alone:
-        made = table(runs, rows, columns, value, **options)
+        made = table(runs, rows, columns, value, worst_over, **options | {"target": target})
         write_table(made, output, form)
         if not (quiet or as_json):
             print(made)

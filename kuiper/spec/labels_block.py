@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
+
+import yaml
 
 from kuiper.files.display_names import DisplayNames, same_key, same_value
 from kuiper.spec import schema
@@ -30,7 +33,7 @@ def read(reader: Reader, block: Mapping[Any, Any], study: Study | None, job_conf
         elif key.partition(".")[0] not in {name.partition(".")[0] for name in known}:
             reader.problem((BLOCK, entry), "names no key of job_conf", schema.nearest(key, axes or known))
         else:
-            labels[f"{key}{equals}{value}"] = str(text)
+            labels[f"{key}{equals}{value}"] = text if isinstance(text, str) else _as_typed(reader, entry, text)
             values = next((each for axis, each in axes.items() if same_key(axis, key)), None)
             if study and (values is None or (equals and not any(same_value(value, one) for one in values))):
                 has = f"{key} has the values {', '.join(values)}" if values else f"its keys are {', '.join(axes)}"
@@ -41,3 +44,14 @@ def read(reader: Reader, block: Mapping[Any, Any], study: Study | None, job_conf
         if repeated := next((text for text in shown if shown.count(text) > 1), None):
             reader.problem((BLOCK,), f"gives two values of {axis} the name {repeated!r}", "give each its own label")
     return labels
+
+
+def _as_typed(reader: Reader, entry: str, number: float) -> str:
+    """Return a label that YAML read as a number in the spec's own spelling, such as 1e-3 or 0.10."""
+    with suppress(yaml.YAMLError, KeyError, TypeError, ValueError):  # It comes from an override or another file.
+        typed: str = yaml.load(reader.document.text, yaml.BaseLoader)[BLOCK][entry]
+        if float(typed) == number:
+            return typed
+    if isinstance(number, float):
+        reader.notes.append(f"the label of {entry} is shown as {number}; quote it to keep another spelling")
+    return str(number)

@@ -29,7 +29,7 @@ from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import target_of
 from kuiper.analysis.tuning import Choice, choose
-from kuiper.cluster.study.search.state import AT_EDGE
+from kuiper.cluster.study.search.state import is_advice
 
 
 def compose(
@@ -61,7 +61,7 @@ def compose(
     has_target = target is not None or any(run.diverged is None and not run._excluded for run in begun)
     environments, warnings = environment_grid(whole)
     warnings += fallback_warnings(whole) + caveat_notes(whole)
-    warnings += [note for note in runs.notes if "optimistic" in note or AT_EDGE in note]
+    warnings += [note for note in runs.notes if "optimistic" in note or is_advice(note)]
     search = whole._search
     warnings += [line for line in (search.warnings() if search else ()) if line not in warnings]
     if degraded := [run for run in whole if run.degraded]:

@@ -12,9 +12,9 @@ from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.study import Runs
-from kuiper.analysis.tables import Table, as_grid, table, target_of
+from kuiper.analysis.tables import Table, as_grid, table, target_of, with_worst
 from kuiper.analysis.tuning import Choice
-from kuiper.cluster.study.search.state import AT_EDGE
+from kuiper.cluster.study.search.state import is_advice
 
 MANY = 12  # entries from which on a heat map shows more than its table
 
@@ -31,7 +31,7 @@ def tables(
     """
     target = options.pop("target", None)
     if value in COSTS or (value is None and options.get("baseline")):
-        options["target"] = target_of(runs, target).value
+        options["target"] = target_of(runs, target)
     has_worst = layout.columns == "attack" and "attack" not in runs._tuned_per and not options.get("baseline")
     for shared, part in layout.parts(runs):
         made = table(part, layout.rows, layout.columns, value, **options)
@@ -45,7 +45,7 @@ def score_parts(
     """Return each table, followed by its heat map where it has many entries or an axis of numbers."""
     parts: list[Grid | Picture] = []
     for index, (shared, made, worst) in enumerate(tables(runs, layout, value, **options), start=1):
-        parts.append(grid_of(made, shared, worst))
+        parts.append(grid_of(with_worst(made, worst) if worst else made, shared))
         if made.value not in COSTS and _wants_map(made):
             caption = f"{sentence(shared, made._names)}{made.caption.partition(' Bold:')[0]}"
             if any(entry.count and entry.remark for entry in made.cells.values()):
@@ -60,19 +60,10 @@ def score_parts(
     return parts
 
 
-def grid_of(made: Table, shared: Mapping[str, str], worst: Table | None = None) -> Grid:
-    """Return a table of scores as texts, with the worst over attacks as its last column."""
-    grid, notes = as_grid(made), list(made.notes)
-    if worst:
-        found = [worst.cells.get((row, "")) for row in made.row_values]
-        rows = [
-            [*row, (made.entry_text(one), bool(one and one.best))] for row, one in zip(grid.rows, found, strict=True)
-        ]
-        grid = replace(grid, header=[*grid.header, "worst"], rows=rows)
-        notes += [note for note in worst.notes if note not in notes]
-        notes.append("The last column is the worst attack of each seed, then the mean over the seeds.")
-    notes = [note for note in notes if AT_EDGE not in note]  # These are warnings at the top of the report.
-    return replace(grid, caption=f"{sentence(shared, made._names)}{made.caption}", notes=notes)
+def grid_of(made: Table, shared: Mapping[str, str]) -> Grid:
+    """Return a table of scores as texts."""
+    notes = [note for note in made.notes if not is_advice(note)]  # These are warnings at the top of the report.
+    return replace(as_grid(made), caption=f"{sentence(shared, made._names)}{made.caption}", notes=notes)
 
 
 def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:

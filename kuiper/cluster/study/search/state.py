@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 from kuiper._base.score import Score
@@ -25,6 +26,10 @@ EDGE = 0.1
 """The fraction of a range, at each end, that counts as its edge."""
 AT_EDGE = " edge of "
 """Part of every warning of `edge_warning`."""
+IN_GAP = " wide gap "
+"""Part of every warning of `gap_warning`."""
+WIDE_RATIO, WIDE_SHARE = 4.0, 1 / 3
+"""A gap between two candidates is wide above this ratio in a logarithmic range, and above this share of any other."""
 LEARNED = 0.15
 """The fraction of the best gain over the initial model that a method must reach to have learned under an attack."""
 
@@ -188,6 +193,7 @@ class SearchState:
                 for key, values in self.search.space.items():
                     tried = [candidate[key] for candidate in self.search.candidates]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
+                    said.append(gap_warning(key, tried[standing.chosen], tried, values))
             elif not standing.waiting:
                 results = [result for ranking in standing.rankings for result in ranking.values()]
                 reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
@@ -323,6 +329,34 @@ def edge_warning(key: str, value: Any, tried: Sequence[Any], declared: Any = Non
     chosen, first, last = (short_values([each])[0] for each in (value, low, high))
     side, beyond = ("lower", "smaller") if lowest else ("upper", "larger")
     return f"{key} {chosen} is at the {side}{AT_EDGE}{of} ({first} to {last}); a {beyond} value may be better."
+
+
+def gap_warning(key: str, value: Any, tried: Sequence[Any], declared: Any) -> str:
+    """Return a warning if the next candidate on either side of a chosen number is far from it; else "".
+
+    Args:
+        declared: the range in `search.space`. A list has no gaps.
+    """
+    if not isinstance(declared, dict):
+        return ""
+    [(scale, (start, end))] = declared.items()
+    widest = max(WIDE_SHARE * (end - start), 1 if scale == "int" else 0)
+    gaps = [
+        " and ".join(short_values([low, high]))
+        for low, high in pairwise(sorted(set(tried)))
+        if value in (low, high) and (high / low > WIDE_RATIO if scale == "log" else high - low > widest)
+    ]
+    if not gaps:
+        return ""
+    return (
+        f"{key} {short_values([value])[0]} has a{IN_GAP}beside it: nothing was tried between "
+        f"{', or between '.join(gaps)}. Raise trials or narrow the range."
+    )
+
+
+def is_advice(note: str) -> bool:
+    """Return True for a note that suggests other values to try."""
+    return AT_EDGE in note or IN_GAP in note
 
 
 def record_of(name: str, jobs: Sequence[Job]) -> studies.StudyRecord | None:
