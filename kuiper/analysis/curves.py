@@ -73,6 +73,11 @@ class Curve:
         """The mean of the runs' last values, which may be of different steps, and the half-width of its interval."""
         return mean_and_half_width([run.values[-1] for run in self.runs])
 
+    @property
+    def by_seed(self) -> np.ndarray:
+        """The values of each run at `rounds`, with shape (runs, rounds)."""
+        return np.array([_at(self.rounds, run, run.values) for run in self.runs])
+
     def along(self, x: X) -> tuple[float, ...]:
         """Return the positions on a horizontal axis, the mean over the runs.
 
@@ -161,6 +166,11 @@ def average(loaded: Sequence[Run]) -> list[Curve]:
         replace(curve, label=", ".join([name, *(f"{axis}={axes[axis]}" for axis in shown if axis in axes)]))
         for curve, name, axes in zip(curves, names, more, strict=True)
     ]
+
+
+def runs_of(curves: Sequence[Curve]) -> list[Run]:
+    """Return all runs of some curves, including those that their means leave out."""
+    return [run for curve in curves for run in (*curve.runs, *curve.left_out)]
 
 
 def shared_score(curves: Sequence[Curve]) -> Score:

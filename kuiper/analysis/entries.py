@@ -10,9 +10,11 @@ from typing import Any, TypeVar
 
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import SEED
+from kuiper.analysis.clocks import TIMES, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
 from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, is_censored, outcome
+from kuiper.analysis.runs import X
 from kuiper.analysis.statistics import LEVEL, holm, paired_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
@@ -32,7 +34,7 @@ from kuiper.files.seeds import (
 )
 
 Key = TypeVar("Key", bound=Hashable)
-UNITS = {"clock": "s", "wall": "s", "bytes": "B"}
+UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
 _COUNTS = {
     DIVERGED: "diverged", FAILED: "failed", STOPPED: "stopped", DEGRADED: "degraded", MISSING: "missing",
@@ -149,6 +151,12 @@ def cost_named(name: str, target: Target, unit: str) -> Score:
     return Score(name, f"{word} to {target}", shown, lower_is_better=True)
 
 
+def axis_of(name: str, runs: Runs) -> X:
+    """Return the axis on which a value of a table is measured. Scores are measured at a step."""
+    times = {"time_to_target": time_axis(runs), "clock": X.TIME, "train_clock": X.TRAIN, "wall": X.WALL}
+    return (COSTS | times).get(name, X.ROUND)
+
+
 def entries(
     runs: Runs, key_of: Callable[[Cell], Key], score: Score, worst_over: str | None = None, target: Target | None = None
 ) -> dict[Key, Entry]:
@@ -168,7 +176,8 @@ def entries(
         raise UsageError(f"no run has a score {score.name!r}", f"there are {', '.join([*known, *COSTS])}")
     found: dict[Key, dict[Any, dict[str | None, Outcome]]] = {}
     taken: dict[tuple[Key, Any, str | None], Cell] = {}
-    for cell, seed, each in _outcomes(runs, score, target):
+    x = axis_of(score.name, runs)
+    for cell, seed, each in _outcomes(runs, score, target, x):
         key, along = key_of(cell), cell.get(worst_over) if worst_over else None
         other = taken.setdefault((key, seed, along), cell)
         if different := [axis for axis in runs.axes if axis != SEED and cell.get(axis) != other.get(axis)]:
@@ -188,19 +197,20 @@ def entries(
         entry._cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"
         if run.caveats and seed in entry.values:
             entry.caveats[seed] = sorted({*entry.caveats.get(seed, ()), *run.caveats})
-        if seed in entry.values and (marks := target.setbacks(run) if target else []):
+        marks = target.marks(run, x) if target else time_marks(run) if x in TIMES else []
+        if marks and seed in entry.values:
             entry.marks[seed] = sorted({*entry.marks.get(seed, ()), *marks})
     return made
 
 
-def _outcomes(runs: Runs, score: Score, target: Target | None) -> Iterable[tuple[Cell, Any, Outcome]]:
+def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable[tuple[Cell, Any, Outcome]]:
     """Yield cell, seed and score of each run, or the reason why it has none."""
     for gap in runs.gaps:
         seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else next(map(seed_of, runs), None)
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
     absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
     for run, row in zip(runs, runs.rows(), strict=True):
-        found = target.cost(run, COSTS[score.name]) if target else outcome(run, row.get(score.name, absent))
+        found = target.cost(run, x) if target else outcome(run, row.get(score.name, absent))
         yield runs.cell(run), seed_of(run), found
 
 

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+import os
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from kuiper.analysis.bands import BANDS
 from kuiper.analysis.cells import SEED
-from kuiper.analysis.curves import Curve, average, mean_curve, shared_score
+from kuiper.analysis.clocks import time_axis
+from kuiper.analysis.curves import Curve, average, mean_curve, runs_of, shared_score
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.labels import differing_keys
+from kuiper.analysis.layouts import for_screen
+from kuiper.analysis.outcomes import parse_target
 from kuiper.analysis.panels import Limits, View, named
-from kuiper.analysis.plot import check_clocks, check_output, draw, save
+from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
 from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.style import SIZES, Width, styled
@@ -26,7 +31,7 @@ from kuiper.errors import UsageError
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-X_AXES = {"clock": X.TIME, "step": X.ROUND} | {x.value: x for x in X}
+X_AXES = {x.value: x for x in X if x is not X.TRAIN} | {"time": X.TRAIN, "clock": X.TIME, "step": X.ROUND}
 
 
 class Drawing(NamedTuple):
@@ -44,37 +49,45 @@ def plot(
     x: str | None = None,
     y: str | Sequence[str] = (),
     panels: str | None = None,
-    target: float | None = None,
+    target: float | str | None = None,
     best_so_far: bool = False,
     xlim: Limits = (None, None),
     ylim: Limits = (None, None),
     width: str | None = None,
     output: str | Path | None = None,
+    band: str | None = None,
 ) -> Figure:
     """Plot learning curves as the `plot` subcommand does, and return the Matplotlib figure.
 
     Args:
-        x: clock, step, round, wall, bytes, epoch or epsilon. By default steps, and the clock too if there is room.
+        x: time, clock, step, round, wall, bytes, epoch or epsilon. By default steps, and time too if there is room.
+            Time is `train_clock` if all runs have it, and otherwise `clock`.
         y: one or more recorded metrics. By default the primary metric.
         panels: an axis of the runs. Each of its values gets a panel.
-        target: the value at which to draw a horizontal line.
+        target: the value at which to draw a horizontal line, in percent for an accuracy.
         best_so_far: plot each run's best value up to each evaluation.
         xlim, ylim: (low, high), either of which may be None. Time is in seconds and traffic in bytes.
         width: column or page, for a paper. By default the figure is for a screen and has a title.
         output: also write the figure to this .png, .pdf, .svg or .eps file.
+        band: ci (the 95% confidence interval), std, range or none. By default ci, or range if a curve has two seeds.
 
     Raises:
         UsageError: there is no such axis or metric, the runs do not compare, or the limits hold no evaluation.
     """
     if not isinstance(runs, Runs):
         raise UsageError(f"cannot plot {runs!r}", "load the runs first: plot(load('NAME'))")
-    for name, value, known in (("x", x, list(X_AXES)), ("width", width, list(Width))):
+    for name, value, known in (("x", x, list(X_AXES)), ("width", width, list(Width)), ("band", band, list(BANDS))):
         if value is not None and value not in known:
             raise UsageError(f"{name} is {value!r}", f"choose one of {', '.join(known)}")
+    metrics = list(y) if isinstance(y, Iterable) and not isinstance(y, str) else [] if y is None else [y]
+    for name, given in (("panels", panels), ("output", output), *(("y", metric) for metric in metrics)):
+        if not isinstance(given, str | os.PathLike | None):
+            raise UsageError(f"{name} is {given!r}, and must be a string", "write its name in quotes")
     if not any(run.rounds for run in runs):
         raise UsageError("no run has an evaluation to plot", "wait for the first one")
-    view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), target)
-    numbers = [average(_measured(runs, name)) for name in ([y] if isinstance(y, str) else y)] or [average(runs)]
+    numbers = [average(_measured(runs, name)) for name in metrics] or [average(runs)]
+    goal = None if target is None else parse_target(target, shared_score(numbers[0]), "target=")
+    view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), goal, band)
     return draw_comparison(
         runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=view,
         best_so_far=best_so_far, width=Width(width) if width else None, output=Path(output) if output else None,
@@ -114,6 +127,8 @@ def draw_comparison(
     """
     if output:
         check_output(output)
+    time = time_axis(runs_of(numbers[0]))
+    x = time if x is X.TRAIN else x
     _check_options(runs, numbers, x, panels, view)
     shown = _at_tuned_values(runs, panels)
     cells, count = _cells(shown), len(numbers[0])
@@ -133,13 +148,14 @@ def draw_comparison(
     if best_so_far:
         numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
     opaque = output is not None and output.suffix.lower() == ".eps"
-    if panels or width or len(numbers) > 1 or view.xlim != (None, None):
-        default = [X.ROUND] if panels or len(numbers) > 1 else [X.TIME] if width is Width.COLUMN else [X.TIME, X.ROUND]
-        parts, names = _panels(numbers, shown, panels, [x] if x else default)
-        with styled(SIZES[width]):
+    xs = [x] if x else [X.ROUND] if panels or len(numbers) > 1 else default_axes(time, width)
+    view = view.of(numbers[0], xs)
+    with styled(SIZES[width]):
+        if panels or width or len(numbers) > 1 or view.xlim != (None, None):
+            parts, names = _panels(numbers, shown, panels, xs, view)
             figure = grid(parts, width, opaque, names, view)
-    else:
-        figure = draw(numbers[0], x, width, opaque, view)
+        else:
+            figure = for_screen(numbers[0], xs, opaque, view)
     if output:
         save(figure, output, width)
     measured = ", ".join(curves[0].measured for curves in numbers)
@@ -204,7 +220,7 @@ def _at_tuned_values(runs: Runs, panels: str | None) -> Runs:
 
 
 def _panels(
-    numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X]
+    numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X], view: View
 ) -> tuple[list[Panel], list[str]]:
     """Return the panels and the entries of the legend. Curves with one name have the same style in all panels."""
     cells = _cells(runs)
@@ -219,7 +235,7 @@ def _panels(
             for curve in own if curves is numbers[0] else ():
                 # The caption counts the early ends, which are the rule with stop_at and would fill the legend.
                 plain = replace(curve, label="", runs=tuple(replace(run, early_end=None) for run in curve.runs))
-                if remark := named(plain, curves).strip(" ,").replace("(", "").replace(")", ""):
+                if remark := named(plain, curves, view).strip(" ,").replace("(", "").replace(")", ""):
                     remarks[curve.label].append(f"{title}: {remark}" if title else remark)
     return panels, [f"{label} ({'; '.join(said)})".lstrip() if said else label for label, said in remarks.items()]
 

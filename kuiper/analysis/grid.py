@@ -57,6 +57,7 @@ def grid(
     """
     from matplotlib.figure import Figure
 
+    view = view.of((curve for panel in panels for curve in panel.curves), (panel.x for panel in panels))
     size = SIZES[width]
     wide = size.width or SCREEN_WIDTH
     columns = min(len(panels), max(1, int(wide / NARROWEST)))
@@ -65,7 +66,7 @@ def grid(
     first = panels[0].curves
     figure = Figure(figsize=(wide, TALL * rows), facecolor="white", layout="constrained")
     above = 0.0 if width else _title(figure, panels, wide, view)
-    lines = names or [named(curve, first) for curve in first]
+    lines = names or [named(curve, first, view) for curve in first]
     room = (TALL * rows + above) * MAX_SHARE / (1 - MAX_SHARE)
     below = add_legend(figure, lines, size, room) if any(lines) else 0.0
     height = max(TALL * rows + above + below, below / MAX_SHARE)

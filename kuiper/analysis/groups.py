@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from itertools import combinations
+from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.runs import Run, read_json
@@ -62,8 +63,8 @@ def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> 
 
     if any(_origin(one[0]) != _origin(other[0]) for one, other in alike()):
         found = [{"fork": _origin(group[0])} for group in groups]
-    if any(_hosts(one[0]) != _hosts(other[0]) for one, other in alike()):
-        found = [{**axes, "hosts": _hosts(group[0])} for axes, group in zip(found, groups, strict=True)]
+    if any(_hosts(one) != _hosts(other) for one, other in alike()):
+        found = [{**axes, "hosts": _hosts(group)} for axes, group in zip(found, groups, strict=True)]
     if any(_changed(map(_used_code, [*one, *other])) for one, other in alike()):
         digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
         found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]
@@ -145,7 +146,14 @@ def _origin(run: Run) -> str:
     return f"{parent['job_name']}@{parent['step']}" if parent else "none"
 
 
-def _hosts(run: Run) -> str:
+def _hosts(group: Sequence[Run]) -> str:
+    """Return the hosts on which the seeds of a configuration began, and those that any moved to: `a+b → 2×a`."""
+    first = _counted_hosts(placement(group[0].config))
+    later = {_counted_hosts(run.config["processes"]) for run in group if placement(run.config)} - {first}
+    return f"{first} → {' or '.join(sorted(later))}" if later else first
+
+
+def _counted_hosts(processes: Iterable[Mapping[str, Any]]) -> str:
     """Return the hosts of real processes with their number on each, such as `a+2×b`."""
-    counts = Counter(process["host"] for process in placement(run.config))
+    counts = Counter(process["host"] for process in processes)
     return "+".join(host if count == 1 else f"{count}×{host}" for host, count in counts.items()) or "any"

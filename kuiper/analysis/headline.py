@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from kuiper.analysis.bands import BANDS, default_band
+from kuiper.analysis.clocks import time_text
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import differing_keys, is_other_data, show
@@ -48,18 +50,20 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         facts.append(f"{nodes} nodes")
     counts = sorted({len(curve.runs) for curve in curves})
     if counts[-1] > 1:
-        facts.append(f"mean of {' or '.join(map(str, counts))} seeds, band: its 95 % confidence interval")
+        facts.append(f"mean of {' or '.join(map(str, counts))} seeds{BANDS[view.band or default_band(curves)]}")
     elif "seed" in conf and "seed" not in different:
         facts.append(f"seed {conf['seed']}")
     if any(curve.worst for curve in curves):
         side = "up" if curves[0].score.lower_is_better else "down"
-        worst = "thin line: the worst" if counts[-1] > 1 else f"band: {side} to the worst"
+        worst = "thin line: the worst" if counts[-1] > 1 or view.band == "none" else f"band: {side} to the worst"
         facts.append(f"line: mean over honest peers, {worst}")
     runs = [run for curve in curves for run in curve.runs]
     if early := sum(run._ended_early for run in runs):
         facts.append(f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early")
     if view.target is not None:
         facts.append(f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip())
+    if view.time:
+        facts.append(time_text([curve.runs[0] for curve in curves], view.time))
     facts += [start_note(curves, view), marks_note(curves)]
     return title, SEPARATOR.join(fact for fact in facts if fact)
 

@@ -7,6 +7,9 @@ import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+import numpy as np
+
+from kuiper.analysis.bands import edges
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.headline import headline
 from kuiper.analysis.panels import MARGIN, WHOLE, View, draw_panel, named
@@ -30,6 +33,7 @@ def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: 
     """A title above, and each line named at its end."""
     from matplotlib.figure import Figure
 
+    view = view.of(curves, shown)
     figure = Figure(figsize=(10, 4), facecolor="white")
     panels = _panels(figure, curves, shown, SCREEN, opaque, view)
     title, subtitle = headline(curves, view=view)
@@ -37,8 +41,8 @@ def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: 
         figure.text(0, 0, title, fontsize=13.5, fontweight="bold", va="top"),
         figure.text(0, 0, subtitle, fontsize=9.5, color=GREY, va="top"),
     ]
-    names = [figure.text(0, 0, textwrap.fill(named(curve, curves), LABEL)) for curve in curves]
-    ends = [figure.text(0, 0, _end(curve), fontweight="bold") for curve in curves]
+    names = [figure.text(0, 0, textwrap.fill(named(curve, curves, view), LABEL)) for curve in curves]
+    ends = [figure.text(0, 0, _end(curve, view.band), fontweight="bold") for curve in curves]
     scores = LEADER + 0.13 + max(_inches(text) for text in ends)
     labels = scores + 0.08 + max(_inches(text) for text in names)
     gap = LINE * (1 + max(text.get_text().count("\n") for text in names))
@@ -96,12 +100,16 @@ def _panels(
     return list(panels)
 
 
-def _end(curve: Curve) -> str:
-    mean, half_width = curve.last
+def _end(curve: Curve, band: str | None) -> str:
+    """Return the mean of the last scores, with the spread that the band shows."""
+    mean, _ = curve.last
     if not math.isfinite(mean):
         return "no number"
     form, unit = (".1f", " %") if curve.score.unit == "%" else (".3g", curve.score.unit)
-    half = "" if half_width is None else f" ± {half_width:{form}}"
+    low, high = edges(np.array([run.values[-1:] for run in curve.runs]), band)
+    if low and band == "range":
+        return f"{mean:{form}}{unit} ({low[0]:{form}} to {high[0]:{form}})"
+    half = f" ± {high[0] - mean:{form}}" if high else ""
     return f"{mean:{form}}{half}{unit}"
 
 

@@ -23,7 +23,10 @@ from kuiper._base.score.names import (
 )
 from kuiper.errors import UsageError
 
-NO_SCORES = ("round", "step", "clock", "wall", "time", "event", "phases", "bytes_in", "bytes_out", "diverged", "score")
+NO_SCORES = (
+    "round", "step", "clock", "train_clock", "wall", "time", "event", "phases", "bytes_in", "bytes_out", "diverged",
+    "score",
+)  # fmt: skip
 PERCENT = {
     "top_1": "accuracy",
     "top_5": "top-5 accuracy",
@@ -38,7 +41,7 @@ STEP_LABELS = {
     "epsilon": "epsilon (updates only; not losses, sample counts, utilities)",
 }
 CENTRAL_EPSILON = "epsilon (server's models only; not training losses, cohorts)"
-SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate")
+SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint")
 
 
 @dataclass(frozen=True)

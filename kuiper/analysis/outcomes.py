@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.runs import Run, X
 from kuiper.errors import UsageError
 from kuiper.files.early_end import is_paused
@@ -80,14 +81,16 @@ class Target:
             return why if isinstance(why, str) else UNREACHED
         return float(run.along(x)[index]) if run.along(x) and index in run._own else UNMEASURED
 
-    def setbacks(self, run: Run) -> list[str]:
-        """Return the label of a run that reached the target and then diverged or ended far from it; else nothing."""
-        if self._first(run) is None:
+    def marks(self, run: Run, x: X) -> list[str]:
+        """Return the labels of a run's cost: one of `SETBACKS` if it did not keep the target, and `time_marks`."""
+        index = self._first(run)
+        if index is None:
             return []
+        disturbed = time_marks(run, run.rounds[index]) if x in TIMES else []
         if run.diverged is not None:
-            return [DIVERGED_LATER]
+            return [DIVERGED_LATER, *disturbed]
         shortfall = (self.value - self._values(run)[-1]) * (-1 if self.score.lower_is_better else 1)
-        return [TARGET_LOST] if shortfall > TOLERANCE * abs(self.value) else []
+        return [TARGET_LOST, *disturbed] if shortfall > TOLERANCE * abs(self.value) else disturbed
 
     def _values(self, run: Run) -> Sequence[float]:
         if self.score.name == run.score.name:

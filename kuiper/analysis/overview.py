@@ -35,7 +35,7 @@ def overview(
         (their number; None where training_perf is not here), step, the last and the best value of the leading score
         (top_1 and best_top_1, percent, in a classification), loss, clock (seconds, of the last evaluation; virtual in
         simulations), seconds, diverged (the step at which it did, None where it did not), non_finite (which of these
-        are not finite, as text), degraded (the absences of nodes), early_end, caveats.
+        are not finite, as text), degraded (the absences of nodes), early_end, caveats, train_clock, disturbances.
 
     Raises:
         RecordError: its training_perf is damaged.
@@ -107,4 +107,5 @@ def _result(perf: Path, status: Mapping[str, Any], inherited: int) -> dict[str, 
         "loss": last.get("loss"), "clock": last.get("clock"), "seconds": status["seconds"],
         "diverged": status["diverged"], "degraded": status.get("degraded", []), "early_end": status.get("early_end"),
         "caveats": status.get("caveats", {}), "non_finite": last.get("non_finite", {}),
+        "train_clock": last.get("train_clock"), "disturbances": (content or {}).get("disturbances", []),
     }  # fmt: skip

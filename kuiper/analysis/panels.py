@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from kuiper.analysis.bands import default_band, edges
+from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, Size, blended, line_style
 from kuiper.analysis.units import scale
+from kuiper.files.caveats import counted_labels
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -31,11 +34,24 @@ Limits = tuple[float | None, float | None]
 
 @dataclass(frozen=True)
 class View:
-    """The limits that the user has chosen for the axes, and the value at which to draw a horizontal line."""
+    """The settings that all panels and texts of a figure share.
+
+    Attributes:
+        xlim, ylim: the limits that the user has chosen.
+        target: the value at which to draw a horizontal line.
+        band: one of `BANDS`; None until `of` chooses the default.
+        time: the time axis of the figure, which `of` sets; None if it has none.
+    """
 
     xlim: Limits = (None, None)
     ylim: Limits = (None, None)
     target: float | None = None
+    band: str | None = None
+    time: X | None = None
+
+    def of(self, curves: Iterable[Curve], xs: Iterable[X]) -> View:
+        """Complete the view for a figure with these curves and horizontal axes."""
+        return replace(self, band=self.band or default_band(curves), time=next((x for x in xs if x in TIMES), None))
 
     def shows(self, position: float) -> bool:
         """Return True if a position is within `xlim`."""
@@ -68,7 +84,8 @@ def draw_panel(
     xs = [[at / divisor for at in curve.along(x)] for curve in curves]
     bold = size if len(curves) <= FEW else Size(size.width, size.font, 0.75 * size.line, 0.85 * size.marker, size.dpi)
     for index, curve, at in zip(styles or range(len(curves)), curves, xs, strict=True):
-        _line(axes, curve, index, at, bold, opaque, (low, high), [view.shows(one) for one in curve.along(x)])
+        visible = [view.shows(one) for one in curve.along(x)]
+        _line(axes, curve, index, at, bold, opaque, (low, high), visible, view.band)
     axes.set_xlabel(label)
     last = max(at[-1] for at in xs)
     left, right = (None if limit is None else limit / divisor for limit in view.xlim)
@@ -108,8 +125,8 @@ def _fitted(curves: Sequence[Curve], view: View, x: X) -> tuple[float, float]:
     for curve in curves:
         shown = [index for index, at in enumerate(curve.along(x)[: _until(curve)]) if view.shows(at)]
         start = math.ceil(START * len(shown)) if len(curves) > 1 else 1
-        values += _values(curve, shown)
-        later += _values(curve, shown[start:] or shown)
+        values += _values(curve, shown, view.band)
+        later += _values(curve, shown[start:] or shown, view.band)
     percent = curves[0].score.unit == "%"
     if not values:
         return 0.0, 100.0 if percent else 1.0
@@ -165,18 +182,16 @@ def line_width(size: Size, count: int) -> float:
     return size.line if count <= FEW else 0.75 * size.line
 
 
-def _values(curve: Curve, shown: Sequence[int]) -> list[float]:
+def _values(curve: Curve, shown: Sequence[int], band: str | None) -> list[float]:
     """Return the finite values that are drawn of some evaluations of a curve, with the edges of its band."""
-    halves = curve.values_ci or (0.0,) * len(curve.values)
-    drawn = [curve.values[index] + sign * halves[index] for index in shown for sign in (-1, 1)]
-    worst = [curve.worst[index] for index in shown] if curve.worst else []
-    finite = [value for value in (*drawn, *worst) if math.isfinite(value)]
+    lines = filter(None, [curve.values, curve.worst, *edges(curve.by_seed, band)])
+    finite = [line[index] for line in lines for index in shown if math.isfinite(line[index])]
     return [min(max(value, 0.0), 100.0) for value in finite] if curve.score.unit == "%" else finite
 
 
 def _line(
     axes: Axes, curve: Curve, index: int, x: Sequence[float], size: Size, opaque: bool, limits: tuple[float, float],
-    visible: Sequence[bool],
+    visible: Sequence[bool], band: str | None,
 ) -> None:  # fmt: skip
     from matplotlib.patches import Rectangle
 
@@ -198,13 +213,8 @@ def _line(
         line.set_clip_path(Rectangle((-0.1, lowest), 1.2, highest - lowest, transform=axes.transAxes))
     if curve.worst:
         axes.plot(x, curve.worst, color=colour, alpha=0.6, linewidth=0.4 * size.line, zorder=2.5)
-    low, high = curve.worst, curve.values
-    if curve.values_ci:
-        low, high = (
-            tuple(score + sign * half for score, half in zip(curve.values, curve.values_ci, strict=True))
-            for sign in (-1, 1)
-        )
-    if low:
+    low, high = edges(curve.by_seed, band) if len(curve.runs) > 1 else (curve.worst, curve.values)
+    if low and band != "none":
         fill = {"color": blended(colour, BAND)} if opaque else {"color": colour, "alpha": BAND}
         end = _until(curve)
         axes.fill_between(x[:end], low[:end], high[:end], **fill, linewidth=0, zorder=2)
@@ -289,15 +299,19 @@ def _time_unit(curves: Sequence[Curve], x: X, longest: float) -> tuple[float, st
     if x is X.WALL:
         return divisor, f"Wall time ({unit})"
     kinds = {curve.virtual for curve in curves}
-    name = "Time, wall or simulated" if len(kinds) > 1 else "Simulated time" if True in kinds else "Time"
+    real = "Training time" if x is X.TRAIN else "Time"
+    name = "Time, wall or simulated" if len(kinds) > 1 else "Simulated time" if True in kinds else real
     return divisor, f"{name} ({unit})"
 
 
-def named(curve: Curve, curves: Sequence[Curve]) -> str:
-    """A curve's title; with its clock, where those of the picture differ."""
-    if len({each.virtual for each in curves}) == 1:
-        return curve.title
-    return f"{curve.title}, {'simulated' if curve.virtual else 'wall'} time"
+def named(curve: Curve, curves: Sequence[Curve], view: View = WHOLE) -> str:
+    """Return a curve's title, with the marks of its times if these are drawn, and its clock if the clocks differ."""
+    parts = [curve.title]
+    if view.time:
+        parts += counted_labels((time_marks(run, curve.rounds[-1]) for run in curve.runs), len(curve.runs))
+    if len({each.virtual for each in curves}) > 1:
+        parts.append(f"{'simulated' if curve.virtual else 'wall'} time")
+    return ", ".join(parts)
 
 
 def start_note(curves: Sequence[Curve], view: View = WHOLE) -> str:

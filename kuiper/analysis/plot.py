@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kuiper.analysis.curves import Curve, shared_score
+from kuiper.analysis.clocks import time_axis
+from kuiper.analysis.curves import Curve, runs_of, shared_score
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.panels import WHOLE, View
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 def plot_curves(curves: Sequence[Curve], output: Path, x: X | None = None, width: Width | None = None) -> Path:
     """Draw the test accuracy, or the leading score of another task, of some configurations, and write the picture.
 
-    Of several seeds a line is the mean, with a band for its confidence interval. Of a single run of peers a
+    Of several seeds a line is the mean, with a band (see `default_band`). Of a single run of peers a
     band reaches to the worst honest one. Runs that have not ended, were stopped, failed or diverged are
     marked at their lines and in their labels.
 
@@ -106,6 +107,11 @@ def check_clocks(curves: Sequence[Curve], x: X | None) -> None:
         )
 
 
+def default_axes(time: X, width: Width | None) -> list[X]:
+    """Return the horizontal axes of a figure of one metric."""
+    return [time] if width is Width.COLUMN else [time, X.ROUND]
+
+
 def draw(
     curves: Sequence[Curve], x: X | None = None, width: Width | None = None, opaque: bool = False, view: View = WHOLE
 ) -> Figure:
@@ -114,7 +120,7 @@ def draw(
     Args:
         opaque: without transparency.
     """
-    shown = [x] if x else [X.TIME] if width is Width.COLUMN else [X.TIME, X.ROUND]
+    shown = [x] if x else default_axes(time_axis(runs_of(curves)), width)
     with styled(SIZES[width]):
         if width is None:
             return for_screen(curves, shown, opaque, view)

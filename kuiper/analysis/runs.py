@@ -26,6 +26,7 @@ from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import Caveats, caveats_in
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.display_names import FILE, DisplayNames
+from kuiper.files.disturbances import Disturbance, disturbances, train_clock_of
 from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
 from kuiper.identity.configuration import forked_at
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from torch import nn
 
 NUMBERS = (-math.inf, math.inf)
-RANGES = {"round": (0, 2**53), "clock": (0, 1e12), "loss": NUMBERS}
+RANGES = {"round": (0, 2**53), "clock": (0, 1e12), "train_clock": (0, 1e12), "loss": NUMBERS}
 """What an evaluation may have under each key; a score in percent 0 to 100."""
 
 
@@ -49,6 +50,7 @@ class X(StrEnum):
     BYTES = "bytes"
     EPOCH = "epoch"
     EPSILON = "epsilon"
+    TRAIN = "train_clock"
 
 
 @keeps_old_names
@@ -77,12 +79,14 @@ class Run:
         moved: bytes moved so far.
         epochs: passes of all nodes together over the training set so far.
         evaluations: all that training_perf has of each evaluation, scores under their names.
-        next_clock, next_moved: `clock` and `moved` one step later; nan where that step is not on record.
+        next_clock, next_train_clock, next_moved: those values one step later; nan where that step is not on record.
         epsilons: privacy spent so far; empty where none is on record.
         degraded: absences of nodes that the spec did not ask for; empty for a complete run.
         early_end: cause, reason, step and steps of an end before the last step; None otherwise.
         caveats: reasons to doubt the result, by labels such as "attack missed". The run still counts in means.
         display_names: the `labels` of its spec.
+        train_clock: `clock` without the pauses for evaluations and checkpoints; empty if it is not on record.
+        disturbances: rollbacks, resumes, moves and stalls, each with its `kind` and the last `step` before it.
     """
 
     label: str
@@ -113,6 +117,9 @@ class Run:
     _rejections: dict[str, float] = field(default_factory=dict, repr=False, compare=False)
     caveats: Caveats = field(default_factory=dict)
     display_names: DisplayNames = field(default=DisplayNames(), repr=False, compare=False)
+    train_clock: tuple[float, ...] = ()
+    disturbances: tuple[Disturbance, ...] = ()
+    next_train_clock: tuple[float, ...] = field(default=(), compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -126,11 +133,10 @@ class Run:
 
     def along(self, x: X) -> tuple[float, ...]:
         """Return the positions on a horizontal axis; empty where they are not on record."""
-        if x is X.EPSILON:
-            return self.epsilons
-        return {X.TIME: self.clock, X.ROUND: self.rounds, X.WALL: self.wall, X.BYTES: self.moved, X.EPOCH: self.epochs}[
-            x
-        ]
+        return {
+            X.TIME: self.clock, X.TRAIN: self.train_clock, X.WALL: self.wall, X.ROUND: self.rounds,
+            X.BYTES: self.moved, X.EPOCH: self.epochs, X.EPSILON: self.epsilons,
+        }[x]  # fmt: skip
 
     @property
     def before_divergence(self) -> tuple[int, ...]:
@@ -252,7 +258,7 @@ def _load_file(path: Path, measure: str | None) -> Run:
     run = _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
     beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key
     caveats = caveats_in(path.parent.parent) if path.parent.name == "ps" else {}
-    run = replace(run, caveats=caveats or perf.get("caveats", {}))
+    run = replace(run, caveats=caveats or perf.get("caveats", {}), disturbances=tuple(perf.get("disturbances", ())))
     return replace(run, degraded=tuple(beside or perf.get("degraded", ())), early_end=perf.get("early_end"))
 
 
@@ -271,6 +277,7 @@ def _run(
     moved = {0: 0, **steps} if events else _moved(evaluations, server)
     clock = {event["step"]: event["clock"] for event in events if event.get("event") == "step" and "clock" in event}
     clock |= {each["round"]: each["clock"] for each in evaluations}
+    train_clock = clock if virtual else _train_clock(evaluations, events)
     # DiLoCo records only the steps that synchronize.
     following = {step: step + 1 for step in found.rounds} | dict(pairwise([0, *steps]))
     begun = next((event for event in events if event.get("event") == "start"), {})
@@ -305,7 +312,18 @@ def _run(
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
+        train_clock=at(dict(sorted(train_clock.items()))),
+        next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),
+        disturbances=tuple(disturbances(events, virtual)),
     )
+
+
+def _train_clock(evaluations: Sequence[Mapping[str, Any]], events: Sequence[Mapping[str, Any]]) -> dict[int, float]:
+    """Return `train_clock` by step; {} unless every evaluation has it."""
+    if not all("train_clock" in each for each in evaluations):
+        return {}
+    steps = {event["step"]: time for event in events if (time := train_clock_of(event)) is not None}
+    return steps | {each["round"]: each["train_clock"] for each in evaluations}
 
 
 def _moved(evaluations: Sequence[Mapping[str, Any]], server: bool) -> dict[int, float]:
@@ -354,11 +372,11 @@ def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:
     content = load_perf(path)
     score, perf = Score.of(content), scores_by_name(content)
     range_ = (0.0, 100.0) if score.unit == "%" else NUMBERS
-    optional = {"worst"} if score.name == "loss" or "format" not in content else {"worst", "loss"}
+    optional = {"worst", "train_clock", *(() if score.name == "loss" or "format" not in content else ["loss"])}
     for key_of_perf, each in perf.items():
         for key, (low, high) in (RANGES | {score.name: range_, "worst": range_}).items():
             value: Any = each.get(key, 0 if key in optional else None) if isinstance(each, dict) else None
-            is_nan = value != value and key not in ("round", "clock")  # of a run that diverged
+            is_nan = value != value and key not in ("round", "clock", "train_clock")  # of a run that diverged
             if type(value) not in (int, float) or not (low <= value <= high or is_nan):
                 raise RecordError(
                     f"{path}: perf[{reprlib.repr(key_of_perf)}] has {reprlib.repr(value)} as {key!r}, "

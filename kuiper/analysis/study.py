@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
 from kuiper.analysis.cells import CONDITIONS, cells, without_seed
+from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import (
     by_configuration,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 Cell = Mapping[str, str]
 """axis -> short value."""
 _SAME_SEEDS = "The reported seeds also made the choice."
-_NOT_SCORES = {"round", "clock", "wall", "phases", "bytes_in", "bytes_out"}
+_NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out"}
 
 
 class Untuned(dict[str, str]):
@@ -192,14 +193,16 @@ class Runs(Sequence[Run]):
         degraded (True or False), early_end (its cause, or None), caveats (their labels, as one text), steps;
         of the last evaluation every score by its name (top_1, loss, validation_top_1,
         ...), clock, wall (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of
-        another column, such as `loss`, is called `job_conf.loss`.
+        another column, such as `loss`, is called `job_conf.loss`. The last columns are train_clock (None if it is not
+        on record) and disturbed ("stalled" or "moved" if the times include that).
         """
         return _frame(self.rows())
 
     def evaluations(self) -> pandas.DataFrame:
         """Return a row for each evaluation: the axes, run_id, step, clock, wall, bytes, epoch, and scores by name.
 
-        An epoch is a pass of all nodes together over the training set; None where rounds are counted.
+        An epoch is a pass of all nodes together over the training set; None where rounds are counted. The last
+        columns are train_clock and disturbed, as in `summary`.
         """
         return _frame([self._axes_of(run, row) for run in self for row in _evaluations(run)])
 
@@ -426,6 +429,7 @@ def _summary(run: Run) -> dict[str, Any]:
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
         f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
+        "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
     }  # fmt: skip
 
 
@@ -435,6 +439,8 @@ def _evaluations(run: Run) -> Iterator[dict[str, Any]]:
             "run_id": run.config["job"].get("run_id", ""), "step": each["round"], "clock": each["clock"],
             "wall": each.get("wall"), "bytes": run.moved[index] if run.moved else None,
             "epoch": run.epochs[index] if run.epochs else None, **_scores(each),
+            "train_clock": run.train_clock[index] if run.train_clock else None,
+            "disturbed": ", ".join(time_marks(run, each["round"])),
         }  # fmt: skip
 
 

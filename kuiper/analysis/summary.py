@@ -9,9 +9,10 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import stop_target
-from kuiper.analysis.curves import Curve, mean_and_half_width, seed_of, shared_score
+from kuiper.analysis.curves import Curve, mean_and_half_width, runs_of, seed_of, shared_score
 from kuiper.analysis.outcomes import Target, final, is_censored, is_counted, result_of
 from kuiper.analysis.runs import X
+from kuiper.files.caveats import counted_labels
 from kuiper.files.seeds import LOST
 from kuiper.record.plain import finite
 
@@ -33,11 +34,14 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
         early_end and caveats, of each run and then of each seed that diverged, failed or was stopped; degraded
         (absences by run directory); curve, with lists rounds, clock, the score and its `_ci`. `..._ci` is the
         half-width of a mean's 95 % confidence interval, None for a single run. What a run scored once it had
-        diverged is never its best, and reaches no target. What is not finite is None.
+        diverged is never its best, and reaches no target. What is not finite is None. train_clock (also in curve) and
+        train_time_to_target are those times on the `train_clock`; None unless all runs of all rows have it.
+        disturbances lists those of each run directory that has any.
     """
     score = shared_score(curves)
     target = default_target(curves) if target is None else target
-    return [_row(curve, Target(score, target)) for curve in curves]
+    has_train_clock = all(run.train_clock for run in runs_of(curves) if run.rounds)
+    return [_row(curve, Target(score, target), has_train_clock) for curve in curves]
 
 
 def default_target(curves: Sequence[Curve]) -> float:
@@ -60,10 +64,13 @@ def near(score: Score, best: float) -> float:
     return float(f"{best + (1 - NEAR) * abs(best) * (1 if score.lower_is_better else -1):.3g}")
 
 
-def _row(curve: Curve, target: Target) -> dict[str, Any]:
+def _row(curve: Curve, target: Target, has_train_clock: bool) -> dict[str, Any]:
     score = curve.score
     every = [replace(run, _included=True) for run in curve.runs] + list(curve.left_out)
     times = result_of(target.cost(run, X.TIME) for run in every)
+    train_times = result_of(target.cost(run, X.TRAIN) for run in every if has_train_clock)
+    train_clock = list(curve.along(X.TRAIN)) if has_train_clock else None
+    marks = counted_labels((target.marks(every[index], X.TIME) for index in times.values), len(times.values))
     listed = [*curve.runs, *(run for run in curve.left_out if final(run) in LOST)]
     row = {
         "label": curve.label,
@@ -82,7 +89,10 @@ def _row(curve: Curve, target: Target) -> dict[str, Any]:
         "target": target.value,
         "reached": len(times.values),
         **_mean("time_to_target", [] if is_censored(times) else list(times.values.values())),
-        "target_mark": times.mark,
+        **_mean("train_time_to_target", [] if is_censored(times) else list(train_times.values.values())),
+        "train_clock": train_clock[-1] if train_clock else None,
+        "target_mark": ", ".join(filter(None, [times.mark, *marks])),
+        "disturbances": {str(run.folder): list(run.disturbances) for run in every if run.disturbances},
         "states": [run.state for run in listed],
         "diverged": [run.diverged for run in listed],
         "degraded": {str(run.folder): list(run.degraded) for run in (*curve.runs, *curve.left_out) if run.degraded},
@@ -91,6 +101,7 @@ def _row(curve: Curve, target: Target) -> dict[str, Any]:
         "curve": {
             "rounds": list(curve.rounds),
             "clock": list(curve.clock),
+            "train_clock": train_clock,
             score.name: list(curve.values),
             f"{score.name}_ci": list(curve.values_ci) or None,
         },

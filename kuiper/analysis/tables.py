@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis import formats
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
+from kuiper.analysis.clocks import TIMES, disturbance_notes, time_text
 from kuiper.analysis.curves import average
-from kuiper.analysis.entries import UNITS, Entry, cost_named, entries, mark_best, score_named
+from kuiper.analysis.entries import UNITS, Entry, axis_of, cost_named, entries, mark_best, score_named
 from kuiper.analysis.formats import Grid
 from kuiper.analysis.groups import caveat_notes
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
+from kuiper.analysis.runs import X
 from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
@@ -61,6 +63,7 @@ class Table:
     _baseline: Mapping[str, str] = field(default_factory=dict)
     _std: bool = False
     _names: DisplayNames = field(default_factory=DisplayNames)
+    _time: str = ""
 
     @property
     def _scale(self) -> tuple[float, str]:
@@ -79,12 +82,13 @@ class Table:
         unit = f" ({self._scale[1]})" if self.score.unit else ""
         baseline = ", ".join(self._names.setting(*each) for each in self._baseline.items())
         speedup = f" In parentheses: the speed-up over {baseline}." if baseline else ""
+        time = f" {self._time.capitalize()}." if self._time else ""
         said = f"{self.score.label[:1].upper()}{self.score.label[1:]}{unit}{worst}"
         if counts[-1] < 2:
-            return f"{said}, one seed.{speedup}{self._legend}"
+            return f"{said}, one seed.{time}{speedup}{self._legend}"
         seeds = str(counts[0]) if len(counts) == 1 else f"{counts[0]} to {counts[-1]}"
         spread = "standard deviation" if self._std else "95% confidence interval"
-        return f"{said}: mean ± {spread} over {seeds} seeds.{speedup}{self._legend}"
+        return f"{said}: mean ± {spread} over {seeds} seeds.{time}{speedup}{self._legend}"
 
     @property
     def _legend(self) -> str:
@@ -92,7 +96,9 @@ class Table:
         ranked = {column for (_, column), entry in self.cells.items() if entry.best}
         if not ranked:
             return ""
-        others = {at: one for at, one in self.cells.items() if at[1] in ranked and one.mean is not None and not one.best}
+        others = {
+            at: one for at, one in self.cells.items() if at[1] in ranked and one.mean is not None and not one.best
+        }
         untested = [self._name(*at) for at, entry in others.items() if entry.p_value is None]
         said = " Bold: the best of its column."
         if len(untested) < len(others):
@@ -246,7 +252,10 @@ def table(
     found = entries(runs, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
     row_parts, column_parts = combinations(runs, rows), combinations(runs, columns)
     notes = [*runs.notes, *caveat_notes(runs)]
-    if value == "time_to_target" and len({run.virtual for run in runs if run.rounds}) > 1:
+    x = axis_of(value, runs)
+    if x in TIMES and any(entry.marks for entry in found.values()):
+        notes += disturbance_notes(runs)
+    if x in (X.TIME, X.TRAIN) and len({run.virtual for run in runs if run.rounds}) > 1:
         notes.append("Some clocks are virtual and others wall clocks: their times do not compare.")
     if any(TARGET_LOST in labels for entry in found.values() for labels in entry.marks.values()):
         notes.append(f"Target lost: the last score misses the target by more than {TOLERANCE:.0%} of its value.")
@@ -261,6 +270,7 @@ def table(
     made = Table(
         rows, columns, [*row_parts], [*column_parts], score.name, score, found, notes, worst_over,
         _row_parts=row_parts, _column_parts=column_parts, _std=std, _names=runs.display_names,
+        _time=time_text(runs, x) if x in TIMES else "",
     )  # fmt: skip
     names = made._names
     if baseline:

@@ -48,8 +48,8 @@ def plot(
         Literal["clock", "time", "step", "round", "wall", "bytes", "epoch", "epsilon"] | None,
         typer.Option(
             "--x",
-            help="The x axis: the job's clock (virtual or wall), steps or rounds, wall time, bytes sent, epochs, "
-            "or the epsilon spent. Default: both clock and steps.",
+            help="The x axis: time (train_clock if all jobs have it), the job's clock, steps or rounds, wall time, "
+            "bytes sent, epochs, or the epsilon spent. Default: both time and steps.",
         ),
     ] = None,
     y: Annotated[
@@ -83,17 +83,25 @@ def plot(
         str | None,
         typer.Option(metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty, as in 90, for 90 and above."),
     ] = None,
+    band: Annotated[
+        Literal["ci", "std", "range", "none"] | None,
+        typer.Option(
+            help="The band around a mean: its 95% confidence interval, the standard deviation or range of the seeds, "
+            "or none. Default: ci, or range if a curve has two seeds."
+        ),
+    ] = None,
 ) -> None:
     """Plot learning curves and print a table of results.
 
     The plot shows the task's primary metric, such as test accuracy or perplexity. Jobs that differ only in their seed
-    share one curve: their mean, with its 95% confidence interval.
+    share one curve: their mean, with a band for their spread.
 
     Unfinished, stopped, failed, diverged and degraded jobs are marked, and means are over the complete seeds. A job
     without an evaluation is omitted, and the exit code is then 104. JOB can also be the path of a training_perf file,
     including one written by Oort or FedScale.
     """
-    from kuiper.analysis.curves import average, shared_score
+    from kuiper.analysis.clocks import disturbance_notes
+    from kuiper.analysis.curves import average, runs_of, shared_score
     from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, with_names
     from kuiper.analysis.headline import cautions
     from kuiper.analysis.outcomes import parse_target
@@ -140,7 +148,7 @@ def plot(
     goal = None if target is None else parse_target(target, score)
     with_axes = _with_axes(jobs, loaded[0], include_degraded)
     drawing = draw_comparison(
-        with_axes, numbers, x=X_AXES[x] if x else None, panels=panels, view=View(x_limits, y_limits, goal),
+        with_axes, numbers, x=X_AXES[x] if x else None, panels=panels, view=View(x_limits, y_limits, goal, band),
         best_so_far=best_so_far, width=Width(width) if width else None, output=output,
     )  # fmt: skip
     rows = compare(with_names(curves, with_axes) if drawing.named_by_axes else curves, goal)
@@ -157,7 +165,7 @@ def plot(
                 state = f" ({run.state})" if run.state else ""
                 why = "is behind" if run.diverged is None else "has diverged, unlike"
                 note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
-    warned = cautions(curves, of_bytes=x == "bytes")
+    warned = cautions(curves, of_bytes=x == "bytes") + disturbance_notes(runs_of(curves))
     for caution in (*warned, *drawing.notes):
         note(f"note: {caution}")
     below = drawing.caption
@@ -246,19 +254,21 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
     table = FittedTable(box=None, pad_edge=False)
     score = Score.of(rows[0])
     target = f"{rows[0]['target']:g} {score.unit}".rstrip()
-    columns = ["configuration", "seeds", "state", score.label, *(() if final_only else ("best", f"time to {target}"))]
+    training = any(row["train_clock"] is not None and not row["virtual"] for row in rows)
+    time, word = ("train_time_to_target", "training time") if training else ("time_to_target", "time")
+    columns = ["configuration", "seeds", "state", score.label, *(() if final_only else ("best", f"{word} to {target}"))]
     for column in columns:
         table.add_column(column, overflow="fold")
     for row in rows:
         count, all_seeds = len(row["seeds"]), len(row["seeds"]) + len(row["left_out"])
         excluded = len(row.get("degraded", {}).keys() & set(row["left_out"]))
         unit = "s simulated" if row["virtual"] else "s"
-        form = ",.0f" if (row["time_to_target"] or 0) >= 100 else ".3g"
+        form = ",.0f" if (row[time] or 0) >= 100 else ".3g"
         cells = [
             row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
             _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
             _with_interval(row, f"best_{score.name}", score.form, score.unit),
-            _with_interval(row, "time_to_target", form, unit, "target_mark")
+            _with_interval(row, time, form, unit, "target_mark")
             or _reached(row['reached'], all_seeds - excluded),
         ]  # fmt: skip
         table.add_row(*cells[: len(columns)])

@@ -11,6 +11,7 @@ from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose, job_names
 from kuiper.display.called import as_called
 from kuiper.files.caveats import caveat_lines
 from kuiper.files.degraded import degraded_text
+from kuiper.files.disturbances import disturbances_text
 from kuiper.files.early_end import early_end_text
 
 if TYPE_CHECKING:
@@ -117,9 +118,9 @@ def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
         if part == "result":
             values["degraded"] = degraded_text(values["degraded"]).removeprefix("degraded: ")
             values["caveats"] = "; ".join(caveat_lines(values["caveats"]))
-            values["early_end"] = early_end_text(
-                values["early_end"], "round" if run["config"].get("rounds") else "step"
-            )
+            unit = "round" if run["config"].get("rounds") else "step"
+            values["early_end"] = early_end_text(values["early_end"], unit)
+            values["disturbances"] = disturbances_text(values["disturbances"], unit)
         known = {key: value for key, value in values.items() if value is not None and value != ""}
         width = max(map(len, known), default=0)
         yield from (f"  {key:<{width}}  {_text(value)}" for key, value in known.items())

@@ -5,10 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import replace
 
+from kuiper.analysis.clocks import TIMES, disturbance_notes, time_axis, time_text
 from kuiper.analysis.outcomes import is_counted
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
-from kuiper.analysis.report.progress import AXES
 from kuiper.analysis.report.scores import grid_of
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
@@ -29,7 +29,8 @@ def budget_grids(runs: Runs, layout: Layout, std: bool = False) -> list[Grid]:
     """Return a table of measured scores for each budget in the spec, or else for the cost of the cheapest run."""
     grids = []
     for shared, part in layout.parts(runs):
-        for x in AXES:
+        on_clock = any(run.config["conf"].get(KEYS[X.TIME]) for run in part)  # as eval_at_time is
+        for x in (X.ROUND, X.TIME if on_clock else time_axis(part), X.BYTES):
             requested = {budget for run in part for budget in run.config["conf"].get(KEYS.get(x)) or ()}
             for budget in sorted(requested) or filter(None, [common_budget(part, x)]):
                 equal = part.having([_at(run, x, budget) for run in part], part.gaps)
@@ -39,12 +40,13 @@ def budget_grids(runs: Runs, layout: Layout, std: bool = False) -> list[Grid]:
                 if inherited:
                     scores.notes.append("A fork has no score at a budget that its parent had already spent.")
                 if sum(entry.unmeasured for entry in scores.cells.values()) > inherited:
-                    remedy = f"{KEYS[x]}: [{budget:.12g}]" if x in KEYS else f"eval_interval: {budget:.0f}"
-                    scores.notes.append(f"To evaluate every run at this budget, set {remedy}.")
+                    scores.notes.append(_remedy(x, budget))
+                after = f"After {_text(x, budget, part[0].unit)} in each run."
+                if x in TIMES:
+                    after += f" {time_text(part, x).capitalize()}."
+                    scores.notes += disturbance_notes(part)
                 made = grid_of(scores, shared)
-                grids.append(
-                    replace(made, caption=f"After {_text(x, budget, part[0].unit)} in each run. {made.caption}")
-                )
+                grids.append(replace(made, caption=f"{after} {made.caption}"))
     return grids
 
 
@@ -55,7 +57,7 @@ def common_budget(runs: Runs, x: X) -> float:
         return 0.0
     spent = [run.along(x)[-1] for run in ended]
     least = min((each for each in spent if each), default=0.0)
-    first_steps = [first for run in ended for first in {X.TIME: run.next_clock, X.BYTES: run.next_moved}.get(x, ())[:1]]
+    first_steps = [first for run in ended for first in _following(run, x)[:1]]
     if any(first > least for first in first_steps):  # that run would enter with its untrained model
         return 0.0
     return 0.0 if min(spent) >= ALIKE * max(spent) else least
@@ -66,7 +68,7 @@ def _at(run: Run, x: X, budget: float) -> Run:
     if not run.evaluations:
         return run
     spent, limit = run.along(x), budget * (1 + 1e-9)  # clocks are sums of floats
-    following = {X.TIME: run.next_clock, X.BYTES: run.next_moved}.get(x) or spent
+    following = _following(run, x) or spent
     last = bisect_right(spent, limit) - 1
     measured = last >= 0 and (last == len(spent) - 1 or following[last] > budget or spent[last] >= NEAR * budget)
     score = run.values[last] if measured and not _is_inherited(run, x, budget) else UNMEASURED
@@ -80,5 +82,17 @@ def _is_inherited(run: Run, x: X, budget: float) -> bool:
     return bool(count and run.rounds[count - 1] <= forked_at(run.config))
 
 
+def _following(run: Run, x: X) -> tuple[float, ...]:
+    """Return what a run had spent one step after each evaluation."""
+    return {X.TIME: run.next_clock, X.TRAIN: run.next_train_clock, X.BYTES: run.next_moved}.get(x, ())
+
+
+def _remedy(x: X, budget: float) -> str:
+    if x is X.TRAIN:
+        return "To evaluate every run near this budget, lower eval_interval."
+    setting = f"{KEYS[x]}: [{budget:.12g}]" if x in KEYS else f"eval_interval: {budget:.0f}"
+    return f"To evaluate every run at this budget, set {setting}."
+
+
 def _text(x: X, budget: float, unit: str) -> str:
-    return {X.ROUND: f"{budget:.0f} {unit}s", X.TIME: duration(budget), X.BYTES: f"{size(budget)} moved"}[x]
+    return duration(budget) if x in TIMES else f"{size(budget)} moved" if x is X.BYTES else f"{budget:.0f} {unit}s"

@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.cells import axis_names, joined
+from kuiper.analysis.clocks import TIMES, disturbance_notes, time_axis, time_text
 from kuiper.analysis.curves import Curve, mean_curve
 from kuiper.analysis.entries import cost_named, entries
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.groups import compression_notes, fork_notes
 from kuiper.analysis.headline import capitalised
-from kuiper.analysis.outcomes import Target, final, result_of
+from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
@@ -33,7 +35,6 @@ MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page he
 MOST_LINES = 14  # of a panel; more cannot be told apart
 MOST_PANELS = 12
 SAME = 0.02  # share of a panel's width by which two horizontal axes may differ and still give the same picture
-AXES = (X.ROUND, X.TIME, X.BYTES)
 
 
 @dataclass(frozen=True)
@@ -82,13 +83,13 @@ def _pictures(
     runs = [run for curve in curves for run in curve.runs]
     every = [run for facet in facets for curve in facet.curves.values() for run in curve.runs]
     axes: list[X] = []
-    for x in AXES:
+    for x in (X.ROUND, time_axis(every), X.BYTES):
         recorded = all(run.along(x) for run in every) and all(any(run.along(x)) for run in runs)
         if recorded and not any(all(facet.repeats(x, shown) for facet in facets) for shown in axes):
             axes.append(x)
     axes = axes or [X.ROUND]  # a run has only its first evaluation
     most = max((len(curve.runs) for curve in curves), default=0)
-    seeds = f"mean of {most} seeds, band: its 95 % confidence interval" if most > 1 else "one seed"
+    seeds = f"mean of {most} seeds{BANDS[default_band(curves)]}" if most > 1 else "one seed"
     if any(len(curve.runs) != most for curve in curves):
         seeds += ", of some lines fewer"
     marks = " Cross: a run failed or diverged." if any(run.diverged is not None for run in runs) else ""
@@ -105,18 +106,26 @@ def _pictures(
     if len(facets) == 1:
         against = ", ".join(_spent(x, runs) for x in axes)
         panels = [facets[0].panel(x, names, "") for x in axes]
-        yield Picture(name, f"{before}{measured} against {against}: {seeds}.{marks}", partial(_draw, panels, names))
+        caption = f"{before}{measured} against {against}: {seeds}.{marks}{_about_time(runs, axes)}"
+        yield Picture(name, caption, partial(_draw, panels, names))
         return
     for x in axes if facets else ():
         each = " and ".join(map(every[0].display_names.key, axis_names(layout.columns)))
         panels = [facet.panel(x, names, facet.title) for facet in facets]
         caption = f"{before}{measured} against {_spent(x, runs)}, a panel for each {each}: {seeds}.{marks}"
-        yield Picture(f"{name}-{x}", caption, partial(_draw, [panel for panel in panels if panel.curves], names))
+        drawing = partial(_draw, [panel for panel in panels if panel.curves], names)
+        yield Picture(f"{name}-{X.TIME if x in TIMES else x}", caption + _about_time(runs, [x]), drawing)
+
+
+def _about_time(runs: Sequence[Run], axes: Sequence[X]) -> str:
+    """Return the sentences that a caption needs if one of the axes is a time."""
+    time = next((x for x in axes if x in TIMES), None)
+    return " ".join([f" {capitalised(time_text(runs, time))}.", *disturbance_notes(runs)]) if time else ""
 
 
 def _spent(x: X, runs: Sequence[Run]) -> str:
     """Return the name of a horizontal axis in a sentence."""
-    return {X.ROUND: f"{runs[0].unit}s", X.TIME: "the clock", X.BYTES: "the data moved"}[x]
+    return {X.ROUND: f"{runs[0].unit}s", X.TIME: "the clock", X.TRAIN: "training time", X.BYTES: "the data moved"}[x]
 
 
 def _draw(panels: Sequence[Panel], names: Sequence[str], width: Width) -> Figure:
@@ -165,14 +174,16 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     axes = [*layout.apart, *axis_names(layout.columns), *axis_names(layout.rows)]
     names = ",".join(axes)
     found = entries(runs, lambda cell: joined(cell, names), cost_named("steps_to_target", target, ""), target=target)
-    rows = []
+    rows, time = [], time_axis(runs)
     for key, values in combinations(runs, names).items():
         entry, group = found[key], [run for run in runs if joined(runs.cell(run), names) == key]
         remark = replace(entry, not_reached=0).remark and entry.remark  # the count says as much
         texts = [f"{entry.count} of {len(group)}" + (f" ({remark})" if remark else "") if group else remark]
-        for x, form in ((X.ROUND, number), (X.TIME, duration), (X.WALL, duration), (X.BYTES, size)):
-            mean = result_of(target.cost(run, x) for run in group).mean
-            texts.append("–" if mean is None or entry.mean is None else form(mean))
+        for x, form in ((X.ROUND, number), (time, duration), (X.WALL, duration), (X.BYTES, size)):
+            costs = result_of(target.cost(run, x) for run in group)
+            by_run = ([mark for mark in target.marks(group[at], x) if mark not in SETBACKS] for at in costs.values)
+            marks = "".join(f" ({mark})" for mark in counted_labels(by_run, len(costs.values)))
+            texts.append("–" if costs.mean is None or entry.mean is None else form(costs.mean) + marks)
         rows.append([(text, False) for text in (*values, *texts)])
     kinds = {run.virtual for run in runs}
     clock = "clock" if len(kinds) > 1 else "simulated time" if True in kinds else "time"
@@ -180,12 +191,12 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     caption = (
         f"First evaluation with a test {runs.score.label} of {runs.score.text(target.value)} or {better}: "
         "means over the seeds, shown only if no seed fell short of it. The target may have been passed at any step "
-        "since the previous evaluation."
+        f"since the previous evaluation. {capitalised(time_text(runs, time))}."
     )
     return Grid(
         [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"],
         rows,
         caption,
-        fork_notes(runs) + compression_notes(runs),
+        fork_notes(runs) + compression_notes(runs) + disturbance_notes(runs),
         keys=len(axes),
     )

@@ -56,6 +56,8 @@ def score_parts(
                 caption += " It also marks scores of runs that ended early."
             if any(entry.caveats for entry in made.cells.values()):
                 caption += " It also marks scores of runs with a caveat."
+            if any(entry.marks for entry in made.cells.values()):
+                caption += " It also marks disturbed times."
             parts.append(Picture(f"{name}-{index}", caption, partial(heat_map, made)))
     return parts
 

@@ -11,15 +11,16 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
+from kuiper._base.score import ACCURACY
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.headline import cautions, headline
+from kuiper.analysis.outcomes import parse_target
 from kuiper.analysis.panels import limits
 from kuiper.analysis.plot import draw, plot_curves
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import Width, line_style
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
-from kuiper.cli.plot import parse_percent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import KuiperError, UsageError
 from kuiper.record.metrics import MetricsLog
@@ -229,13 +230,13 @@ def test_a_paper_gets_its_width_and_fonts(tmp_path: Path, width: Width, inches: 
 
 @pytest.mark.parametrize(("text", "value"), [("90", 90.0), ("90%", 90.0), ("0.9%", 0.9), ("1.5", 1.5), ("100", 100.0)])
 def test_a_target_is_in_percent(text: str, value: float) -> None:
-    assert parse_percent(text) == value
+    assert parse_target(text, ACCURACY) == value
 
 
 @pytest.mark.parametrize("text", ["0.9", "1", ".95", "0", "-1", "101", "nan", "ninety", "", "%", "0,9"])
 def test_a_target_that_may_be_a_fraction_or_is_no_number_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="--target"):
-        parse_percent(text)
+        parse_target(text, ACCURACY)
 
 
 @pytest.fixture

@@ -1,0 +1,54 @@
+"""The clock on which runs are compared, and what a reader must know about their times."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+
+from kuiper.analysis.labels import differing_keys
+from kuiper.analysis.runs import Run, X
+from kuiper.files.disturbances import MOVE, STALL, affecting, disturbances_text
+
+TIMES = (X.TIME, X.TRAIN, X.WALL)
+MARKS = {STALL: "stalled", MOVE: "moved"}
+MOST_RUNS = 3  # that a note names
+_AGGREGATION = {"aggregator", "pre_aggregator", "server_update"}
+
+
+def time_axis(runs: Iterable[Run]) -> X:
+    """Return `train_clock` if every evaluated run has it, and otherwise `clock`. In simulated time they are equal."""
+    real = [run for run in runs if run.rounds and not run.virtual]
+    return X.TRAIN if real and all(run.train_clock for run in real) else X.TIME
+
+
+def time_text(runs: Sequence[Run], x: X) -> str:
+    """Return the sentence of a caption that says what the times on an axis count, without capital or period."""
+    if x is X.WALL:
+        return "time is wall time, with evaluations and checkpoints"
+    real = f"{'train_clock, without' if x is X.TRAIN else 'clock, with'} pauses for evaluations and checkpoints"
+    simulated = [run.config for run in runs if run.virtual]
+    if not simulated:
+        return f"time is {real}"
+    differ = any(key.partition(".")[0] in _AGGREGATION for key in differing_keys(simulated))
+    text = "time is simulated" + (", and aggregation takes no time" if differ else "")
+    return text if len(simulated) == len(runs) else f"{text}; that of real runs is {real}"
+
+
+def time_marks(run: Run, step: float = math.inf) -> list[str]:
+    """Return "stalled" and "moved", as far as the time of a run at a step includes a stall or a change of hosts."""
+    kinds = {each["kind"] for each in affecting(run.disturbances, step)}
+    if run.config["job"].get("moves") and not run.train_clock:  # Before 0.6, the step of a move was not recorded.
+        kinds.add(MOVE)
+    return [mark for kind, mark in MARKS.items() if kind in kinds]
+
+
+def disturbance_notes(runs: Iterable[Run]) -> list[str]:
+    """Return a sentence that explains the marks of `time_marks`, if any run has one."""
+    texts = [
+        f"{run.config['job']['job_name']} "
+        + (disturbances_text(affecting(run.disturbances, math.inf), run.unit) or "moved to other hosts")
+        for run in runs
+        if time_marks(run)
+    ]
+    more = [f"{len(texts) - MOST_RUNS} more runs"] if len(texts) > MOST_RUNS else []
+    return [f"Disturbed times: {'; '.join([*texts[:MOST_RUNS], *more])}."] if texts else []
