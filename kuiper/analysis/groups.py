@@ -11,6 +11,7 @@ from kuiper import registry
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.code import used_by
 from kuiper.compat.keys import with_defaults
+from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.spec.job_conf import LENGTHS
 
@@ -27,6 +28,7 @@ class _Identity:
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
+        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
 
     def is_other_seed(self, other: _Identity) -> bool:
         """Return True if both runs belong in one mean."""
@@ -35,6 +37,8 @@ class _Identity:
         together = self.submitted_as and self.submitted_as == other.submitted_as
         if together and self.extended_to == other.extended_to:  # settings may refer to ${seed}
             return True
+        if self.is_outdated != other.is_outdated:
+            return False
         of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
         return self.key == other.key and bool(of_one_study or not _changed([self.code, other.code]))
 
