@@ -14,7 +14,8 @@ FILE = "caveats.json"
 """A process keeps {"caveats": {label: explanation}} there."""
 MISSED, PARTLY_MISSED, NO_EFFECT = "attack missed", "attack partly missed", "attack had no effect"
 UNCHECKED = "unchecked"
-LABELS = (MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG)
+UNCHANGED = "model unchanged"
+LABELS = (MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED)
 
 Caveats = dict[str, str]
 """Explanations by label."""
