@@ -10,6 +10,7 @@ from kuiper.analysis.cells import SEED, axis_names
 from kuiper.analysis.curves import average
 from kuiper.analysis.groups import caveat_notes
 from kuiper.analysis.headline import SEPARATOR, headline
+from kuiper.analysis.identical import identical_notes
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
@@ -60,7 +61,7 @@ def compose(
     begun = runs.having([run for run in runs if run.rounds])
     has_target = target is not None or any(run.diverged is None and not run._excluded for run in begun)
     environments, warnings = environment_grid(whole)
-    warnings += fallback_warnings(whole) + caveat_notes(whole)
+    warnings += fallback_warnings(whole) + caveat_notes(whole) + identical_notes(whole)
     warnings += [note for note in runs.notes if "optimistic" in note or is_advice(note)]
     search = whole._search
     warnings += [line for line in (search.warnings() if search else ()) if line not in warnings]
