@@ -135,15 +135,19 @@ def load_perf(path: Path) -> dict[str, Any]:
 def _translated(content: dict[str, Any]) -> dict[str, Any]:
     """Return what Oort or FedScale wrote as if it were ours.
 
-    FedScale's accuracies are fractions, without the colon; Oort's round 0 was not evaluated and is all zeros.
+    FedScale's accuracies have no colon. They are fractions, or in older versions percent, which any value above 1
+    shows. Oort's round 0 was not evaluated and is all zeros.
     """
+    entries = [entry for entry in content["perf"].values() if isinstance(entry, dict)]
+    accuracies = [entry[name] for entry in entries for name in KEYS if isinstance(entry.get(name), int | float)]
+    factor = 1.0 if any(accuracy > 1 for accuracy in accuracies) else 100.0
     perf: dict[Any, Any] = {}
     for round, entry in content["perf"].items():
         if not isinstance(entry, dict):
             perf[round] = entry
         elif any(entry.values()):
-            fractions = {KEYS[name]: 100.0 * entry[name] for name in KEYS if isinstance(entry.get(name), int | float)}
-            perf[round] = {key: value for key, value in entry.items() if key not in KEYS} | fractions
+            percent = {KEYS[name]: factor * entry[name] for name in KEYS if isinstance(entry.get(name), int | float)}
+            perf[round] = {key: value for key, value in entry.items() if key not in KEYS} | percent
             if content.get("task") == "nlp" and isinstance(entry.get("loss"), int | float):
                 perf[round]["perplexity"] = perplexity(entry["loss"])
     score = {"score": PERPLEXITY.as_dict()} if content.get("task") == "nlp" else {}
