@@ -39,6 +39,7 @@ from kuiper.learner import Learner
 from kuiper.learner._own_code import OwnCode
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.optim import State
+from kuiper.record.train_clock import TrainClock
 from kuiper.topology import Exchange
 
 __getattr__ = moved_names(__name__)
@@ -78,6 +79,10 @@ class Algorithm(ABC):
     @cached_property
     def _evaluator(self) -> Evaluator:
         return Evaluator.of(self.job)
+
+    @property
+    def _train_clock(self) -> TrainClock:
+        return self.job.recorder._train_clock
 
     @property
     @abstractmethod
@@ -262,7 +267,9 @@ class Algorithm(ABC):
         Raises:
             RecordError: the checkpoint is of another shape, or of other nodes.
         """
-        return self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        state = self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        self._train_clock.lap(link.now())  # the first step begins here
+        return state
 
     def keep(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None) -> bool:
         """Hand in a role's state after a step; it is written when a checkpoint is due.
@@ -330,8 +337,10 @@ class Algorithm(ABC):
         if self.records:
             self.record_step(step, link.now(), **link.traffic.take(), **values)
 
-    def record_step(self, step: int, clock: float, **values: Any) -> None:
+    def record_step(self, step: int, clock: float, *, _trained: float | None = None, **values: Any) -> None:
         """Record a step. If it exceeded a budget, evaluate the step before it first."""
+        if (train_clock := self._train_clock.advance(clock, _trained)) is not None:
+            values = {"train_clock": train_clock, **values}
         moved = values["bytes_out"] + (values["bytes_in"] if len(self.job.servers) else 0)
         if held := self.budgets.spend(clock, moved):
             self.evaluate_held(float(held["spent"][0]), step - 1, held)
@@ -352,7 +361,8 @@ class Algorithm(ABC):
     def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
         """Evaluate the model at the start of a run."""
         if not self.job.checkpoints.step:
-            self.evaluate(link, 0, theta)
+            with self._train_clock.paused():
+                self.evaluate(link, 0, theta)
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
         """Evaluate the model theta (d,) and record its scores."""

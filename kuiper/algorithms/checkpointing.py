@@ -165,17 +165,18 @@ class Checkpointer:
         due = self._due(role, step)
         if due is None:
             return False
-        for prefix, part in parts_of(role, link.nodes).items():
-            copies = part.state if prefix == NODES else {name: each.clone() for name, each in part.state.items()}
-            state = state | {f"{prefix}{name}": each for name, each in copies.items()}
-        if role == "serve":
-            for prefix, attack_state in self._attack_states(link.nodes):
-                state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
-        values |= {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
-        if nodes is not None:
-            values |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
-            self._counted[:] = False
-        checkpoints.give(role, due, values, state)
+        with self._recording.recorder.phase("checkpoint"):
+            for prefix, part in parts_of(role, link.nodes).items():
+                copies = part.state if prefix == NODES else {name: each.clone() for name, each in part.state.items()}
+                state = state | {f"{prefix}{name}": each for name, each in copies.items()}
+            if role == "serve":
+                for prefix, attack_state in self._attack_states(link.nodes):
+                    state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
+            values |= {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
+            if nodes is not None:
+                values |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
+                self._counted[:] = False
+            checkpoints.give(role, due, values, state)
         return True
 
     def _attack_states(self, nodes: np.ndarray) -> Iterator[tuple[str, State]]:

@@ -46,7 +46,7 @@ class PeerAlgorithm(Algorithm):
     @cached_property
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs), *self._number_columns)
-        columns = (*columns, *self._rejection_columns, *self._attack_columns)
+        columns = (*columns, "trained", *self._rejection_columns, *self._attack_columns)
         return Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
 
     @property
@@ -116,7 +116,8 @@ class PeerAlgorithm(Algorithm):
             if self.records:
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
                 values |= mean_rejection(columns, self.honest(reports.nodes))
-                self.record_step(step, clock, loss=self.honest_loss(reports), **values)
+                trained = float(columns["trained"].max())
+                self.record_step(step, clock, _trained=trained, loss=self.honest_loss(reports), **values)
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
                 if len(bad):
                     more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
@@ -165,15 +166,19 @@ class PeerAlgorithm(Algorithm):
     async def report_step(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray, state: State) -> None:
         """Report a step of a block of peers to the observer, and hand in its state."""
         await self._report(link, step, thetas, losses)
-        if self.observes(step):
-            if not link.transport.in_process:
-                await self._wait_for_observer(link, step)
-            seen = among(link.nodes, self.observed(step))
-            if seen.any():
-                shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
-                rows = thetas if shared else thetas[torch.from_numpy(np.flatnonzero(seen))]
-                await link.send(self.snapshot, step, link.nodes[seen], rows, along=self.snapshots(step))
-        await self._close_step("work", link, step, state)
+        with self._train_clock.paused():
+            if self.observes(step):
+                await self._send_snapshots(link, step, thetas)
+            await self._close_step("work", link, step, state)
+
+    async def _send_snapshots(self, link: Link, step: int, thetas: torch.Tensor) -> None:
+        if not link.transport.in_process:
+            await self._wait_for_observer(link, step)
+        seen = among(link.nodes, self.observed(step))
+        if seen.any():
+            shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
+            rows = thetas if shared else thetas[torch.from_numpy(np.flatnonzero(seen))]
+            await link.send(self.snapshot, step, link.nodes[seen], rows, along=self.snapshots(step))
 
     @cached_property
     def _unacknowledged(self) -> deque[int]:
@@ -198,6 +203,7 @@ class PeerAlgorithm(Algorithm):
             "loss": losses,
             **report_columns(thetas, moved, self._attack_columns),
             **self.own_columns(link),
+            "trained": np.full(len(link.nodes), self._train_clock.lap(link.now())),
             **self._numbers(link.nodes),
         }
         for name in self._rejection_columns:

@@ -219,7 +219,8 @@ class OwnCode:
         numbers = {}
         for name, value in returned.items():
             if is_number(value):
-                numbers[f"{NUMBERS}{name}"] = value.detach().float().sum() if isinstance(value, Tensor) else value
+                key = NUMBERS + ("own_clock" if name == "clock" else f"{name}")  # `train_clock` is the training time
+                numbers[key] = value.detach().float().sum() if isinstance(value, Tensor) else value
             elif value is not None and f"{NUMBERS}{name}" not in self._unrecorded:
                 self._unrecorded.add(f"{NUMBERS}{name}")
                 message = "%s: it returns %s as %s, which is neither recorded nor sent; return one number per name"

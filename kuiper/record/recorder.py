@@ -5,13 +5,14 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Self
 
 from kuiper._base.score import ACCURACY, Score
 from kuiper.errors import Cause, JobFailed
 from kuiper.files import caveats, degraded
+from kuiper.files.disturbances import disturbances, train_clock_of
 from kuiper.files.early_end import early_end_text, is_paused
 from kuiper.files.phases import PHASES
 from kuiper.record.atomic import write_json
@@ -24,6 +25,7 @@ from kuiper.record.metrics import MetricsLog, read_metrics
 from kuiper.record.perf import TrainingPerf
 from kuiper.record.perf_file import PerfFile
 from kuiper.record.trackers import Trackers
+from kuiper.record.train_clock import TrainClock
 
 LONG = ("per_class", "per_class_left_out", "confusion", "peers")
 """What metrics.jsonl and training_perf have, and the log leaves out: a number or a row for each class or peer."""
@@ -66,6 +68,7 @@ class Recorder:
         self._perf_file = PerfFile(Path(folder) / "training_perf")
         self._divergence = Divergence()
         self._ending = Ending()
+        self._train_clock = TrainClock()
         self._evaluation_share = EvaluationShare()
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
@@ -135,15 +138,29 @@ class Recorder:
         self.log.info("training goes on", extra={"step": step, "unit": self._unit, **values})
         if state is not None:
             self._began = time.perf_counter() - state["wall"]
-            self._totals = state["totals"]
+            self._totals = state["totals"] | {"phases": dict.fromkeys(PHASES, 0.0) | state["totals"]["phases"]}
             self._attack_totals.add(state.get("attack", {}))
             if "divergence" in state:  # not in checkpoints of older versions
                 self._divergence.resume(state["divergence"])
             if self._perf is not None:
                 self._perf.diverged = self._divergence.step
                 self._perf.perf = {entry["round"]: entry for entry in state["perf"]}
+                self._resume_train_clock()
                 self._perf_file.write(self._perf)
         self._note_misses()
+
+    def _resume_train_clock(self) -> None:
+        """Continue from the last step on record. A run that began without `train_clock` does not get one."""
+        steps = [event for event in self._note_disturbances() if event.get("event") == "step"] or [{}]
+        self._train_clock.resume(steps[-1].get("clock", 0.0), train_clock_of(steps[-1]))
+
+    def _note_disturbances(self) -> list[dict[str, Any]]:
+        """Put the disturbances of a wall clock into training_perf, and return the events that were read for that."""
+        if self._perf is None or self._train_clock.virtual:
+            return []
+        events = read_metrics(self.metrics.path)
+        self._perf.disturbances = disturbances(events, virtual=False)
+        return events
 
     @contextmanager
     def phase(self, name: str) -> Iterator[None]:
@@ -159,7 +176,8 @@ class Recorder:
         self._active.append(block)
         self._on_phase(name, False)
         try:
-            yield
+            with self._train_clock.paused() if name in ("evaluate", "checkpoint") else nullcontext():
+                yield
         finally:
             self._on_phase(name, True)
             self._charge()
@@ -178,7 +196,7 @@ class Recorder:
 
         Args:
             step: the step or round that is over.
-            values: clock, loss, bytes_in, bytes_out (of this step), rows, late.
+            values: clock, train_clock, loss, bytes_in, bytes_out (of this step), rows, late.
 
         Raises:
             JobFailed: the run has diverged, and is to stop then.
@@ -188,6 +206,7 @@ class Recorder:
         before, self._cpu = self._cpu, time.process_time()
         with self._noting_absences():
             self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
+        self._train_clock.last_recorded = values.get("train_clock")
         self._ending.see_step(step, values | self._seconds)
         self._attack_totals.add(values)
         self._trackers.start()
@@ -266,6 +285,9 @@ class Recorder:
             JobFailed: the run has diverged, and is to stop then; the evaluation is written before that.
         """
         scores: dict[str, Any] = {"clock": clock, **({} if loss is None else {"loss": loss}), **more}
+        train_clock = clock if self._train_clock.virtual else self._train_clock.last_recorded
+        if train_clock is not None:
+            scores["train_clock"] = train_clock
         diverges = self._diverges(step, loss, "test loss")
         self._note_misses()
         self.metrics.event("evaluation", step=step, **scores, **self._mark(), digest=digest, score=self._score)
@@ -287,6 +309,7 @@ class Recorder:
         values |= self._attack_totals.totals
         if self._perf is not None and self._perf.perf:
             self._perf.early_end = early
+            self._note_disturbances()
             self._perf_file.write(self._perf)
         with self._noting_absences():
             self.metrics.event("end", step=step, **values, **({"early_end": early} if early else {}))

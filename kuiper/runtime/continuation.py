@@ -8,6 +8,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.algorithms.base import JobParts
 from kuiper.errors import Cause, JobFailed, SpecError
+from kuiper.files.disturbances import FORK, RESUME, ROLLBACK
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.metrics import read_metrics
@@ -50,11 +51,32 @@ class Continuation:
         job.saved.resume(step - self._lengthen(job, step, saved.get("serve", {})))
         if step:
             self._recorder.metrics._set_length(job.steps)
-            self._recorder.resume(step, saved.get("serve", {}).get("record"))
+            cause = ROLLBACK if self._start.restarted else RESUME
+            self._recorder.resume(step, saved.get("serve", {}).get("record"), cause=cause)
         else:
             self._recorder.metrics.cut(0)
             self._start_record(job)
             self._inherit(job)
+        self.record_move(job.checkpoints.step)
+
+    def record_move(self, step: int) -> None:
+        """On rank 0, record a move if the steps after `step` run on other hosts or devices than the record says."""
+        config, metrics = self._builder.config, self._recorder.metrics
+        if self._rank or "first_placement" not in config["job"]:
+            return
+        first, now = (
+            [{"host": process["host"], "device": process["device"]} for process in processes]
+            for processes in (config["job"]["first_placement"], config["processes"])
+        )
+        before = first
+        for event in read_metrics(metrics.path):
+            if event["event"] == "moved":
+                before = event["after"]
+            elif event.get("cause") == FORK:  # earlier moves are those of the parent
+                before = first
+        if before != now:
+            metrics.event("moved", step=step, before=before, after=now)
+            self._recorder._note_disturbances()
 
     def _lengthen(self, job: JobParts, step: int, saved: Mapping[str, Any]) -> bool:
         """If the run has become longer, drop the evaluation that only its earlier end caused, and return True for that.
@@ -80,7 +102,7 @@ class Continuation:
         job.checkpoints.step, job.checkpoints.inherited = origin.step, origin
         for event in origin.events() if self._rank == 0 else ():
             self._recorder.metrics.event(**event)
-        self._recorder.resume(origin.step, origin.record() if self._rank == 0 else None)
+        self._recorder.resume(origin.step, origin.record() if self._rank == 0 else None, cause=FORK)
 
     def first_step(self, checkpoints: CheckpointManager) -> int:
         """Return 0 if the job has not trained yet, so that it can begin again without a checkpoint.

@@ -17,6 +17,7 @@ from kuiper import registry
 from kuiper._base.roles import WORKER
 from kuiper.agent.protocol import PULSE
 from kuiper.algorithms.base import Algorithm, JobParts
+from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
@@ -37,6 +38,7 @@ from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.inputs import recording_inputs
+from kuiper.record.train_clock import TrainClock
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
@@ -54,6 +56,7 @@ from kuiper.runtime.run_data import RunData
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
 from kuiper.runtime.timed_checkpoints import TimedCheckpoints
+from kuiper.runtime.worker_activity import WorkerActivity
 
 
 class Process:
@@ -114,7 +117,10 @@ class Process:
             self.unit,
             self.builder.leading,
         )
-        self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._pulse.phase
+        self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._on_phase
+        self._activity: WorkerActivity | None = None
+        if rank == 0:
+            self.recorder._train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
         warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
         write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
         if warning:
@@ -140,6 +146,11 @@ class Process:
         if config["job"]["mode"] != "simulate":
             self.builder.hosted = self.plan[rank]["nodes"] if self.placement.roles[rank] == WORKER else ()
             self.builder.loads_test_set = rank == 0
+
+    def _on_phase(self, name: str, is_over: bool) -> None:
+        self._pulse.phase(name, is_over)
+        if self._activity and self.rank:
+            self._activity.phase(name, is_over)
 
     def header(self) -> dict[str, Any]:
         """Return the description of the job for training_perf."""
@@ -190,6 +201,7 @@ class Process:
             if self._start.kind is Start.FRESH:
                 self.recorder.metrics.cut(0)  # of a run that begins again
             self.start(job)
+            self._continuation.record_move(0)
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
@@ -282,6 +294,8 @@ class Process:
         link, mesh = self.link(builder, job, algorithm, adversary)
         if self._timer:
             self._timer.attach(mesh, self.conf, algorithm)
+        if isinstance(algorithm, ServerAlgorithm) and self.conf["clock"] == "wall":
+            self._activity = WorkerActivity(mesh, self.placement, self.recorder._train_clock, algorithm._trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):
             side.attach(mesh, data.silos)

@@ -46,6 +46,7 @@ class StartPlan:
         parent: the run of which this one is a fork.
         origin: the run that gives the state while this one has no checkpoint: its parent, or the one that it replays.
         is_timed: True under `recover`, which chooses the steps of checkpoints while the job runs.
+        restarted: True if the agent has started this process again.
     """
 
     kind: Start
@@ -55,6 +56,7 @@ class StartPlan:
     parent: Inheritance | None
     origin: Inheritance | None
     is_timed: bool = False
+    restarted: bool = False
 
     @property
     def resumes(self) -> bool:
@@ -83,4 +85,4 @@ def plan_start(config: Mapping[str, Any], resume: bool, attempt: int) -> StartPl
     is_timed, used = bool(about.get("recover")), int(os.environ.get(RESTARTS_USED, attempt))
     rolls_back = recovers and len(config["processes"]) > 1
     rolls_back &= (is_timed and not registry.tolerated(config)) or registry.rolls_back(with_defaults(config["conf"]))
-    return StartPlan(kind, used, recovers, rolls_back, parent, origin, is_timed)
+    return StartPlan(kind, used, recovers, rolls_back, parent, origin, is_timed, restarted=attempt > 0)

@@ -118,9 +118,9 @@ class TimedCheckpoints(Timer):
     @contextmanager
     def writing(self, step: int) -> Iterator[None]:
         began = time.monotonic()
-        self._pulse.phase("checkpoint", is_over=False)
+        self._pulse.phase("write", is_over=False)
         yield
-        self._pulse.phase("checkpoint", is_over=True)
+        self._pulse.phase("write", is_over=True)
         milliseconds = math.ceil(1000 * (time.monotonic() - began))
         if self._rank and self._mesh:
             self._mesh.send_timing(step, milliseconds)

@@ -26,7 +26,7 @@ _RECORD_KEYS = (
     "degraded delta digest diverged epoch epsilon evaluations event format hostname job_name label left_out level "
     "message asctime noise_multiplier non_finite peers per_class phases pid reached reason round rounds run_dir "
     "run_dirs run_id score seconds seeds self servers state states step steps target time time_to_target unit v "
-    "virtual wall worst"
+    "train_clock virtual wall worst"
 )
 _RESERVED = {*_RECORD_KEYS.split(), *vars(logging.makeLogRecord({}))}
 _MINIMIZED = (

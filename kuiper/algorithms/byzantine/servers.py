@@ -55,6 +55,8 @@ class ReplicatedServers(Algorithm):
     """
 
     several_quorums = True
+    _holds_up_all = False
+    """True in the process that evaluates, unless the other servers have a quorum without it."""
 
     def __init__(
         self,
@@ -123,7 +125,7 @@ class ReplicatedServers(Algorithm):
     @cached_property
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *_MEASURES, *REJECTED, *MOVED, *ATTACKED, *self._number_columns)
-        return Channel("report", 100, 0, SERVER, SERVER, columns=columns, charged=False)
+        return Channel("report", 100, 0, SERVER, SERVER, columns=(*columns, "trained"), charged=False)
 
     @cached_property
     def snapshot(self) -> Channel:
@@ -157,6 +159,7 @@ class ReplicatedServers(Algorithm):
         job = self.job
         mine = np.intersect1d(link.nodes, self.active)
         first = job.servers[0] in link.nodes
+        self._holds_up_all = first and len(self.active) - len(mine) < (self.models_wanted or len(self.active))
         job.attacked_rules.update(self.rule_of)
         job.attacked_model_rules.update(self.model_rule_of)
         thetas = job.theta.repeat(len(mine), 1)
@@ -174,7 +177,8 @@ class ReplicatedServers(Algorithm):
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
             nodes = await self.record_servers(link, step, mine, thetas, seen)
             nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
-            await self._after_evaluation(link, step)
+            with self._train_clock.paused():
+                await self._after_evaluation(link, step)
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
     @abstractmethod
@@ -224,6 +228,7 @@ class ReplicatedServers(Algorithm):
         moved, k = link.traffic.take(), len(mine)
         if k:
             columns = {**seen, "clock": np.full(k, link.now()), **report_columns(thetas, moved, ATTACKED)}
+            columns["trained"] = np.full(k, 0.0 if self._holds_up_all else self._train_clock.lap(link.now()))
             await link.send(self.report, step, mine, torch.empty(k, 0), along=self.to_first, columns=columns)
             if self.observes(step):
                 await link.send(self.snapshot, step, mine, thetas, along=self.to_first)
@@ -260,7 +265,8 @@ class ReplicatedServers(Algorithm):
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
-        self.record_step(step, float(columns["clock"].max()), loss=loss, **traffic_of(reports), **each)
+        trained = None if self._holds_up_all else float(columns["trained"].max())
+        self.record_step(step, float(columns["clock"].max()), _trained=trained, loss=loss, **traffic_of(reports), **each)
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):
             self.job.recorder.watch(step, fault=f"the model of server {bad[0]} has values that are not finite")

@@ -66,6 +66,7 @@ class DiLoCo(ServerAlgorithm):
         job.ending.period = self.timetable.period
         self.fragments = split_model(job, fragments, SGD(outer_lr, outer_momentum, nesterov=outer_momentum > 0))
         self.mixing = mixing
+        self._trains_ahead = delay > 0
         self._parts = {prefix: part for each in self.fragments for prefix, part in each.stateful_parts().items()}
 
     async def serve(self, link: Link) -> None:
