@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import takewhile
 from typing import Any
@@ -45,6 +45,16 @@ from kuiper.topology import Exchange
 __getattr__ = moved_names(__name__)
 WARM_UP_COLUMNS = 1 << 20
 """A mean of wider rows loads no other code, and only delays the first step."""
+
+
+@dataclass(frozen=True)
+class Gather:
+    """A typical gather, for the warm-up: `count` messages of a channel, and the aggregator that is applied with `f`."""
+
+    channel: Channel
+    count: int
+    rule: Rule | SplitRule | None
+    f: int
 
 
 class Algorithm(ABC):
@@ -169,6 +179,18 @@ class Algorithm(ABC):
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        """Iterate over the kinds of gathers at the nodes of a process, see `kuiper.runtime.warm_up`."""
+        return iter(())
+
+    def _load_kernels(self, nodes: np.ndarray) -> None:
+        """Load the kernels and libraries that the algorithm itself uses at the nodes of a process."""
+        if len(self.job.byzantine) and self._has_server(nodes):
+            self._mean(self.job.theta[None, :WARM_UP_COLUMNS], np.ones(1))  # for `under_attack`
+
+    def _has_server(self, nodes: np.ndarray) -> bool:
+        return bool(among(self.job.servers, nodes).any())
 
     def _warm_up(self, rows: int, f: int) -> None:
         """Aggregate so many rows of zeros, which take no memory, with a copy of the rule."""

@@ -174,7 +174,10 @@ class Checkpointer:
                     state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
             values |= {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
             if nodes is not None:
-                values |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
+                values |= {
+                    "present": np.flatnonzero(self._counted).tolist(),
+                    "record": self._recording.recorder.state(),
+                }
                 self._counted[:] = False
             checkpoints.give(role, due, values, state)
         return True

@@ -53,7 +53,9 @@ class TrainClock:
     def exclude_writes(self, awaited: np.ndarray) -> None:
         """Leave out the longest checkpoint among the workers that this step has waited for."""
         with self._lock:
-            self._paused += max((seconds for nodes, seconds in self._writes if np.isin(nodes, awaited).any()), default=0)
+            self._paused += max(
+                (seconds for nodes, seconds in self._writes if np.isin(nodes, awaited).any()), default=0
+            )
             self._writes.clear()
 
     def lap(self, clock: float) -> float:

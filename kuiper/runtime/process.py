@@ -56,6 +56,7 @@ from kuiper.runtime.run_data import RunData
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
 from kuiper.runtime.timed_checkpoints import TimedCheckpoints
+from kuiper.runtime.warm_up import pausing_for_kernels, rehearse
 from kuiper.runtime.worker_activity import WorkerActivity
 
 
@@ -208,7 +209,8 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
-            asyncio.run(role(builder, job, adversary))
+            with pausing_for_kernels(self.recorder._train_clock):
+                asyncio.run(role(builder, job, adversary))
         finally:
             self._pulse.stop()  # trackers may take long to close
         if not (self._start.recovers and role == self.deploy):  # else `deploy` has, before its goodbye
@@ -241,6 +243,11 @@ class Process:
             algorithm.warm_up_rows()
         if self.rank == 0:
             algorithm.warm_up()
+        if self.conf["clock"] == "wall":
+            job = algorithm.job
+            everyone = np.union1d(job.nodes, [*job.servers, job.observer])
+            nodes = everyone if job.in_process else self.placement.blocks[self.rank]
+            rehearse(self.conf, algorithm, self._adversary, nodes)
 
     def terminate(self, leave: Callable[[], None]) -> None:
         """End the process; a simulation with checkpoints first writes one, at the end of its step.

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import numpy as np
 import torch
 
+from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import RULE, Stateful
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
@@ -46,6 +47,10 @@ class RobustPeers(PeerAlgorithm):
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         return {f"{RULE}{node} ": self.rule_of[node] for node in nodes.tolist()} if role == "work" else {}
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if nodes[0] != self.job.observer:
+            yield Gather(self.snapshot, self.quorum or len(self.job.senders), self.job.rule, self.job.f)
 
     @abstractmethod
     async def step(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
@@ -10,12 +11,13 @@ import numpy as np
 import torch
 
 from kuiper._base.memory import buffers
+from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import REJECTED
 from kuiper.aggregation.median import median
 from kuiper.aggregation.rule import Rule, make
 from kuiper.aggregation.split import SplitRule
-from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.algorithms.byzantine.answers import Answers
 from kuiper.algorithms.byzantine.lag import reached
 from kuiper.algorithms.checkpointing import RULE
@@ -145,6 +147,14 @@ class ReplicatedServers(Algorithm):
     def warm_up(self) -> None:
         self._warm_up(self.quorum or len(self.job.senders), self.job.f)
 
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        job, models = self.job, self.models_wanted or len(self.active)
+        if self._has_server(nodes):
+            yield Gather(self.gradient, self.quorum or len(job.senders), job.rule, job.f)
+            yield Gather(self.models, models, job.model_rule, job.f_servers)
+        if among(job.nodes, nodes).any():
+            yield Gather(self.model, models, make("median", f=0) if self.at_median else None, 0)
+
     def row_scale(self, step: int) -> float:
         return -self.job.optimizer.lr * self.lr_scale(step)
 
@@ -266,7 +276,9 @@ class ReplicatedServers(Algorithm):
             worst = int(np.nanargmax(deviations))
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
         trained = None if self._holds_up_all else float(columns["trained"].max())
-        self.record_step(step, float(columns["clock"].max()), _trained=trained, loss=loss, **traffic_of(reports), **each)
+        self.record_step(
+            step, float(columns["clock"].max()), _trained=trained, loss=loss, **traffic_of(reports), **each
+        )
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):
             self.job.recorder.watch(step, fault=f"the model of server {bad[0]} has values that are not finite")

@@ -13,6 +13,7 @@ import torch
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
+from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import Stateful
 from kuiper.algorithms.diloco.fragments import split_model
 from kuiper.algorithms.diloco.replicas import Replicas
@@ -153,6 +154,11 @@ class DiLoCo(ServerAlgorithm):
 
     def warm_up(self) -> None:
         self._warm_up(len(self.job.senders), self.job.f)
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        for request, fragment in zip(self._requests, self.fragments, strict=True):
+            if self._has_server(nodes) and request.reply:
+                yield Gather(request.reply, len(self.job.senders), fragment.rule, self.job.f)
 
     def row_scale(self, step: int) -> float:
         return -1.0

@@ -17,6 +17,7 @@ import torch
 from kuiper import registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.roles import SERVER, WORKER
+from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
 from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.federated.private_rounds import PrivateRounds
@@ -134,6 +135,16 @@ class FederatedMethod(Clients):
             self._warm_up(self.wanted, self._declared(self.wanted))
         if self.job.central_dp is not None:
             PrivateRounds(self.job, self.wanted)  # imports the accountant and calibrates the noise
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self._has_server(nodes):
+            rule = None if self.job.averages else self.job.rule
+            yield Gather(self.update, self.wanted, rule, self._declared(self.wanted))
+
+    def _load_kernels(self, nodes: np.ndarray) -> None:
+        super()._load_kernels(nodes)
+        if self.job.averages and not self.sums:
+            self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 
     def _check_own_code(self) -> None:
         super()._check_own_code()

@@ -6,6 +6,7 @@ A method is one function, `step`: the models of a block of nodes before a step -
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
@@ -13,8 +14,12 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import WORKER
-from kuiper.algorithms.gossip.block import Block
+from kuiper.aggregation.rule import Rule
+from kuiper.aggregation.split import SplitRule
+from kuiper.algorithms.base import Gather
+from kuiper.algorithms.gossip.block import Block, mixes_in_one_pass
 from kuiper.algorithms.gossip.costs import COSTS
+from kuiper.algorithms.gossip.differences import load_kernel
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
 from kuiper.errors import JobFailed, QuorumLost
@@ -61,6 +66,7 @@ class GossipMethod(PeerAlgorithm):
     costs = COSTS
     keeps_poison = True
     _block: Block
+    _rule: Rule | SplitRule | None = None
 
     def __init__(
         self,
@@ -112,6 +118,20 @@ class GossipMethod(PeerAlgorithm):
     @property
     def channels(self) -> tuple[Channel, ...]:
         return (*self.exchanged.values(), self.report, self.snapshot)
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if not self.exchanged or nodes[0] == self.job.observer:
+            return
+        degrees = np.bincount(self.topology.exchange(1).to(nodes).receivers).tolist() if self._rule else [2]
+        for degree in set(degrees) - {0}:
+            yield Gather(next(iter(self.exchanged.values())), 1 + degree, self._rule, self.job.f)
+
+    def _load_kernels(self, nodes: np.ndarray) -> None:
+        if self.job.observer in nodes:
+            import kuiper.topology.spectrum  # noqa: F401 - for `introduce`
+        shape = len(self.job.nodes), self.job.learner.size
+        if nodes[0] != self.job.observer and self.job.theta.is_cpu and mixes_in_one_pass(self.job, *shape):
+            load_kernel()
 
     def exchanges(self, step: int) -> bool:
         """Return True if nodes exchange in a step."""

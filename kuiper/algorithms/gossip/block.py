@@ -42,6 +42,11 @@ class Method(Protocol):
     def lr_scale(self, step: int) -> float: ...
 
 
+def mixes_in_one_pass(job: JobParts, count: int, width: int) -> bool:
+    """Return True if it pays to mix `count` models with a compiled kernel."""
+    return is_large(width) or (job.in_process and count * width * job.steps >= _WORTH_COMPILING)
+
+
 class Block:
     """The nodes that one process hosts, k of them, in one step.
 
@@ -220,7 +225,7 @@ class Block:
 
     async def mixed(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:
         """Send x (k, d), unless that is done, and return W x (k, d)."""
-        if not self._mixes_in_one_pass(x):
+        if not mixes_in_one_pass(self._job, *x.shape):
             return x + await self.pull(x, name)
         return await self.add_pull((empty_like(x) if x.is_contiguous() else aligned_like(x)).copy_(x), x, name)
 
@@ -229,12 +234,9 @@ class Block:
         received = await self._exchange(x, name)
         with self._job.recorder.phase("aggregate"):
             own = self.own(x, name)
-            if self._mixes_in_one_pass(x) and can_add_differences(moved, own, received):
+            if mixes_in_one_pass(self._job, *x.shape) and can_add_differences(moved, own, received):
                 return add_differences(moved, own, received, self.nodes, self.mixing)
             return moved.add_(self.weighted_differences(own, received, self.mixing))
-
-    def _mixes_in_one_pass(self, x: torch.Tensor) -> bool:
-        return is_large(x.shape[1]) or (self._job.in_process and x.numel() * self._job.steps >= _WORTH_COMPILING)
 
     async def _exchange(self, x: torch.Tensor, name: str) -> Received:
         if name not in self._sent:

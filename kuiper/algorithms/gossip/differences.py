@@ -47,6 +47,14 @@ def add_differences(out: Tensor, own: Tensor, received: Received, nodes: np.ndar
     return out
 
 
+def load_kernel() -> None:
+    """Compile the kernel, or load it from the cache."""
+    from kuiper.aggregation.kernels import differences
+
+    flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
+    differences.add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
+
+
 def _flat(rows: Tensor) -> np.ndarray:
     """Return the memory from the first value of a matrix to the last, including any gaps between its rows."""
     return rows.as_strided(((len(rows) - 1) * rows.stride(0) + rows.shape[1],), (1,)).numpy()

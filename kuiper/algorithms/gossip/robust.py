@@ -34,6 +34,7 @@ class RobustGossip(GossipMethod):
         if job.rule is None:
             raise SpecError("robust_gossip needs a rule", "name an aggregator")
         rule = job.rule.rules[0] if isinstance(job.rule, SplitRule) and job.local_statistics else job.rule
+        self._rule = rule
         self.rule_of = {node: rule.copy() for node in job.nodes.tolist()}
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Any
 
@@ -16,6 +16,7 @@ from kuiper._base.roles import SERVER, WORKER
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.aggregation.sums import adding_to, divided
+from kuiper.algorithms.base import Gather
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.algorithms.synchronous.momentum import MomentumRows, RootWorker
@@ -89,6 +90,10 @@ class SynchronousMethod(ServerAlgorithm):
     def warm_up(self) -> None:
         if not self.sums:
             self._warm_up(self.job.quorum or len(self.job.senders), self.job.f)
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self._has_server(nodes) and self.model.reply and not self.sums:
+            yield Gather(self.model.reply, self.job.quorum or len(self.job.senders), self.job.rule, self.job.f)
 
     def row_scale(self, step: int) -> float:
         return -self.job.optimizer.lr * self.lr_scale(step)

@@ -1,0 +1,103 @@
+"""Load libraries and kernels before a wall clock starts, by calling the parts of a job once on random updates.
+
+The choice of a kernel depends on shapes and dtypes, so these are the real ones. The user's own functions are left out,
+because they may keep state that cannot be copied.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper import aggregation
+from kuiper._base.memory import buffers
+from kuiper._base.memory.pieces import is_large
+from kuiper.aggregation.context import Context
+from kuiper.algorithms.base import Algorithm, Gather
+from kuiper.attacks.adversary import Adversary
+from kuiper.compression.feedback import Residual
+from kuiper.errors import KuiperError
+from kuiper.link import Channel
+from kuiper.record.train_clock import TrainClock
+
+
+def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary, nodes: np.ndarray) -> None:
+    """Warm up the compressor, the attacks and the aggregators that some nodes use. No state of the job changes."""
+    job = algorithm.job
+    algorithm._load_kernels(nodes)
+    for channel in algorithm.channels:
+        if channel.compressor and channel.width and _is_built_in(conf["compressor"]):
+            _compress(channel, job.theta.device)
+    rules = conf.get("aggregator"), conf["algorithm"].get("model_rule"), *(conf["pre_aggregator"] or ())
+    attacks = _is_built_in(conf["attack"], conf["server_attack"])
+    for gather in algorithm._gathers(nodes):
+        if not _is_built_in(*rules):
+            gather = replace(gather, rule=aggregation.make("average"))
+        with suppress(KuiperError):  # only real updates may end the job
+            _aggregate(gather, adversary.of(gather.channel.sender) if attacks else None, algorithm)
+    if attacks and len(adversary.estimating(nodes)) and _is_built_in(*rules):
+        with suppress(KuiperError):
+            adversary.estimated(_random(adversary.batches, job.learner.size, job.theta.device)[None], 1)
+    buffers.release()
+
+
+def _is_built_in(*choices: Mapping[str, Any] | None) -> bool:
+    return all(each["_target_"].startswith("kuiper.") for each in choices if each and each.get("_target_"))
+
+
+def _random(count: int, width: int, device: torch.device) -> torch.Tensor:
+    return torch.empty(count, width).uniform_(-1, 1, generator=torch.Generator()).to(device)
+
+
+def _compress(channel: Channel, device: torch.device) -> None:
+    row, node = _random(1, channel.width, device), np.arange(1)
+    decoded = channel.decoded(channel.encoded(row, node, 1), node, 1, device)
+    if row.is_cpu and is_large(channel.width):
+        Residual(row[0]).subtract(0, decoded[0])
+
+
+def _aggregate(gather: Gather, adversary: Adversary | None, algorithm: Algorithm) -> None:
+    """Attack and aggregate the messages of one gather."""
+    job, rule = algorithm.job, gather.rule and gather.rule.copy(gather.f)
+    is_attacked = adversary is not None and adversary.acts_on in ("gather", "neighbours")
+    if not gather.channel.width or not (rule or is_attacked):
+        return
+    rows = _random(gather.count, gather.channel.width, job.theta.device)
+    if rule:
+        rule.context = Context()
+    if adversary and is_attacked:
+        senders = np.arange(gather.count)
+        attackers = senders[1:][-min(len(adversary.byzantine), max(gather.f, 1)) :]
+        if "across" in adversary.takes:
+            adversary._side_of  # noqa: B018 - it is cached, and needs SciPy
+        replace(adversary, byzantine=attackers, sides=None).replaced(senders, rows, {}, 1, rule=rule, receiver=0)
+    if rule:
+        rule(rows, step=1)
+
+
+@contextmanager
+def pausing_for_kernels(clock: TrainClock) -> Iterator[None]:
+    """Pause the clock while Numba loads a kernel that no warm-up can foresee, such as one for fewer updates."""
+    if clock.virtual or "numba" not in sys.modules:
+        yield
+        return
+    from numba.core import event
+
+    pauses: list[ExitStack] = []
+
+    class Listener(event.Listener):
+        def on_start(self, event: Any) -> None:
+            pauses.append(ExitStack())
+            pauses[-1].enter_context(clock.paused())
+
+        def on_end(self, event: Any) -> None:
+            pauses.pop().close()
+
+    with event.install_listener("numba:compiler_lock", Listener()):
+        yield
