@@ -26,6 +26,7 @@ from kuiper.record.perf import TrainingPerf
 from kuiper.record.perf_file import PerfFile
 from kuiper.record.trackers import Trackers
 from kuiper.record.train_clock import TrainClock
+from kuiper.record.weight_changes import WeightChanges
 
 LONG = ("per_class", "per_class_left_out", "confusion", "peers")
 """What metrics.jsonl and training_perf have, and the log leaves out: a number or a row for each class or peer."""
@@ -64,6 +65,7 @@ class Recorder:
         self._score = score.as_dict()
         self._caveats = caveats.recorded(Path(folder))
         self._attack_totals = AttackTotals()
+        self.weight_changes = WeightChanges((header or {}).get("config") or {})
         self._perf = None if header is None else TrainingPerf(**header, score=self._score, caveats=self._caveats)
         self._perf_file = PerfFile(Path(folder) / "training_perf")
         self._divergence = Divergence()
@@ -112,9 +114,9 @@ class Recorder:
                     self._perf_file.write(self._perf)
 
     def _note_misses(self, ended: bool = False) -> None:
-        """Update the caveats about the attack, on rank 0, whose steps describe the whole job."""
+        """Update the caveats about the attack and the model, on rank 0, whose steps describe the whole job."""
         if self._perf is not None:
-            self.set_caveats(self._attack_totals.caveats(ended))
+            self.set_caveats(self._attack_totals.caveats(ended) | self.weight_changes.caveats(ended))
 
     def state(self) -> dict[str, Any]:
         """Return the evaluations, totals and seconds so far, as plain builtins for a checkpoint."""
@@ -126,6 +128,7 @@ class Recorder:
             "divergence": self._divergence.state(),
             "ending": self._ending.state(),
             "attack": dict(self._attack_totals.totals),
+            "weights": self.weight_changes.state,
         }
 
     def resume(self, step: int, state: Mapping[str, Any] | None, **values: Any) -> None:
@@ -140,6 +143,7 @@ class Recorder:
             self._began = time.perf_counter() - state["wall"]
             self._totals = state["totals"] | {"phases": dict.fromkeys(PHASES, 0.0) | state["totals"]["phases"]}
             self._attack_totals.add(state.get("attack", {}))
+            self.weight_changes.state = state.get("weights", {})
             if "divergence" in state:  # not in checkpoints of older versions
                 self._divergence.resume(state["divergence"])
             if self._perf is not None:
