@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import takewhile
 from typing import Any
@@ -39,11 +39,22 @@ from kuiper.learner import Learner
 from kuiper.learner._own_code import OwnCode
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.optim import State
+from kuiper.record.train_clock import TrainClock
 from kuiper.topology import Exchange
 
 __getattr__ = moved_names(__name__)
 WARM_UP_COLUMNS = 1 << 20
 """A mean of wider rows loads no other code, and only delays the first step."""
+
+
+@dataclass(frozen=True)
+class Gather:
+    """A typical gather, for the warm-up: `count` messages of a channel, and the aggregator that is applied with `f`."""
+
+    channel: Channel
+    count: int
+    rule: Rule | SplitRule | None
+    f: int
 
 
 class Algorithm(ABC):
@@ -78,6 +89,10 @@ class Algorithm(ABC):
     @cached_property
     def _evaluator(self) -> Evaluator:
         return Evaluator.of(self.job)
+
+    @property
+    def _train_clock(self) -> TrainClock:
+        return self.job.recorder._train_clock
 
     @property
     @abstractmethod
@@ -164,6 +179,18 @@ class Algorithm(ABC):
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
+
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        """Iterate over the kinds of gathers at the nodes of a process, see `kuiper.runtime.warm_up`."""
+        return iter(())
+
+    def _load_kernels(self, nodes: np.ndarray) -> None:
+        """Load the kernels and libraries that the algorithm itself uses at the nodes of a process."""
+        if len(self.job.byzantine) and self._has_server(nodes):
+            self._mean(self.job.theta[None, :WARM_UP_COLUMNS], np.ones(1))  # for `under_attack`
+
+    def _has_server(self, nodes: np.ndarray) -> bool:
+        return bool(among(self.job.servers, nodes).any())
 
     def _warm_up(self, rows: int, f: int) -> None:
         """Aggregate so many rows of zeros, which take no memory, with a copy of the rule."""
@@ -262,7 +289,9 @@ class Algorithm(ABC):
         Raises:
             RecordError: the checkpoint is of another shape, or of other nodes.
         """
-        return self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        state = self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        self._train_clock.lap(link.now())  # the first step begins here
+        return state
 
     def keep(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None) -> bool:
         """Hand in a role's state after a step; it is written when a checkpoint is due.
@@ -330,8 +359,10 @@ class Algorithm(ABC):
         if self.records:
             self.record_step(step, link.now(), **link.traffic.take(), **values)
 
-    def record_step(self, step: int, clock: float, **values: Any) -> None:
+    def record_step(self, step: int, clock: float, *, _trained: float | None = None, **values: Any) -> None:
         """Record a step. If it exceeded a budget, evaluate the step before it first."""
+        if (train_clock := self._train_clock.advance(clock, _trained)) is not None:
+            values = {"train_clock": train_clock, **values}
         moved = values["bytes_out"] + (values["bytes_in"] if len(self.job.servers) else 0)
         if held := self.budgets.spend(clock, moved):
             self.evaluate_held(float(held["spent"][0]), step - 1, held)
@@ -352,7 +383,8 @@ class Algorithm(ABC):
     def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
         """Evaluate the model at the start of a run."""
         if not self.job.checkpoints.step:
-            self.evaluate(link, 0, theta)
+            with self._train_clock.paused():
+                self.evaluate(link, 0, theta)
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
         """Evaluate the model theta (d,) and record its scores."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
@@ -10,12 +11,13 @@ import numpy as np
 import torch
 
 from kuiper._base.memory import buffers
+from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import REJECTED
 from kuiper.aggregation.median import median
 from kuiper.aggregation.rule import Rule, make
 from kuiper.aggregation.split import SplitRule
-from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.algorithms.byzantine.answers import Answers
 from kuiper.algorithms.byzantine.lag import reached
 from kuiper.algorithms.checkpointing import RULE
@@ -55,6 +57,8 @@ class ReplicatedServers(Algorithm):
     """
 
     several_quorums = True
+    _holds_up_all = False
+    """True in the process that evaluates, unless the other servers have a quorum without it."""
 
     def __init__(
         self,
@@ -123,7 +127,7 @@ class ReplicatedServers(Algorithm):
     @cached_property
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *_MEASURES, *REJECTED, *MOVED, *ATTACKED, *self._number_columns)
-        return Channel("report", 100, 0, SERVER, SERVER, columns=columns, charged=False)
+        return Channel("report", 100, 0, SERVER, SERVER, columns=(*columns, "trained"), charged=False)
 
     @cached_property
     def snapshot(self) -> Channel:
@@ -143,6 +147,14 @@ class ReplicatedServers(Algorithm):
     def warm_up(self) -> None:
         self._warm_up(self.quorum or len(self.job.senders), self.job.f)
 
+    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        job, models = self.job, self.models_wanted or len(self.active)
+        if self._has_server(nodes):
+            yield Gather(self.gradient, self.quorum or len(job.senders), job.rule, job.f)
+            yield Gather(self.models, models, job.model_rule, job.f_servers)
+        if among(job.nodes, nodes).any():
+            yield Gather(self.model, models, make("median", f=0) if self.at_median else None, 0)
+
     def row_scale(self, step: int) -> float:
         return -self.job.optimizer.lr * self.lr_scale(step)
 
@@ -157,6 +169,7 @@ class ReplicatedServers(Algorithm):
         job = self.job
         mine = np.intersect1d(link.nodes, self.active)
         first = job.servers[0] in link.nodes
+        self._holds_up_all = first and len(self.active) - len(mine) < (self.models_wanted or len(self.active))
         job.attacked_rules.update(self.rule_of)
         job.attacked_model_rules.update(self.model_rule_of)
         thetas = job.theta.repeat(len(mine), 1)
@@ -174,7 +187,8 @@ class ReplicatedServers(Algorithm):
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
             nodes = await self.record_servers(link, step, mine, thetas, seen)
             nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
-            await self._after_evaluation(link, step)
+            with self._train_clock.paused():
+                await self._after_evaluation(link, step)
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
     @abstractmethod
@@ -224,6 +238,7 @@ class ReplicatedServers(Algorithm):
         moved, k = link.traffic.take(), len(mine)
         if k:
             columns = {**seen, "clock": np.full(k, link.now()), **report_columns(thetas, moved, ATTACKED)}
+            columns["trained"] = np.full(k, 0.0 if self._holds_up_all else self._train_clock.lap(link.now()))
             await link.send(self.report, step, mine, torch.empty(k, 0), along=self.to_first, columns=columns)
             if self.observes(step):
                 await link.send(self.snapshot, step, mine, thetas, along=self.to_first)
@@ -260,7 +275,10 @@ class ReplicatedServers(Algorithm):
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
-        self.record_step(step, float(columns["clock"].max()), loss=loss, **traffic_of(reports), **each)
+        trained = None if self._holds_up_all else float(columns["trained"].max())
+        self.record_step(
+            step, float(columns["clock"].max()), _trained=trained, loss=loss, **traffic_of(reports), **each
+        )
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):
             self.job.recorder.watch(step, fault=f"the model of server {bad[0]} has values that are not finite")
