@@ -98,14 +98,10 @@ class Evaluator:
                 step, mean, average, f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
             )
 
-    def compare_with_start(self, step: int, parameters: torch.Tensor, private: str = "") -> None:
-        """Record if the trainable parameters (m, d) still have their initial values.
-
-        Args:
-            private: a text that changes with the tensors that stay on clients.
-        """
+    def compare_with_start(self, step: int, parameters: torch.Tensor) -> None:
+        """Record if the shared trainable parameters (m, d) still have their initial values."""
         if parameters.numel():
-            self.recording.recorder.weight_changes.observe(step, (digest(theta) + private for theta in parameters))
+            self.recording.recorder.weight_changes.observe(step, map(digest, parameters))
 
     def scores_of_nodes(self, theta: torch.Tensor, values: list[float]) -> dict[str, Any]:
         """Return the spread of the leading score over honest nodes, if the job asks for it.

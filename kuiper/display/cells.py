@@ -73,6 +73,7 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     study = is_study(jobs)
     if study:
         yield headline(jobs, statuses)
+    if len(jobs) > 1:  # A study may reuse the runs of single jobs.
         yield from identical_lines(jobs, statuses)
     if lines := search_lines(jobs, statuses):
         yield from lines

@@ -31,7 +31,7 @@ class WeightChanges:
         """Return the caveat of a run that has `ended`. Its text is empty if it does not apply."""
         if not (ended and self.state.get("compared")):
             return {UNCHANGED: ""}
-        advice = "check the learning rate, and that updates arrive"
+        advice = "check the learning rate, and that the aggregated updates are not zero"
         if self._functions:
             advice = f"check that {' and '.join(self._functions)} changed the weights of `model`, not of a copy"
-        return {UNCHANGED: f"the trainable parameters had their initial values at every evaluation; {advice}"}
+        return {UNCHANGED: f"the shared trainable parameters had their initial values at every evaluation; {advice}"}

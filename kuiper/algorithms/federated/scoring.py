@@ -113,7 +113,7 @@ class ClientScoring:
             each = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
             scores = mean_of_defined(each)
             scores = scores or self._evaluator.training.learner.evaluate(theta)
-            self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters], repr(scores | of_nodes))
+            self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters])
         scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self._evaluator.save_model(step, theta, scores, "the server; clients were scored with their private tensors")
