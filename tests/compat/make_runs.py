@@ -3,8 +3,9 @@
     mkdir RELEASE && git archive COMMIT | tar -x -C RELEASE
     python -m tests.compat.make_runs RELEASE VERSION
 
-0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2 and 0.4.0 is 3109a566. 0.2.0 needs tokenizers 1.0.0: install
-it with `pip install --target FOLDER`, and give FOLDER as a third argument. From 0.4.0 on, Optuna and sshd are needed.
+0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566 and 0.5.0 is 7c185d81. 0.2.0 needs
+tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument. 0.4.0 needs Optuna,
+and all releases from 0.4.0 on need sshd. No other job may run meanwhile, or `clean` reports it.
 
 Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
 runs name. expected.json has the key paths of each `--json` answer and the evaluations of each run, for stopped runs
@@ -88,6 +89,25 @@ def update_with_state(model, batches, optimizer, state):
 def top_2(predictions, targets):
     return (predictions.topk(2).indices == targets[:, None]).any(1).float().mean()
 ''',
+    "specs/own_server.py": '''"""Clients upload their mean input, and centre their inputs on the server's running mean of these."""
+import torch
+from torch.nn.functional import cross_entropy
+
+def client(model, batches, optimizer, received, upload):
+    for x, y in batches:
+        optimizer.zero_grad()
+        cross_entropy(model(x - received["centre"]), y).backward()
+        optimizer.step()
+    upload["mean"] = x.mean(0)
+
+def server(model, clients, state):
+    mean = torch.stack([client.upload["mean"] for client in clients]).mean(0)
+    state["centre"] = state.get("centre", torch.zeros(4)).lerp(mean, 0.5)
+    return {"norm": state["centre"].norm()}
+
+def message(model, state):
+    return {"centre": state.get("centre", torch.zeros(4))}
+''',
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
        for part, rows in [("train", range(80)), ("test", range(80, 110))]},
@@ -129,14 +149,20 @@ JOBS: dict[str, dict[str, Any]] = {
     "parent": {**BASE, "steps": 2, "num_byzantine": 1, "attack": "sign_flip", "checkpoint_interval": 2},
     "search": {**BASE, "steps": 8, "validation": 0.2},
     "moved": {**STOPPED, "steps": 8, "worker_momentum": 0.9},
+    "uploads": {**STOPPED, **FEDERATED, "local_update": {"_target_": "own_server.client"},
+                "server_update": {"_target_": "own_server.server"}, "server_message": {"_target_": "own_server.message"}},
+    "race": {**BASE, "steps": 8, "validation": 0.2},
+    "reused": {**BASE, "steps": 4, "seed": [1, 2]},
+    "recover": {**STOPPED, "steps": 8, "worker_momentum": 0.5},
 }
 FORK = "fork parent -o job_name=fork -o steps=8 -o optimizer.lr=0.2 -o schedule=pausing"
 SEARCH = {"space": {"optimizer.lr": {"log": [0.001, 0.1]}}, "trials": 3, "halving": {"factor": 2}, "by": "validation_loss"}
-FINISHED = ("finished", "study", "batchnorm", "categorical", "parent")
+RACE = {"grid": {"seed": [1, 2]}, "search": {"space": SEARCH["space"], "trials": 3, "race": True, "by": "validation_loss"}}
+FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused")
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
-    "search", "moved"], "0.4.0")}
+    "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
@@ -188,13 +214,19 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
     answers, hosts = {}, {}
     for name, conf in jobs.items():
         spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
-                **(PROCESSES if name in ("gossip", "moved") else {"mode": "simulate"}), "job_conf": conf}
+                **(PROCESSES if name in ("gossip", "moved", "recover") else {"mode": "simulate"}), "job_conf": conf}
         if name == "pytorch":
             spec["allow"] += ["plain", "torch.nn", "torch.optim"]
         if "train_step" in conf or "local_update" in conf:
             spec["allow"] += ["plain", "own_training"]
         if name == "search":
             spec["study"] = {"search": SEARCH}
+        if name == "uploads":
+            spec["allow"] += ["own_server"]
+        if name == "race":
+            spec["study"] = RACE
+        if name == "recover":
+            spec["recover"] = True
         if name == "tokenizer":
             spec["setup_commands"] = ['export PYTHONPATH="$PYTHONPATH${LIBRARIES:+:$LIBRARIES}"']
         write(name, spec)
@@ -208,6 +240,10 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         else:
             kuiper(f"submit specs/{name}.yml")
             kuiper(f"wait {name}")
+        if name == "reused":  # It has taken two runs from `study`, and now adds a third seed.
+            write(name, spec | {"job_conf": conf | {"seed": [1, 2, 3]}})
+            kuiper("submit specs/reused.yml")
+            kuiper("wait reused")
     if "parent" in jobs:
         answers["fork"] = hold("fork", FORK)
         stopped.append("fork")

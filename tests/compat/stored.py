@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
+VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"]
 HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
 FORMER_HOST = "former-host.invalid"
 """The host that the moved run has left. `clean` would try to reach it, so tests only use `clean --dry-run`."""
@@ -32,6 +32,10 @@ QUERIES["0.4.0"] = [
     *QUERIES["0.2.0"], "check specs/local_update.yml --build", "check specs/search.yml", "plan specs/search.yml",
     "status personalised", "show table", "status search", "status fork", "status moved",
     "show train_step", "show fork", "run specs/finished.yml",
+]
+QUERIES["0.5.0"] = [
+    *QUERIES["0.4.0"], "check specs/uploads.yml --build", "check specs/race.yml", "status race", "status reused",
+    "status recover", "plot reused --target 50 -o reused.svg",
 ]
 
 

@@ -24,7 +24,7 @@ from kuiper.cli.app import app
 from kuiper.config import metadata
 
 BLOCKS = ("SPEC", "AUTH", "LIMITS", "ON_FAILURE", "WORKER", "VALUES", "STUDY", "TUNE", "NODES", "SLURM", "ENVIRONMENT",
-          "SEARCH", "HALVING")
+          "SEARCH", "HALVING", "RECOVER")
 PROTOCOLS = ("__init__", "__call__", "__len__", "__iter__", "__getitem__")
 
 

@@ -76,10 +76,11 @@ def test_label_counts_add_up_to_those_of_the_table(home: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["batchnorm_train_step", "batchnorm_local_update"])
-def test_a_model_with_blank_statistics_opens_as_it_was_scored(version: str, name: str, home: Path, monkeypatch: Any) -> None:
+def test_a_model_with_batch_norm_opens_as_it_was_scored(version: str, name: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
     model = kuiper.load(name).model(allow=["plain."])
-    assert (model[1].running_mean.tolist(), model[1].running_var.tolist()) == ([0] * 8, [1] * 8)
+    is_blank = (model[1].running_mean.tolist(), model[1].running_var.tolist()) == ([0] * 8, [1] * 8)
+    assert is_blank == (version == "0.4.0")
     data = synthetic(1, samples=200, test_samples=50, features=4, classes=3)
     assert cross_entropy(model(data.test_x), data.test_y).item() == pytest.approx(losses(version, name)[-1], rel=1e-5)
 

@@ -27,6 +27,8 @@ TODAY = kuiper.__version__
 def test_runs_and_studies_are_found_by_name_with_their_results(version: str, command: Any) -> None:
     released = expected(version)["evaluations"]
     states = {job["job_name"]: job["state"] for job in command("list --all")}
+    never_run = [name for name in states.keys() - released if name.startswith("race/")]
+    assert all(states.pop(name) == "STOPPED" for name in never_run)
     assert states == {name: "SUCCEEDED" if name.startswith(FINISHED) else "STOPPED" for name in released}
     for name, state in states.items():
         [run] = kuiper.load(name)
@@ -59,7 +61,7 @@ def test_a_saved_model_has_the_loss_that_its_run_recorded(version: str, home: Pa
 def test_the_current_code_continues_a_released_checkpoint(version: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
     later = [name for name in SINCE if name in expected(version)["evaluations"]]
-    for name in SIMULATED + [name for name in later if not name.startswith((*FINISHED, "moved"))]:
+    for name in SIMULATED + [name for name in later if not name.startswith((*FINISHED, "moved", "recover"))]:
         [run_dir] = (home / "logs" / name).iterdir()
         config = upgraded_config(read_config(run_dir)) if version == "0.1.0" else read_config(run_dir)
         process = Process(config, run_dir, 0, resume=True)
@@ -80,7 +82,7 @@ def ran_code_of(run_dir: Path) -> str:
 @pytest.mark.parametrize(("version", "code", "name"), [
     ("0.1.0", "0.1.0", "gossip"), ("0.1.0", TODAY, "gossip"), ("0.2.0", "0.2.0", "gossip"),
     ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
-    ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"),
+    ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -95,7 +97,8 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(("version", "code"), [
-    ("0.1.0", "0.1.0"), ("0.1.0", TODAY), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0")])
+    ("0.1.0", "0.1.0"), ("0.1.0", TODAY), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
+    ("0.5.0", "0.5.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
