@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 
 from kuiper import registry
+from kuiper.config import tree
 from kuiper.config.choices import Catalogue, catalogue
 from kuiper.errors import SpecError
 from kuiper.spec import schema
@@ -135,8 +136,6 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
 
 def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:
     """Return the problem of a value that reaches a job, and has no effect there."""
-    from kuiper.config import tree  # imports Hydra
-
     choice = job.conf.get(leaf.group)
     if leaf.group not in known.groups or not isinstance(choice, dict) or choice.get("_inline_"):
         return None
