@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 
 def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the URL of one job's run, or of the projects of several, and name the trackers that failed."""
-    states = [
-        status.processes[0].wandb or read_json(job.paths.process(job.processes[0].name).folder / STATE) or {}
-        for job, status in zip(jobs, statuses, strict=True)
-        if status.processes
-    ]
+    states, off = [], []
+    for job, status in zip(jobs, statuses, strict=True):
+        # The hosts of a job that has ended are not always asked again. Its collected files serve then.
+        first, folder = next(iter(status.processes), None), job.paths.process(job.processes[0].name).folder
+        states.append((first.wandb if first else None) or read_json(folder / STATE) or {})
+        off.append(first.trackers_off if first and first.reached else read_json(folder / "trackers.json") or {})
     urls = [state["url"] for state in states if state.get("url")]
     for url in urls if len(jobs) == 1 else dict.fromkeys(url.rpartition("/runs/")[0] for url in urls):
         yield f"wandb: {url}"
@@ -31,7 +32,6 @@ def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         yield f"wandb went offline{count} ({reasons[0]}); `{program()} collect {name}` shows how to upload"
     if reasons := [state["unsent"] for state in states if state.get("unsent")]:
         yield f"wandb lacks metrics that could not be forwarded ({reasons[0]}); `{program()} wait` tries again"
-    off = [status.processes[0].trackers_off for status in statuses if status.processes]
     for tracker in sorted({tracker for each in off for tracker in each}):
         reasons = [each[tracker] for each in off if tracker in each]
         count = "" if len(jobs) == 1 else f" in {len(reasons)} of {len(jobs)} jobs"

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import paramiko
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.dsa import DSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_ssh_private_key
 from paramiko.agent import AgentKey, AgentSSH
 
@@ -173,7 +172,8 @@ def key_problem(data: bytes, name: str) -> tuple[str, str] | None:
         except (TypeError, ValueError, UnsupportedAlgorithm) as error:
             if "password" in str(error).lower():
                 return "is encrypted, and no ssh-agent holds it", f"ssh-add {name}"
-    if isinstance(loaded, DSAPrivateKey) or b"BEGIN DSA" in data or kind(_of_openssh(data)) == "ssh-dss":
+    is_dsa = type(loaded).__name__ == "DSAPrivateKey"  # cryptography warns when that class is imported
+    if is_dsa or b"BEGIN DSA" in data or kind(_of_openssh(data)) == "ssh-dss":
         return "is a DSA key, which hosts refuse", "make another one: ssh-keygen -t ed25519"
     if loaded is not None:
         return None

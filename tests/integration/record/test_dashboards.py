@@ -126,6 +126,8 @@ def test_a_tracker_that_went_off_is_named_until_it_works_again(tmp_path: Path) -
     line = "tracker wandb went off and lacks metrics: TypeError: unsuitable protobuf"
     assert line in manager("submit", str(path), "--simulate", "--follow").stdout
     assert line in manager("status", "off").stdout
+    study = manager("submit", str(path), "--simulate", "--follow", "-o", "job_name=both", "--set", "seed=2,3")
+    assert "tracker wandb went off in 2 of 2 jobs" in study.stdout
     folder = Path(only(manager("status", "off", "--json"))["run_dir"], "ps")
     record(folder, ["wandb"], range(11, 12))
     assert "went off" not in manager("status", "off").stdout
