@@ -39,7 +39,6 @@ from kuiper.learner import Learner
 from kuiper.learner._own_code import OwnCode
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.optim import State
-from kuiper.record.train_clock import TrainClock
 from kuiper.topology import Exchange
 
 __getattr__ = moved_names(__name__)
@@ -89,10 +88,6 @@ class Algorithm(ABC):
     @cached_property
     def _evaluator(self) -> Evaluator:
         return Evaluator.of(self.job)
-
-    @property
-    def _train_clock(self) -> TrainClock:
-        return self.job.recorder._train_clock
 
     @property
     @abstractmethod
@@ -180,16 +175,16 @@ class Algorithm(ABC):
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
         """Iterate over the kinds of gathers at the nodes of a process, see `kuiper.runtime.warm_up`."""
         return iter(())
 
-    def _load_kernels(self, nodes: np.ndarray) -> None:
+    def load_kernels(self, nodes: np.ndarray) -> None:
         """Load the kernels and libraries that the algorithm itself uses at the nodes of a process."""
-        if len(self.job.byzantine) and self._has_server(nodes):
+        if len(self.job.byzantine) and self.hosts_server(nodes):
             self._mean(self.job.theta[None, :WARM_UP_COLUMNS], np.ones(1))  # for `under_attack`
 
-    def _has_server(self, nodes: np.ndarray) -> bool:
+    def hosts_server(self, nodes: np.ndarray) -> bool:
         return bool(among(self.job.servers, nodes).any())
 
     def _warm_up(self, rows: int, f: int) -> None:
@@ -290,7 +285,7 @@ class Algorithm(ABC):
             RecordError: the checkpoint is of another shape, or of other nodes.
         """
         state = self._checkpointer.restore(role, link, fresh, self._saved_parts)
-        self._train_clock.lap(link.now())  # the first step begins here
+        self.job.recorder.train_clock.lap(link.now())  # the first step begins here
         return state
 
     def keep(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None) -> bool:
@@ -359,9 +354,9 @@ class Algorithm(ABC):
         if self.records:
             self.record_step(step, link.now(), **link.traffic.take(), **values)
 
-    def record_step(self, step: int, clock: float, *, _trained: float | None = None, **values: Any) -> None:
+    def record_step(self, step: int, clock: float, *, trained_seconds: float | None = None, **values: Any) -> None:
         """Record a step. If it exceeded a budget, evaluate the step before it first."""
-        if (train_clock := self._train_clock.advance(clock, _trained)) is not None:
+        if (train_clock := self.job.recorder.train_clock.advance(clock, trained_seconds)) is not None:
             values = {"train_clock": train_clock, **values}
         moved = values["bytes_out"] + (values["bytes_in"] if len(self.job.servers) else 0)
         if held := self.budgets.spend(clock, moved):
@@ -383,7 +378,7 @@ class Algorithm(ABC):
     def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
         """Evaluate the model at the start of a run."""
         if not self.job.checkpoints.step:
-            with self._train_clock.paused():
+            with self.job.recorder.train_clock.paused():
                 self.evaluate(link, 0, theta)
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:

@@ -117,7 +117,7 @@ class PeerAlgorithm(Algorithm):
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
                 values |= mean_rejection(columns, self.honest(reports.nodes))
                 trained = float(columns["trained"].max())
-                self.record_step(step, clock, _trained=trained, loss=self.honest_loss(reports), **values)
+                self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
                 if len(bad):
                     more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
@@ -166,7 +166,7 @@ class PeerAlgorithm(Algorithm):
     async def report_step(self, link: Link, step: int, thetas: torch.Tensor, losses: np.ndarray, state: State) -> None:
         """Report a step of a block of peers to the observer, and hand in its state."""
         await self._report(link, step, thetas, losses)
-        with self._train_clock.paused():
+        with self.job.recorder.train_clock.paused():
             if self.observes(step):
                 await self._send_snapshots(link, step, thetas)
             await self._close_step("work", link, step, state)
@@ -203,7 +203,7 @@ class PeerAlgorithm(Algorithm):
             "loss": losses,
             **report_columns(thetas, moved, self._attack_columns),
             **self.own_columns(link),
-            "trained": np.full(len(link.nodes), self._train_clock.lap(link.now())),
+            "trained": np.full(len(link.nodes), self.job.recorder.train_clock.lap(link.now())),
             **self._numbers(link.nodes),
         }
         for name in self._rejection_columns:

@@ -53,7 +53,7 @@ class ServerAlgorithm(Algorithm):
     """True if workers apply the learning rate. The factor of an adaptive schedule then travels in each request, so that
     it also reaches a worker that has restarted, or that trains from the model of an earlier round."""
     _sent_factor: float | None = None
-    _trains_ahead = False
+    trains_ahead = False
     """True if workers train for later steps while the server evaluates or writes a checkpoint."""
 
     @property
@@ -101,11 +101,11 @@ class ServerAlgorithm(Algorithm):
             measured |= self._honest_numbers(server.usable)
             if before is not None:
                 measured |= self._own_step(server, before)
-            self._train_clock.exclude_writes(server.answers.nodes)
+            self.job.recorder.train_clock.exclude_writes(server.answers.nodes)
             self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **measured)
             server.release()
             if self.evaluates(step):
-                with self._train_clock.paused():
+                with self.job.recorder.train_clock.paused():
                     await self._evaluate_step(server)
             await self._after_evaluation(link, step)
             self.keep("serve", link, step, {"theta": server.theta, **server.state}, self._changed_workers(server))

@@ -70,7 +70,7 @@ class Recorder:
         self._perf_file = PerfFile(Path(folder) / "training_perf")
         self._divergence = Divergence()
         self._ending = Ending()
-        self._train_clock = TrainClock()
+        self.train_clock = TrainClock()
         self._evaluation_share = EvaluationShare()
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
@@ -155,12 +155,12 @@ class Recorder:
 
     def _resume_train_clock(self) -> None:
         """Continue from the last step on record. A run that began without `train_clock` does not get one."""
-        steps = [event for event in self._note_disturbances() if event.get("event") == "step"] or [{}]
-        self._train_clock.resume(steps[-1].get("clock", 0.0), train_clock_of(steps[-1]))
+        steps = [event for event in self.note_disturbances() if event.get("event") == "step"] or [{}]
+        self.train_clock.resume(steps[-1].get("clock", 0.0), train_clock_of(steps[-1]))
 
-    def _note_disturbances(self) -> list[dict[str, Any]]:
+    def note_disturbances(self) -> list[dict[str, Any]]:
         """Put the disturbances of a wall clock into training_perf, and return the events that were read for that."""
-        if self._perf is None or self._train_clock.virtual:
+        if self._perf is None or self.train_clock.virtual:
             return []
         events = read_metrics(self.metrics.path)
         self._perf.disturbances = disturbances(events, virtual=False)
@@ -180,7 +180,7 @@ class Recorder:
         self._active.append(block)
         self._on_phase(name, False)
         try:
-            with self._train_clock.paused() if name in ("evaluate", "checkpoint") else nullcontext():
+            with self.train_clock.paused() if name in ("evaluate", "checkpoint") else nullcontext():
                 yield
         finally:
             self._on_phase(name, True)
@@ -210,7 +210,7 @@ class Recorder:
         before, self._cpu = self._cpu, time.process_time()
         with self._noting_absences():
             self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
-        self._train_clock.last_recorded = values.get("train_clock")
+        self.train_clock.last_recorded = values.get("train_clock")
         self._ending.see_step(step, values | self._seconds)
         self._attack_totals.add(values)
         self._trackers.start()
@@ -289,7 +289,7 @@ class Recorder:
             JobFailed: the run has diverged, and is to stop then; the evaluation is written before that.
         """
         scores: dict[str, Any] = {"clock": clock, **({} if loss is None else {"loss": loss}), **more}
-        train_clock = clock if self._train_clock.virtual else self._train_clock.last_recorded
+        train_clock = clock if self.train_clock.virtual else self.train_clock.last_recorded
         if train_clock is not None:
             scores["train_clock"] = train_clock
         diverges = self._diverges(step, loss, "test loss")
@@ -313,7 +313,7 @@ class Recorder:
         values |= self._attack_totals.totals
         if self._perf is not None and self._perf.perf:
             self._perf.early_end = early
-            self._note_disturbances()
+            self.note_disturbances()
             self._perf_file.write(self._perf)
         with self._noting_absences():
             self.metrics.event("end", step=step, **values, **({"early_end": early} if early else {}))

@@ -76,7 +76,7 @@ class Continuation:
                 before = first
         if before != now:
             metrics.event("moved", step=step, before=before, after=now)
-            self._recorder._note_disturbances()
+            self._recorder.note_disturbances()
 
     def _lengthen(self, job: JobParts, step: int, saved: Mapping[str, Any]) -> bool:
         """If the run has become longer, drop the evaluation that only its earlier end caused, and return True for that.

@@ -121,7 +121,7 @@ class Process:
         self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._on_phase
         self._activity: WorkerActivity | None = None
         if rank == 0:
-            self.recorder._train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
+            self.recorder.train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
         warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
         write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
         if warning:
@@ -209,7 +209,7 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
-            with pausing_for_kernels(self.recorder._train_clock):
+            with pausing_for_kernels(self.recorder.train_clock):
                 asyncio.run(role(builder, job, adversary))
         finally:
             self._pulse.stop()  # trackers may take long to close
@@ -302,7 +302,7 @@ class Process:
         if self._timer:
             self._timer.attach(mesh, self.conf, algorithm)
         if isinstance(algorithm, ServerAlgorithm) and self.conf["clock"] == "wall":
-            self._activity = WorkerActivity(mesh, self.placement, self.recorder._train_clock, algorithm._trains_ahead)
+            self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):
             side.attach(mesh, data.silos)

@@ -1,7 +1,7 @@
 """Load libraries and kernels before a wall clock starts, by calling the parts of a job once on random updates.
 
-The choice of a kernel depends on shapes and dtypes, so these are the real ones. The user's own functions are left out,
-because they may keep state that cannot be copied.
+The choice of a kernel depends on shapes and dtypes, so these are the real ones: the warm-up holds the updates of one
+gather, as a step does. The user's own functions are left out, because they may keep state.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import torch
 
 from kuiper import aggregation
 from kuiper._base.memory import buffers
-from kuiper._base.memory.pieces import is_large
+from kuiper._base.memory.pieces import PIECE, is_large
 from kuiper.aggregation.context import Context
 from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.attacks.adversary import Adversary
@@ -30,18 +30,22 @@ from kuiper.record.train_clock import TrainClock
 def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary, nodes: np.ndarray) -> None:
     """Warm up the compressor, the attacks and the aggregators that some nodes use. No state of the job changes."""
     job = algorithm.job
-    algorithm._load_kernels(nodes)
+    algorithm.load_kernels(nodes)
+    if not len(job.servers) and nodes[0] == job.observer:
+        return
+    buffers.release()
     for channel in algorithm.channels:
         if channel.compressor and channel.width and _is_built_in(conf["compressor"]):
             _compress(channel, job.theta.device)
     rules = conf.get("aggregator"), conf["algorithm"].get("model_rule"), *(conf["pre_aggregator"] or ())
-    attacks = _is_built_in(conf["attack"], conf["server_attack"])
-    for gather in algorithm._gathers(nodes):
+    if not _is_built_in(conf["attack"], conf["server_attack"]):
+        adversary = Adversary(job.nodes[:0])
+    for gather in algorithm.typical_gathers(nodes):
         if not _is_built_in(*rules):
             gather = replace(gather, rule=aggregation.make("average"))
         with suppress(KuiperError):  # only real updates may end the job
-            _aggregate(gather, adversary.of(gather.channel.sender) if attacks else None, algorithm)
-    if attacks and len(adversary.estimating(nodes)) and _is_built_in(*rules):
+            _aggregate(gather, adversary.of(gather.channel.sender), job.theta.device)
+    if len(adversary.estimating(nodes)) and _is_built_in(*rules):
         with suppress(KuiperError):
             adversary.estimated(_random(adversary.batches, job.learner.size, job.theta.device)[None], 1)
     buffers.release()
@@ -52,31 +56,34 @@ def _is_built_in(*choices: Mapping[str, Any] | None) -> bool:
 
 
 def _random(count: int, width: int, device: torch.device) -> torch.Tensor:
-    return torch.empty(count, width).uniform_(-1, 1, generator=torch.Generator()).to(device)
+    rows, generator = torch.empty(count, width, device=device), torch.Generator()
+    for piece in rows.view(-1).split(PIECE):  # the host may have no room for a copy of a GPU's updates
+        piece.copy_(torch.empty(len(piece)).uniform_(-1, 1, generator=generator))
+    return rows
 
 
 def _compress(channel: Channel, device: torch.device) -> None:
-    row, node = _random(1, channel.width, device), np.arange(1)
-    decoded = channel.decoded(channel.encoded(row, node, 1), node, 1, device)
-    if row.is_cpu and is_large(channel.width):
-        Residual(row[0]).subtract(0, decoded[0])
+    node = np.arange(1)
+    channel.decoded(channel.encoded(_random(1, channel.width, device), node, 1), node, 1, device)
+    if device.type == "cpu" and is_large(channel.width):
+        Residual(torch.zeros(1)).subtract(0, torch.zeros(1))
 
 
-def _aggregate(gather: Gather, adversary: Adversary | None, algorithm: Algorithm) -> None:
+def _aggregate(gather: Gather, adversary: Adversary, device: torch.device) -> None:
     """Attack and aggregate the messages of one gather."""
-    job, rule = algorithm.job, gather.rule and gather.rule.copy(gather.f)
-    is_attacked = adversary is not None and adversary.acts_on in ("gather", "neighbours")
-    if not gather.channel.width or not (rule or is_attacked):
+    rule, is_omniscient = gather.rule and gather.rule.copy(gather.f), adversary.acts_on in ("gather", "neighbours")
+    if not gather.channel.width or not (rule or is_omniscient):
         return
-    rows = _random(gather.count, gather.channel.width, job.theta.device)
     if rule:
         rule.context = Context()
-    if adversary and is_attacked:
-        senders = np.arange(gather.count)
-        attackers = senders[1:][-min(len(adversary.byzantine), max(gather.f, 1)) :]
-        if "across" in adversary.takes:
-            adversary._side_of  # noqa: B018 - it is cached, and needs SciPy
-        replace(adversary, byzantine=attackers, sides=None).replaced(senders, rows, {}, 1, rule=rule, receiver=0)
+    if "across" in adversary.takes and adversary.sides:
+        adversary.sides()  # imports SciPy
+    rows, senders = _random(gather.count, gather.channel.width, device), np.arange(gather.count)
+    attackers = senders[:0:-1][: min(len(adversary.byzantine), max(gather.f, 1))]
+    adversary = replace(adversary, byzantine=np.sort(attackers), states={}, sides=None)
+    rows[-1:] = adversary.leaving(senders[-1:], rows[-1:], 1)
+    if is_omniscient:
+        adversary.replaced(senders, rows, {}, 1, rule=rule, receiver=0)
     if rule:
         rule(rows, step=1)
 

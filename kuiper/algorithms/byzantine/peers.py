@@ -48,9 +48,8 @@ class RobustPeers(PeerAlgorithm):
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         return {f"{RULE}{node} ": self.rule_of[node] for node in nodes.tolist()} if role == "work" else {}
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
-        if nodes[0] != self.job.observer:
-            yield Gather(self.snapshot, self.quorum or len(self.job.senders), self.job.rule, self.job.f)
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        yield Gather(self.snapshot, self.quorum or len(self.job.senders), self.job.rule, self.job.f)
 
     @abstractmethod
     async def step(

@@ -147,9 +147,9 @@ class ReplicatedServers(Algorithm):
     def warm_up(self) -> None:
         self._warm_up(self.quorum or len(self.job.senders), self.job.f)
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
         job, models = self.job, self.models_wanted or len(self.active)
-        if self._has_server(nodes):
+        if self.hosts_server(nodes):
             yield Gather(self.gradient, self.quorum or len(job.senders), job.rule, job.f)
             yield Gather(self.models, models, job.model_rule, job.f_servers)
         if among(job.nodes, nodes).any():
@@ -187,7 +187,7 @@ class ReplicatedServers(Algorithm):
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
             nodes = await self.record_servers(link, step, mine, thetas, seen)
             nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
-            with self._train_clock.paused():
+            with self.job.recorder.train_clock.paused():
                 await self._after_evaluation(link, step)
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
@@ -238,7 +238,9 @@ class ReplicatedServers(Algorithm):
         moved, k = link.traffic.take(), len(mine)
         if k:
             columns = {**seen, "clock": np.full(k, link.now()), **report_columns(thetas, moved, ATTACKED)}
-            columns["trained"] = np.full(k, 0.0 if self._holds_up_all else self._train_clock.lap(link.now()))
+            columns["trained"] = np.full(
+                k, 0.0 if self._holds_up_all else self.job.recorder.train_clock.lap(link.now())
+            )
             await link.send(self.report, step, mine, torch.empty(k, 0), along=self.to_first, columns=columns)
             if self.observes(step):
                 await link.send(self.snapshot, step, mine, thetas, along=self.to_first)
@@ -277,7 +279,7 @@ class ReplicatedServers(Algorithm):
             each |= {name: float(columns[name][worst]) for name in _MEASURES if not np.isnan(columns[name][worst])}
         trained = None if self._holds_up_all else float(columns["trained"].max())
         self.record_step(
-            step, float(columns["clock"].max()), _trained=trained, loss=loss, **traffic_of(reports), **each
+            step, float(columns["clock"].max()), trained_seconds=trained, loss=loss, **traffic_of(reports), **each
         )
         bad = reports.nodes[honest & (columns["finite"] == 0)]
         if len(bad):

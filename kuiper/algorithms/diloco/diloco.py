@@ -67,7 +67,7 @@ class DiLoCo(ServerAlgorithm):
         job.ending.period = self.timetable.period
         self.fragments = split_model(job, fragments, SGD(outer_lr, outer_momentum, nesterov=outer_momentum > 0))
         self.mixing = mixing
-        self._trains_ahead = delay > 0
+        self.trains_ahead = delay > 0
         self._parts = {prefix: part for each in self.fragments for prefix, part in each.stateful_parts().items()}
 
     async def serve(self, link: Link) -> None:
@@ -155,9 +155,9 @@ class DiLoCo(ServerAlgorithm):
     def warm_up(self) -> None:
         self._warm_up(len(self.job.senders), self.job.f)
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
         for request, fragment in zip(self._requests, self.fragments, strict=True):
-            if self._has_server(nodes) and request.reply:
+            if self.hosts_server(nodes) and request.reply:
                 yield Gather(request.reply, len(self.job.senders), fragment.rule, self.job.f)
 
     def row_scale(self, step: int) -> float:

@@ -136,14 +136,14 @@ class FederatedMethod(Clients):
         if self.job.central_dp is not None:
             PrivateRounds(self.job, self.wanted)  # imports the accountant and calibrates the noise
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
-        if self._has_server(nodes):
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self.hosts_server(nodes):
             rule = None if self.job.averages else self.job.rule
             yield Gather(self.update, self.wanted, rule, self._declared(self.wanted))
 
-    def _load_kernels(self, nodes: np.ndarray) -> None:
-        super()._load_kernels(nodes)
-        if self.job.averages and not self.sums:
+    def load_kernels(self, nodes: np.ndarray) -> None:
+        super().load_kernels(nodes)
+        if self.job.rule is None or (self.job.averages and not self.sums):
             self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 
     def _check_own_code(self) -> None:

@@ -40,7 +40,7 @@ class FedBuff(FedAvg):
 
     in_flight: Working
 
-    _trains_ahead = True
+    trains_ahead = True
 
     def __init__(
         self, job: JobParts, *, buffer: int = 10, concurrency: int = 20, max_staleness: int = 20, **base: Any

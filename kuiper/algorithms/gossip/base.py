@@ -14,8 +14,6 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import WORKER
-from kuiper.aggregation.rule import Rule
-from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.gossip.block import Block, mixes_in_one_pass
 from kuiper.algorithms.gossip.costs import COSTS
@@ -66,7 +64,6 @@ class GossipMethod(PeerAlgorithm):
     costs = COSTS
     keeps_poison = True
     _block: Block
-    _rule: Rule | SplitRule | None = None
 
     def __init__(
         self,
@@ -119,14 +116,11 @@ class GossipMethod(PeerAlgorithm):
     def channels(self) -> tuple[Channel, ...]:
         return (*self.exchanged.values(), self.report, self.snapshot)
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
-        if not self.exchanged or nodes[0] == self.job.observer:
-            return
-        degrees = np.bincount(self.topology.exchange(1).to(nodes).receivers).tolist() if self._rule else [2]
-        for degree in set(degrees) - {0}:
-            yield Gather(next(iter(self.exchanged.values())), 1 + degree, self._rule, self.job.f)
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self.exchanged:  # for attacks; their kernels suit any degree
+            yield Gather(next(iter(self.exchanged.values())), min(3, len(self.job.nodes)), None, self.job.f)
 
-    def _load_kernels(self, nodes: np.ndarray) -> None:
+    def load_kernels(self, nodes: np.ndarray) -> None:
         if self.job.observer in nodes:
             import kuiper.topology.spectrum  # noqa: F401 - for `introduce`
         shape = len(self.job.nodes), self.job.learner.size

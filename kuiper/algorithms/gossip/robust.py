@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -10,8 +10,10 @@ import torch
 
 from kuiper import registry
 from kuiper._base.memory.buffers import empty_like
+from kuiper.aggregation import kernels
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
+from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import RULE, Stateful
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
@@ -34,11 +36,21 @@ class RobustGossip(GossipMethod):
         if job.rule is None:
             raise SpecError("robust_gossip needs a rule", "name an aggregator")
         rule = job.rule.rules[0] if isinstance(job.rule, SplitRule) and job.local_statistics else job.rule
-        self._rule = rule
         self.rule_of = {node: rule.copy() for node in job.nodes.tolist()}
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         return {f"{RULE}{node} ": self.rule_of[node] for node in nodes.tolist()} if role == "work" else {}
+
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        channel = next(iter(self.exchanged.values()))
+        for degree in set(np.bincount(self.topology.exchange(1).to(nodes).receivers).tolist()) - {0}:
+            yield Gather(channel, 1 + degree, self.rule_of[0], self.job.f)
+
+    def load_kernels(self, nodes: np.ndarray) -> None:
+        super().load_kernels(nodes)
+        if len(nodes) > 1 and self.job.theta.is_cpu:  # for `left_by_groups`
+            kernels.combine_each(torch.zeros(1, 1, 16), np.ones((1, 1)))
+            kernels.squared_norms_each(torch.zeros(1, 1, 16), np.zeros(1, np.int64))
 
     async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
         x = block.trained(x)

@@ -63,7 +63,7 @@ class AllReduce(PeerAlgorithm):
         compressed = () if self.job.compressor is None or self._power else (self.gradient,)
         return (*compressed, self.report, self.snapshot)
 
-    def _load_kernels(self, nodes: np.ndarray) -> None:
+    def load_kernels(self, nodes: np.ndarray) -> None:
         if self._compresses_in_place and not self._power:
             from kuiper.aggregation.kernels import encoding
 

@@ -91,8 +91,8 @@ class SynchronousMethod(ServerAlgorithm):
         if not self.sums:
             self._warm_up(self.job.quorum or len(self.job.senders), self.job.f)
 
-    def _gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
-        if self._has_server(nodes) and self.model.reply and not self.sums:
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self.hosts_server(nodes) and self.model.reply and not self.sums:
             yield Gather(self.model.reply, self.job.quorum or len(self.job.senders), self.job.rule, self.job.f)
 
     def row_scale(self, step: int) -> float:

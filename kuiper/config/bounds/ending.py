@@ -34,7 +34,7 @@ _OF_MODELS = ("worst", "best", "average_model", "consensus_distance")
 _OF_NODES = tuple(NODES + name for name in ("mean", "weighted_mean", "std", "worst", "worst_decile", "scored"))
 _OF_STEPS = (
     *"clock epsilon bytes_in bytes_out rows late participants offline staleness most_staleness".split(),  # noqa: SIM905
-    *("compute", "wait", "aggregate", "communicate", "evaluate", TRAINING_LOSS, *REJECTED),
+    *("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "train_clock", TRAINING_LOSS, *REJECTED),
 )
 _BESIDE_SCORES = (*_OF_ATTACKS, *_OF_MODELS, *_OF_NODES, *_OF_STEPS)
 

@@ -21,7 +21,7 @@ from tests.support.faults import at_step, kill, start, wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
 from tests.support.resuming import Killed, dying_spec, killed_and_resumed, simulate
 
-NOT_OF_THE_MODEL = ("wall", "phases", "clock", "bytes_in", "bytes_out")
+NOT_OF_THE_MODEL = ("wall", "phases", "clock", "train_clock", "bytes_in", "bytes_out")
 
 
 def evaluations(run_dir: Path, without: tuple[str, ...] = ("wall", "phases")) -> list[dict[str, Any]]:
