@@ -323,7 +323,13 @@ class Mesh:
     def ended(self, peer: Peer, reason: str) -> None:
         """Remove a peer whose streams have ended, and report it."""
         if not self._closing:
-            log.log(logging.INFO if reason == LEFT else logging.WARNING, "%s %s", self.names[peer.rank], reason)
+            log.log(
+                logging.INFO if reason == LEFT else logging.WARNING,
+                "%s %s",
+                self.names[peer.rank],
+                reason,
+                extra={"peer_event": True},
+            )
             self.on_end(self.names[peer.rank], reason)
         with self._changed:
             if self._peers.get(peer.rank) is peer:
