@@ -68,6 +68,8 @@ class Algorithm(ABC):
     """
 
     several_quorums = False
+    trains_ahead = False
+    """True if workers train for later steps while the server evaluates or writes a checkpoint."""
     keeps_poison = False
     """True if nodes train their own models, so that a poisoned step also alters all their later messages."""
 

@@ -53,8 +53,6 @@ class ServerAlgorithm(Algorithm):
     """True if workers apply the learning rate. The factor of an adaptive schedule then travels in each request, so that
     it also reaches a worker that has restarted, or that trains from the model of an earlier round."""
     _sent_factor: float | None = None
-    trains_ahead = False
-    """True if workers train for later steps while the server evaluates or writes a checkpoint."""
 
     @property
     def _factor_width(self) -> int:

@@ -17,7 +17,6 @@ from kuiper import registry
 from kuiper._base.roles import WORKER
 from kuiper.agent.protocol import PULSE
 from kuiper.algorithms.base import Algorithm, JobParts
-from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
@@ -150,7 +149,7 @@ class Process:
 
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
-        if self._activity and self.rank:
+        if self._activity and self.placement.roles[self.rank] == WORKER:
             self._activity.phase(name, is_over)
 
     def header(self) -> dict[str, Any]:
@@ -301,7 +300,7 @@ class Process:
         link, mesh = self.link(builder, job, algorithm, adversary)
         if self._timer:
             self._timer.attach(mesh, self.conf, algorithm)
-        if isinstance(algorithm, ServerAlgorithm) and self.conf["clock"] == "wall":
+        if self.has_server and self.conf["clock"] == "wall":
             self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):

@@ -1,4 +1,4 @@
-"""Reports from workers to a single server, which needs them to know when training stands still."""
+"""Reports from workers to the first server, which needs them to know when training stands still."""
 
 from __future__ import annotations
 

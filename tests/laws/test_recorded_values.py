@@ -217,7 +217,7 @@ class Observed:
 def test_what_peers_report_is_summed_and_each_in_its_column(tmp_path: Path) -> None:
     """Two blocks of one node each; then one block of two nodes, whose traffic is shared out between them."""
     columns = {"loss": [2.0, 4.0], "clock": [5.0, 3.0], "finite": [1.0, 1.0], "bytes_in": [1.0, 2.0],
-               "bytes_out": [10.0, 20.0], "rows": [3.0, 4.0], "late": [5.0, 6.0]}
+               "bytes_out": [10.0, 20.0], "rows": [3.0, 4.0], "late": [5.0, 6.0], "trained": [1.0, 1.0]}
     reports = Gathered(np.array([0, 1]), torch.zeros(2, 0), {name: np.array(each) for name, each in columns.items()})
     link = Observed(reports, {"bytes_in": 6, "bytes_out": 10, "rows": 4, "late": 2})
     record = Recorder(tmp_path, "ps", HEADER)

@@ -57,6 +57,7 @@ class ReplicatedServers(Algorithm):
     """
 
     several_quorums = True
+    trains_ahead = True  # for the other servers
     _holds_up_all = False
     """True in the process that evaluates, unless the other servers have a quorum without it."""
 

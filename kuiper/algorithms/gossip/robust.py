@@ -48,7 +48,8 @@ class RobustGossip(GossipMethod):
 
     def load_kernels(self, nodes: np.ndarray) -> None:
         super().load_kernels(nodes)
-        if len(nodes) > 1 and self.job.theta.is_cpu:  # for `left_by_groups`
+        rule = self.rule_of[0]
+        if len(nodes) > 1 and self.job.theta.is_cpu and isinstance(rule, Rule) and rule.takes_groups:
             kernels.combine_each(torch.zeros(1, 1, 16), np.ones((1, 1)))
             kernels.squared_norms_each(torch.zeros(1, 1, 16), np.zeros(1, np.int64))
 
