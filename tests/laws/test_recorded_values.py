@@ -234,7 +234,7 @@ def test_what_peers_report_is_summed_and_each_in_its_column(tmp_path: Path) -> N
     asyncio.run(peers.report_step(link, 2, torch.zeros(2, 2), np.array([2.0, 4.0]), {}))
     sent = {name: each.tolist() for name, each in link.sent["report"].items()}
     assert sent == {"loss": [2, 4], "clock": [7, 7], "finite": [1, 1], "bytes_in": [3, 3], "bytes_out": [5, 5],
-                    "rows": [2, 2], "late": [1, 1]}
+                    "rows": [2, 2], "late": [1, 1], "trained": [0, 0]}
     line = of(read_metrics(tmp_path / "metrics.jsonl"), "step")[-1]  # the block's own
     assert [line[name] for name in names] == [2, 3, 7, 6, 10, 4, 2]
 
