@@ -17,7 +17,6 @@ from kuiper import registry
 from kuiper._base.roles import WORKER
 from kuiper.agent.protocol import PULSE
 from kuiper.algorithms.base import Algorithm, JobParts
-from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
@@ -121,7 +120,7 @@ class Process:
         self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._on_phase
         self._activity: WorkerActivity | None = None
         if rank == 0:
-            self.recorder._train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
+            self.recorder.train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
         warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
         write_json(self.folder / "device.json", {"device": found["device"], "warning": warning})
         if warning:
@@ -150,7 +149,7 @@ class Process:
 
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
-        if self._activity and self.rank:
+        if self._activity and self.placement.roles[self.rank] == WORKER:
             self._activity.phase(name, is_over)
 
     def header(self) -> dict[str, Any]:
@@ -209,7 +208,7 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
-            with pausing_for_kernels(self.recorder._train_clock):
+            with pausing_for_kernels(self.recorder.train_clock):
                 asyncio.run(role(builder, job, adversary))
         finally:
             self._pulse.stop()  # trackers may take long to close
@@ -301,8 +300,8 @@ class Process:
         link, mesh = self.link(builder, job, algorithm, adversary)
         if self._timer:
             self._timer.attach(mesh, self.conf, algorithm)
-        if isinstance(algorithm, ServerAlgorithm) and self.conf["clock"] == "wall":
-            self._activity = WorkerActivity(mesh, self.placement, self.recorder._train_clock, algorithm._trains_ahead)
+        if self.has_server and self.conf["clock"] == "wall":
+            self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):
             side.attach(mesh, data.silos)

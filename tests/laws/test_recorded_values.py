@@ -217,7 +217,7 @@ class Observed:
 def test_what_peers_report_is_summed_and_each_in_its_column(tmp_path: Path) -> None:
     """Two blocks of one node each; then one block of two nodes, whose traffic is shared out between them."""
     columns = {"loss": [2.0, 4.0], "clock": [5.0, 3.0], "finite": [1.0, 1.0], "bytes_in": [1.0, 2.0],
-               "bytes_out": [10.0, 20.0], "rows": [3.0, 4.0], "late": [5.0, 6.0]}
+               "bytes_out": [10.0, 20.0], "rows": [3.0, 4.0], "late": [5.0, 6.0], "trained": [1.0, 1.0]}
     reports = Gathered(np.array([0, 1]), torch.zeros(2, 0), {name: np.array(each) for name, each in columns.items()})
     link = Observed(reports, {"bytes_in": 6, "bytes_out": 10, "rows": 4, "late": 2})
     record = Recorder(tmp_path, "ps", HEADER)
@@ -234,7 +234,7 @@ def test_what_peers_report_is_summed_and_each_in_its_column(tmp_path: Path) -> N
     asyncio.run(peers.report_step(link, 2, torch.zeros(2, 2), np.array([2.0, 4.0]), {}))
     sent = {name: each.tolist() for name, each in link.sent["report"].items()}
     assert sent == {"loss": [2, 4], "clock": [7, 7], "finite": [1, 1], "bytes_in": [3, 3], "bytes_out": [5, 5],
-                    "rows": [2, 2], "late": [1, 1]}
+                    "rows": [2, 2], "late": [1, 1], "trained": [0, 0]}
     line = of(read_metrics(tmp_path / "metrics.jsonl"), "step")[-1]  # the block's own
     assert [line[name] for name in names] == [2, 3, 7, 6, 10, 4, 2]
 
@@ -329,7 +329,7 @@ def test_phases_share_out_the_seconds_of_a_step(tmp_path: Path, monkeypatch: pyt
     assert [[line[name] for name in phases] for line in (first, second, third)] == [
         [4, 3, 0, 0, 0], [0, 64, 16, 32, 0], [0, 0, 0, 0, 128]]
     perf = load_perf(tmp_path / "training_perf")["perf"][2]
-    assert perf["phases"] == {"compute": 4, "wait": 67, "aggregate": 16, "communicate": 32, "evaluate": 0}
+    assert perf["phases"] == {"compute": 4, "wait": 67, "aggregate": 16, "communicate": 32, "evaluate": 0, "checkpoint": 0}
     assert (perf["bytes_in"], perf["bytes_out"], perf["wall"], perf["clock"]) == (77, 33, 255, 9)
     assert (perf["top_1: "], perf["top_5: "], perf["loss"]) == (50, 60, 1.5)
 
