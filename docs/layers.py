@@ -33,14 +33,15 @@ TABLE = {
     "display": Layer("Progress in a terminal or notebook", "agent cluster files spec.study"),
     "analysis": Layer(
         "Tables, statistics, plots and reports",
-        "cluster.prepare.code cluster.runs cluster.study.search files identity record registry spec.job_conf topology",
+        "cluster.prepare.used_code cluster.runs cluster.study.search files identity record registry spec.job_conf "
+        "topology",
     ),
     "cluster": Layer("Starts, watches and stops jobs", "agent config files identity registry spec"),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry spec topology"),
     "spec": Layer("The spec as written", "files registry"),
     "run warm": Layer(
         "Entry points: a job's process, and the process that study jobs are forked from",
-        "agent data.kept files record run runtime",
+        "agent data.kept files identity.used_files record run runtime",
     ),
     "runtime": Layer(
         "Builds, checks, runs and recovers a job",

@@ -25,6 +25,7 @@ from kuiper.compat import formats
 from kuiper.errors import Cause, KuiperError, RecordError
 from kuiper.files.starting import announce
 from kuiper.files.yaml_text import parse
+from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger
 from kuiper.runtime.pool import Pool
@@ -120,10 +121,11 @@ def main() -> int:
         attempt = int(os.environ.get("KUIPER_ATTEMPT", "0"))
         resume = sys.argv[3:] == ["resume"] and attempt == 0
         queued = "KUIPER_QUEUED" in os.environ
-        process = Process(config, run_dir, rank, listener, resume, attempt, pool, queued)
-        signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
-        with process.recorder:
-            process.run()
+        with recording_used_files(folder, config["job"]):
+            process = Process(config, run_dir, rank, listener, resume, attempt, pool, queued)
+            signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
+            with process.recorder:
+                process.run()
     except BaseExceptionGroup as group:
         leaves = [group]
         while isinstance(leaves[0], BaseExceptionGroup):

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import glob
+import hashlib
 import json
 import os
 import shutil
 import sys
 import tarfile
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, BinaryIO
 
 from .files import write_bytes
@@ -25,6 +27,11 @@ from .survey import in_full
 
 JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
 KERNELS = os.path.join("kuiper", "aggregation", "kernels")
+DIGESTS = ".digests.json"
+"""The entry of a snapshot's archive with the digest of each file, including those that the archive leaves out."""
+FILE_TIME = 0
+"""Modification time of every file of a snapshot, unix seconds: compiled files stay valid for the next snapshot."""
+RECENT_SNAPSHOTS = 20
 
 
 def partial_name(name: str, version: Sequence[int]) -> str:
@@ -141,20 +148,72 @@ def main(words: list[str]) -> int:
 
 
 def unpack_command(words: list[str]) -> int:
-    """Run `unpack ARCHIVE FOLDER VERSION`, which also removes the archive. VERSION is that of `share_kernels`."""
+    """Run `unpack ARCHIVE FOLDER VERSION`, which also removes the archive. VERSION is that of `share_kernels`.
+
+    Prints the names of the files that neither the archive nor another snapshot has. FOLDER is made if there are none.
+    """
     archive, folder, version = words
     try:
         made = tempfile.mkdtemp(prefix=".", dir=os.path.dirname(folder))
         try:
             with tarfile.open(archive) as tar:
                 tar.extractall(made)
-            share_kernels(made, version)
-            put_in_place(made, folder)
+            with open(os.path.join(made, DIGESTS)) as file:
+                missing = link_unchanged(made, json.load(file))
+            if not missing:
+                os.unlink(os.path.join(made, DIGESTS))
+                share_kernels(made, version)
+                put_in_place(made, folder)
+            sys.stdout.write(json.dumps({"missing": missing}) + "\n")
         finally:
             shutil.rmtree(made, ignore_errors=True)
     finally:
         os.unlink(archive)
     return 0
+
+
+def link_unchanged(folder: str, digests: Mapping[str, str]) -> list[str]:
+    """Fill a new snapshot with hard links to equal files of the snapshots beside it, and return the missing names.
+
+    Each snapshot stays complete, so any other can be removed.
+    """
+    times = {}
+    for package in glob.glob(os.path.join(glob.escape(os.path.dirname(folder)), "*", "kuiper")):
+        with contextlib.suppress(OSError):  # `clean` may have removed it
+            times[os.path.dirname(package)] = os.path.getmtime(os.path.dirname(package))
+    others = sorted(times, key=times.__getitem__, reverse=True)[:RECENT_SNAPSHOTS]
+    missing = []
+    for name, digest in digests.items():
+        path = os.path.join(folder, name)
+        if not os.path.exists(path) and not any(_link(os.path.join(other, name), path, digest) for other in others):
+            missing.append(name)
+    return missing
+
+
+def _link(source: str, path: str, digest: str) -> bool:
+    """Link a file and its bytecode if it has this digest. Return True on success."""
+    try:
+        with open(source, "rb") as file:
+            if os.path.getmtime(source) != FILE_TIME or not hashlib.sha256(file.read()).hexdigest().startswith(digest):
+                return False
+        _link_or_copy(source, path)
+        if source.endswith(".py") and not os.path.dirname(source).endswith(KERNELS):
+            compiled = f"__pycache__/{os.path.basename(source)[:-3]}.{sys.implementation.cache_tag}.pyc"
+            if os.path.exists(os.path.join(os.path.dirname(source), compiled)):
+                _link_or_copy(*(os.path.join(os.path.dirname(each), compiled) for each in (source, path)))
+    except OSError:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        return False
+    return True
+
+
+def _link_or_copy(source: str, path: str) -> None:
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    try:
+        os.link(source, path)
+    except OSError:  # Some file systems have no hard links.
+        shutil.copy2(source, path)
 
 
 def share_kernels(folder: str, version: str) -> None:

@@ -46,6 +46,9 @@ def stop_command(words: list[str]) -> int:
 
 def _marker(folder: str) -> str:
     """Return the name that marks the process of a folder: worker_1, or worker_1+2 in RUN_ID+2 after a second move."""
+    marker: str = (read(folder, "agent.json") or {}).get("process", "")
+    if "+" in marker:  # A run that was resumed in a copy of its project has markers of its own.
+        return marker
     run_dir, name = os.path.split(folder)
     return name + "".join(os.path.basename(run_dir).partition("+")[1:])
 

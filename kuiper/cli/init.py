@@ -82,6 +82,8 @@ def init(
     With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
     client's and a server's step, and its spec compares them with FedAvg. Other names copy an example, such as moon, or
     a shipped spec, such as d_psgd. No file is overwritten.
+
+    `logs/` is added to .gitignore.
     """
     from kuiper.cluster.files import make_folder, write_new
     from kuiper.cluster.paths import check_job_name
@@ -113,6 +115,7 @@ def init(
         raise ConflictError(error.message, f"that file is kept; write another: `kuiper init {other}`") from error
     for copy in (copy for copy in copies if not copy.exists()):
         write_new(copy, copies[copy])
+    _ignore_logs(Path.cwd() if (Path.cwd() / ".git").exists() and not path.is_absolute() else path.parent)
     if as_json:
         print_json({"path": str(path.absolute()), "job_name": name, "modules": [str(one.absolute()) for one in copies]})
         return
@@ -123,6 +126,20 @@ def init(
     elif not quiet:
         first = "edit its addresses, then" if local is None else "now"
         note(f"{first} `kuiper check {shlex.quote(str(path))}`")
+
+
+def _ignore_logs(folder: Path) -> None:
+    """Add `logs/` to the .gitignore of a folder, unless that already has a rule for it."""
+    from kuiper.display.output import note
+
+    path = folder / ".gitignore"
+    try:
+        rules = path.read_bytes() if path.exists() else b""
+        if b"logs" not in (line.strip(b" !/*") for line in rules.splitlines()):
+            with open(path, "ab") as file:
+                file.write(b"logs/\n" if not rules or rules.endswith(b"\n") else b"\nlogs/\n")
+    except OSError as error:
+        note(f"warning: cannot add logs/ to {path}: {error.strerror}")
 
 
 def _content(path: Path, local: int | None, source: str | None) -> tuple[str, list[Path]]:

@@ -28,7 +28,7 @@ VERSIONS = {
     "preprocessing.json": 1,
     "registry.json": 1,
     "setup.json": 1,
-    "study.json": 1,
+    "study.json": 2,
     "training_perf": 2,
 }
 

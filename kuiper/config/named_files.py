@@ -10,8 +10,13 @@ from typing import Any
 def resolve_named_files(dataset: dict[str, Any], spec_folder: Path) -> None:
     """Put the parameters' values into `_files_`, so that each host is checked for these files.
 
-    Without a `root`, relative files that are all beside the spec are read from there.
+    Without a `root`, relative files that are all beside the spec are read from there. So is a relative `root` or
+    `path` that exists beside the spec.
     """
+    for parameter in dataset.get("_files_", {}):
+        given = dataset.get(parameter)
+        if given and isinstance(given, str) and not os.path.isabs(given) and os.path.exists(spec_folder / given):
+            dataset[parameter] = os.path.normpath(spec_folder / given)
     named = {f"{{{key}}}": value for key, value in dataset.items() if isinstance(value, str)}
     for entry in dataset.get("_files_", {}).get("root", ()):
         if isinstance(entry, list) and all(path in named for path in entry):

@@ -3,16 +3,45 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 import os
 import sys
+import tokenize
 from collections.abc import Mapping
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
 
 MANIFEST = "files.json"
 """The list of names beside a snapshot's files; files that modules or Python write there later are not in it."""
+NOT_THE_USERS = "kuiper/", "weights/"
+"""The folders of a snapshot that do not hold the user's code."""
+
+
+def file_digest(data: bytes) -> str:
+    """Return the digest of one file."""
+    return hashlib.sha256(data).hexdigest()[:20]
+
+
+@lru_cache(maxsize=256)
+def statements_digest(source: bytes) -> str | None:
+    """Return the digest of a module without its comments and blank lines; None if it cannot be tokenized.
+
+    Unlike a digest of the syntax tree, it is the same in every version of Python.
+    """
+    try:
+        encoding, _ = tokenize.detect_encoding(io.BytesIO(source).readline)
+        lines = io.StringIO(source.decode(encoding) + "\n", newline=None).readlines()
+        tokens = list(tokenize.generate_tokens(iter(lines).__next__))
+    except (SyntaxError, ValueError, tokenize.TokenError):
+        return None
+    for token in tokens:
+        row, column = token.start
+        if token.type in (tokenize.COMMENT, tokenize.NL, tokenize.NEWLINE) and row <= len(lines):
+            code = lines[row - 1][:column].rstrip()
+            lines[row - 1] = code and code + "\n"
+    return file_digest("".join(lines).encode())
 
 
 def digest_of(contents: Mapping[str, bytes]) -> str:
@@ -23,13 +52,17 @@ def digest_of(contents: Mapping[str, bytes]) -> str:
     return digest.hexdigest()[:20]
 
 
+def names_in(folder: Path) -> list[str]:
+    """Return the names in the manifest of a snapshot; [] without one."""
+    try:
+        return list(json.loads((folder / MANIFEST).read_bytes()))
+    except (OSError, ValueError):
+        return []
+
+
 def contents_of(folder: Path) -> dict[str, bytes]:
     """Return the files of a snapshot by their names; missing ones are left out."""
-    try:
-        names = json.loads((folder / MANIFEST).read_bytes())
-    except (OSError, ValueError):
-        return {}
-    return {name: (folder / name).read_bytes() for name in names if (folder / name).is_file()}
+    return {name: (folder / name).read_bytes() for name in names_in(folder) if (folder / name).is_file()}
 
 
 def changes(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, str]:

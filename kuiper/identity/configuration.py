@@ -76,7 +76,7 @@ def configuration_key(config: Mapping[str, Any]) -> str:
 
 
 def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
-    """Return the spec keys that differ between two resolved configurations; "hosts" where only these do."""
+    """Return the spec keys that differ between two resolved configurations, apart from their hosts."""
     before, after = effective(old.get("conf", {})) | new_settings(old), effective(new["conf"]) | new_settings(new)
     keys = []
     for key in dict.fromkeys([*before, *after]):
@@ -88,4 +88,4 @@ def differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
         ) else []  # fmt: skip
         keys += [f"{key}.{name}" for name in inner] or [key]
     weights = [(config.get("job", {}).get("weights") or {}).get("digest") for config in (old, new)]
-    return keys or (["hosts"] if weights[0] == weights[1] else ["the file of init_from"])
+    return keys or ([] if weights[0] == weights[1] else ["the file of init_from"])

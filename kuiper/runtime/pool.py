@@ -18,6 +18,7 @@ from typing import Any
 
 from kuiper._base.user_code import details
 from kuiper.files.yaml_text import parse
+from kuiper.identity.used_files import recording_used_files
 
 MEMORIES = 5  # samples, the call, and three matrices of rows
 
@@ -60,7 +61,9 @@ def main() -> None:
     *memories, chunk_pipe, parent = (int(number) for number in numbers)
     link = socket.socket(fileno=parent)
     try:
-        work(parse((Path(run_dir) / "config.yaml").read_text()), int(rank), memories, chunk_pipe, link)
+        config = parse((Path(run_dir) / "config.yaml").read_text())
+        with recording_used_files(Path(run_dir, config["processes"][int(rank)]["name"]), config["job"]):
+            work(config, int(rank), memories, chunk_pipe, link)
     except Exception as error:
         remedy = getattr(error, "remedy", "") or "see the traceback in the log"
         message = f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000] + details(error)

@@ -31,6 +31,7 @@ from kuiper.cluster.submit import submit
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError
+from kuiper.identity.used_files import recording_used_files
 from kuiper.record.log import bunyan_handler
 from kuiper.run import read_config, report_error
 
@@ -118,7 +119,9 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
         files.write(str(folder / "agent.lock"), processes.myself())  # from here on, `stop` sends SIGTERM
         stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
         if config["job"]["allow"]:
-            stack.enter_context(interpreter.fresh_modules(spec_folder, module_names(files.read(str(job.paths.code)))))
+            code = files.read(str(job.paths.code))
+            stack.enter_context(interpreter.fresh_modules(spec_folder, module_names(code)))
+            stack.enter_context(recording_used_files(folder, config["job"], _originals(code, spec_folder)))
         process = simulation(config, job.run_dir)
         run_here(process, handlers)
 
@@ -150,6 +153,12 @@ def simulation(config: Mapping[str, Any], run_dir: Path) -> Process:
                 raise
 
     return Interruptible(config, run_dir, 0)
+
+
+def _originals(record: Mapping[str, Any], spec_folder: Path) -> dict[str, Path]:
+    """Return the user's files from which a snapshot was made, by their names in it."""
+    beside = {name: spec_folder / name.partition("/")[2] for name in record["files"] if name.startswith(f"{SPEC}/")}
+    return {name: Path(path) for name, path in record["paths"].items()} | beside
 
 
 def module_names(record: Mapping[str, Any] | None) -> set[str]:

@@ -17,8 +17,11 @@ from kuiper.api.in_process.job import module_names, run_here, simulation
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import RunPaths
-from kuiper.cluster.prepare.code import pack, used_by
+from kuiper.cluster.prepare.code import pack
+from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.runs.states import parse_events
 from kuiper.cluster.study.reuse import SHOWN
@@ -26,7 +29,6 @@ from kuiper.compat.configs import upgraded_config
 from kuiper.config import targets
 from kuiper.errors import SpecError, UsageError
 from kuiper.files.degraded import absences
-from kuiper.identity.code_digest import changes
 from kuiper.identity.environment import drift, environment
 from kuiper.run import read_config
 from kuiper.spec.placement import FIRST, PlacedProcess
@@ -129,7 +131,7 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
         if others:
             raise UsageError(f"{run} is a study, and a replay is of one run", f"name one job, such as {job.job_name}")
     paths = RunPaths(job.run_dir if job else Path(run).absolute())
-    config, state, code = read_config(paths.folder), RunState(paths.folder, job), read_json(paths.code) or {}
+    config, state = relocated_config(paths.folder, read_config(paths.folder)), RunState(paths.folder, job)
     config = config if "task" in config["conf"] else upgraded_config(config)
     if not state.events("start"):
         raise SpecError(
@@ -143,12 +145,13 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
     if job is None:
         _refuse_untrusted(config["conf"], allowed)
     elif allowed:  # the original files, for breakpoints; or else the run's copy
+        code = record_of(job)
         beside = Path(code["beside"] if Path(code.get("beside") or "?").is_dir() else config["job"]["spec_folder"])
     recorded = read_json(paths.environment) or state.json("../environment.json")
     found = [recorded, *(state.json("environment.json", name) for name in state.folders)]
     on_gpu = any(each.get("device", "cpu") != "cpu" for each in found)
-    now = pack(beside if allowed else None, allowed, [paths.log_path] if job else []).record
-    edited = list(filter(used_by(paths.folder), changes(code, now))) if code else []
+    now = pack(beside if allowed else None, allowed, [paths.log_path] if job else [])
+    edited = sorted(UsedCode(paths.folder).changes(now))
     caveats = list(_caveats(config, state, found, on_gpu, edited))
 
     with tempfile.TemporaryDirectory(prefix="kuiper-replay-") as temporary, ExitStack() as stack:
@@ -170,7 +173,7 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
         name = "ATEN_CPU_CAPABILITY"
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
         if allowed:
-            stack.enter_context(interpreter.fresh_modules(beside, module_names(now)))
+            stack.enter_context(interpreter.fresh_modules(beside, module_names(now.record)))
         comparison = _Comparison(folder / FIRST / "metrics.jsonl", state, result, tell)
         try:
             run_here(simulation(config, folder), [comparison])

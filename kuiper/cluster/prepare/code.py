@@ -7,7 +7,6 @@ about to use.
 from __future__ import annotations
 
 import gzip
-import hashlib
 import importlib.util
 import io
 import json
@@ -19,13 +18,14 @@ import tarfile
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path, PurePath, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 import kuiper
 from kuiper.agent import copies, files
+from kuiper.agent.copies import FILE_TIME
 from kuiper.cluster.files import make_folder, read_json
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
@@ -35,7 +35,7 @@ from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.own_modules import GROUPS, own_files, path_module_files
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
-from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of
+from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of, file_digest
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -51,8 +51,6 @@ SPEC = "spec"
 UNPACK_TIMEOUT = 60.0
 PACKAGE = Path(kuiper.__file__).resolve().parent
 READ_ONLY = 0o444
-FILE_TIME = 0
-"""Modification time of every file of a snapshot, unix seconds: compiled files stay valid for the next snapshot."""
 NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
 """Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
@@ -67,11 +65,15 @@ class Snapshot:
         contents: contents of files by name, sorted.
         beside: the spec's folder, if the user's modules are there.
         git: state of the package's git checkout, None outside a checkout.
+        project_git: the same of the spec's folder.
+        paths: the originals of the user's files that are not beside the spec, by name.
     """
 
     contents: dict[str, bytes] = field(repr=False)
     beside: Path | None = None
     git: Mapping[str, Any] | None = None
+    project_git: Mapping[str, Any] | None = None
+    paths: Mapping[str, Path] = field(default_factory=dict, repr=False)
 
     @cached_property
     def digest(self) -> str:
@@ -90,14 +92,18 @@ class Snapshot:
         return {**self.contents, MANIFEST: json.dumps(list(self.contents)).encode()}
 
     @cached_property
-    def archive(self) -> bytes:
-        """The snapshot as a tar.gz; equal bytes for equal contents."""
+    def _digests(self) -> dict[str, str]:
+        return {name: file_digest(data) for name, data in self._files.items()}
+
+    def archive(self, names: Iterable[str]) -> bytes:
+        """Return a tar.gz with some files of the snapshot and the digests of all."""
+        entries = {name: self._files[name] for name in names} | {copies.DIGESTS: json.dumps(self._digests).encode()}
         packed = io.BytesIO()
         with (
             gzip.GzipFile(fileobj=packed, mode="wb", compresslevel=6, mtime=0) as zipped,
             tarfile.open(fileobj=zipped, mode="w") as tar,
         ):
-            for name, data in self._files.items():
+            for name, data in entries.items():
                 entry = tarfile.TarInfo(name)
                 entry.size, entry.mode, entry.mtime = len(data), READ_ONLY, FILE_TIME
                 tar.addfile(entry, io.BytesIO(data))
@@ -105,24 +111,43 @@ class Snapshot:
 
     @cached_property
     def record(self) -> dict[str, Any]:
-        """Record of the snapshot that a run keeps: digest, files ({name: digest}), beside and git."""
-        files = {name: hashlib.sha256(data).hexdigest()[:20] for name, data in self.contents.items()}
-        return {"digest": self.digest, "files": files, "beside": self.beside and str(self.beside), "git": self.git}
+        """Record of the snapshot that a run keeps. `files` has the digest of each file by name."""
+        return {
+            "digest": self.digest,
+            "files": {name: self._digests[name] for name in self.contents},
+            "beside": self.beside and str(self.beside),
+            "git": self.git,
+            "project_git": self.project_git,
+            "paths": {name: str(path) for name, path in self.paths.items()},
+        }
 
     @property
     def entry(self) -> PurePosixPath:
         """Path below kuiper's folder of a file that a host with this snapshot has."""
         return PurePosixPath("code", self.digest) / ENTRY
 
-    def install(self, host: Host, folder: PurePosixPath) -> None:
-        """Unpack the snapshot in a folder of a host; it may be there already.
+    def install(self, host: Host, folder: PurePosixPath) -> int:
+        """Create the snapshot in a folder of a host, sending only the files that its other snapshots lack.
+
+        Returns:
+            The number of bytes sent.
 
         Raises:
             HostError: it cannot be written there.
         """
+        names: list[str] = []
+        sent = 0
+        while True:  # A third round is needed only if `clean` removes a snapshot meanwhile.
+            archive = self.archive(names)
+            sent += len(archive)
+            if not (missing := self._unpack(host, folder, archive)):
+                return sent
+            names += missing
+
+    def _unpack(self, host: Host, folder: PurePosixPath, data: bytes) -> list[str]:
         # Hosts and submits may share this folder, so every archive has a name of its own.
         archive = folder.with_name(f".{folder.name}.{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}.tar.gz")
-        host.put(self.archive, archive)
+        host.put(data, archive)
         words = [host.python, "-I", *carried(["unpack", str(archive), str(folder), self.kernels])]
         done = host.run(words, UNPACK_TIMEOUT)
         if done.code:
@@ -130,6 +155,7 @@ class Snapshot:
                 f"{host.name}: cannot unpack the code in {folder}: {done.err.strip()[-500:]}",
                 "check exp_path, its space and the interpreter there",
             )
+        return list(done.json()["missing"])
 
     def install_here(self, folder: Path) -> None:
         """Write the snapshot to a folder of this machine, unless it is there complete.
@@ -161,8 +187,8 @@ class Snapshot:
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
         copies.share_kernels(str(folder), self.kernels)
-        for name, data in self._files.items():
-            path = folder / name
+        for name in copies.link_unchanged(str(folder), self._digests):
+            path, data = folder / name, self._files[name]
             path.write_bytes(data)
             path.chmod(READ_ONLY)  # so that nobody edits it by mistake, from a traceback
             os.utime(path, (FILE_TIME, FILE_TIME))
@@ -218,10 +244,11 @@ def pack(
         if path.suffix in (".py", ".yaml") and path.is_file() and not path.is_relative_to(PACKAGE / "cli/templates")
     }
     files |= weights or {}
+    paths = path_module_files(beside, allow) if beside else {}
+    files |= paths
     if beside is not None:
-        files |= path_module_files(beside, allow)
         files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
-    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE))
+    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE), paths=paths)
 
 
 def snapshot_of(spec: Spec) -> Snapshot:
@@ -233,11 +260,22 @@ def snapshot_of(spec: Spec) -> Snapshot:
     beside = spec.path.absolute().parent if spec.allow else None
     excluded, weights = [absolute(spec.log_path)], staged_weights(spec.each())
     try:
-        return pack(beside, spec.allow, excluded, weights)
+        snapshot = pack(beside, spec.allow, excluded, weights)
     except SpecError:  # a module may name large files that travel as `data`
         if not spec.data:
             raise
-    return pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
+        snapshot = pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
+    return replace(snapshot, project_git=_project_state(spec.path, snapshot))
+
+
+def _project_state(spec: Path, snapshot: Snapshot) -> dict[str, Any] | None:
+    """Return the `state` of the user's checkout. An untracked spec or module counts as a modification."""
+    found = state(spec.parent)
+    if found and not found["modified"]:
+        untracked = (_ask_git(spec.parent, "ls-files", "-oz", "--exclude-standard") or "").split("\0")
+        modules = (name for name in untracked if name.endswith(".py") and f"{SPEC}/{name}" in snapshot.contents)
+        found["modified"] = spec.name in untracked or any(modules)
+    return found
 
 
 def used_by(run_dir: Path) -> Callable[[str], bool]:
@@ -270,7 +308,7 @@ def state(folder: Path) -> dict[str, Any] | None:
 def _ask_git(folder: Path, *arguments: str) -> str | None:
     command = ["git", "--no-optional-locks", "-C", str(folder), *arguments]
     try:
-        answer = subprocess.run(command, capture_output=True, text=True, timeout=10)
+        answer = subprocess.run(command, capture_output=True, errors="surrogateescape", timeout=10)
     except (OSError, subprocess.TimeoutExpired):
         return None
     return answer.stdout.strip() if answer.returncode == 0 else None

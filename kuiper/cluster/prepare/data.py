@@ -275,6 +275,12 @@ def follow_copies(spec: Spec, config: Mapping[str, Any]) -> None:
     is_copied = any(f"{path}/".startswith(f"{beside}/") or beside.startswith(f"{path}/") for path in spec.data)
     if is_copied and "_files_" in dataset and dataset.get("root") == str(spec.path.parent):
         dataset["root"] = beside
+    for parameter in dataset.get("_files_", {}):
+        given = dataset[parameter]
+        if isinstance(given, str) and Path(given).is_absolute() and given not in str(spec.job_conf):
+            path = Path(portable(Path(given)))
+            if Path(given).is_relative_to(spec.path.parent) and any(map(path.is_relative_to, spec.data)):
+                dataset[parameter] = str(path)
 
 
 def data_findings(host: Host, sources: Sequence[Source]) -> Iterator[Finding]:

@@ -4,7 +4,7 @@
 2. Check that the other hosts reach the server.
 3. Build the virtual environment and copy the data.
 4. Compare torch and the data set between hosts.
-5. Install the code. This machine keeps it too, for a job that has to move to another host.
+5. Install the code. This machine keeps it too, to compare edits with it and to move a job to another host.
 """
 
 from __future__ import annotations
@@ -98,9 +98,8 @@ class PreparedHost:
         if self.address.host == LOCAL:
             snapshot.install_here(self.code)
             return
-        if not there:
-            snapshot.install(connect(self.address), PurePosixPath(self.code))
-        progress("code is there" if there else f"code sent, {len(snapshot.archive) >> 10} kB", self.address.host)
+        sent = 0 if there else snapshot.install(connect(self.address), PurePosixPath(self.code))
+        progress("code is there" if there else f"code sent, {sent >> 10} kB", self.address.host)
 
 
 def host_names(configs: Configs, device: str = "") -> list[str]:
@@ -133,7 +132,7 @@ def prepare(
         with on_host(host.address.host):
             host.install(snapshot, lease, progress)
 
-    kept = [] if spec.launcher or LOCAL in hosts else [PreparedHost.at(spec.here, snapshot.digest, spec.log_path)]
+    kept = [] if LOCAL in hosts else [PreparedHost.at(Address(LOCAL), snapshot.digest, spec.log_path)]
     in_parallel(install, [*hosts.values(), *kept])
     return hosts
 

@@ -6,7 +6,8 @@ git ignores, hidden files, virtual environments, and everything in a log_path or
 picture, data or another spec in the same folder does not change the snapshot.
 
 The user's modules may also be on PYTHONPATH or beside the running program. A job's processes have neither on their
-path, so the snapshot holds these modules beside the package, where Python finds them first.
+path, so the snapshot holds these modules beside the package, where Python finds them first. It holds editable
+packages there too, unless they may depend on their location.
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
+from kuiper._base.user_code import is_own
 from kuiper.config.modules import on_own_path, parsed
 from kuiper.errors import SpecError
 
 MAX_BYTES = 50 << 20
 """Maximum size of the user's code; more than that is data."""
+MAX_EDITABLE_BYTES = 5 << 20
 SUFFIXES = ".py", ".so"
 GROUPS = "groups"
 
@@ -164,8 +167,28 @@ def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
 
 
 def locate(name: str) -> Path | None:
-    """Find the folder of a package or the file of a module that is only on the path of this process."""
-    if name in sys.stdlib_module_names or name == "kuiper":
+    """Find the folder of a package or the file of a module that is copied from the path of this process."""
+    location = module_location(name)
+    return location if location and (on_own_path(location) or _is_portable_editable(name, location)) else None
+
+
+def _is_portable_editable(name: str, location: Path) -> bool:
+    """Return True for an editable package that works from a copy: it is small, pure Python, and ignores its path."""
+    if not is_own(location) or location.stem != name:
+        return False
+    size = 0
+    for path in _files(location):
+        size += path.stat().st_size
+        if size > MAX_EDITABLE_BYTES or path.suffix == ".so":
+            return False
+        if path.suffix == ".py" and b"__file__" in path.read_bytes():
+            return False
+    return True
+
+
+def module_location(name: str) -> Path | None:
+    """Find the folder of a top-level package or the file of a module, outside kuiper and the standard library."""
+    if name in sys.stdlib_module_names or name == "kuiper" or not name.isidentifier():
         return None
     try:
         spec = find_spec(name)
@@ -175,7 +198,7 @@ def locate(name: str) -> Path | None:
         return None
     locations = [*(spec.submodule_search_locations or ()), *filter(None, [spec.origin])]
     location = Path(locations[0]) if locations else Path(name)
-    return location if location.exists() and on_own_path(location) else None
+    return location if location.exists() else None
 
 
 def _files(location: Path) -> Iterable[Path]:

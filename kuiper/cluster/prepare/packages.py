@@ -77,7 +77,7 @@ def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]], beside: Path | 
     found.unconfirmed -= {library for target in built_in for library in _named_by(target.rpartition(".")[0])}
     seen: set[tuple[Path, bool]] = set()
 
-    folder = beside or spec.path.parent
+    folder, copied = beside or spec.path.parent, cache(locate)
     of_user: dict[str, str] = {}
 
     def visit(dotted: str, by: str, required: bool) -> None:
@@ -87,8 +87,8 @@ def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]], beside: Path | 
         if parts[0] in sys.stdlib_module_names or parts[0] in ("kuiper", *LIBRARIES):
             return
         files = [modules.find(parts[:length], folder)[0] for length in range(1, len(parts) + 1)]
-        own = [file for file in files if file and modules.is_own(file, folder)]
-        is_own_folder = not any(files) and ((folder / parts[0]).is_dir() or locate(parts[0]))  # without __init__.py
+        own = [file for file in files if file and (modules.is_own(file, folder) or copied(parts[0]))]
+        is_own_folder = not any(files) and ((folder / parts[0]).is_dir() or copied(parts[0]))  # without __init__.py
         if not own and not is_own_folder:
             of_user.setdefault(parts[0], by) if required else found.optional.add(parts[0])
         for file in own:

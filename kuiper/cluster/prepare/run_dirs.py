@@ -7,6 +7,7 @@ import shutil
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -112,6 +113,7 @@ def run_directories(
         KuiperError: a directory cannot be created.
     """
     created: list[Job] = []
+    folder, before = jobs[0].paths.log_path / jobs[0].lock, None
     try:
         with names_locked({job.lock for job in jobs}):
             refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but, project)
@@ -121,10 +123,15 @@ def run_directories(
                 _create(job)
                 created.append(job)
             ledger.save(jobs)
-            if study:
+            if study and not (jobs[0].smoke and _newest_runs(folder)):  # A smoke test does not replace results.
+                if before := studies.load(folder):
+                    before = replace(before, submitted=studies.submitted(folder))
                 record_study(study, jobs[0].paths.log_path, progress)
         yield
     except BaseException:
+        if before:
+            with suppress(KuiperError):
+                before.save(folder)
         for job in created:
             _discard(job)
         raise
@@ -139,9 +146,18 @@ def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent
     ledger.register(log_path)
     folder = make_folder(log_path / study.name)
     left = studies.left_grid(folder, study)
-    study.save(folder)
+    runs = {cell: run for cell, run in _newest_runs(folder).items() if cell in study.cells and cell not in study.reused}
+    replace(study, runs=runs, submitted=time.time()).save(folder)
     if left:
         progress(left)
+
+
+def _newest_runs(folder: Path) -> dict[str, str]:
+    """Return the id of the newest run of each cell of the study in a folder, without smoke tests."""
+    jobs = [job for job in ledger.of_names([folder.name]) if job.series and not job.smoke]
+    here = [job for job in jobs if job.paths.log_path == folder.parent]
+    project = ledger.project_of(here) if here else None
+    return {job.job_name.partition("/")[2]: job.run_id for job in jobs if project and project.has(job.paths)}
 
 
 def refuse_duplicates(names: Sequence[str], but: Collection[str] = (), project: Project | None = None) -> None:

@@ -7,7 +7,9 @@ upgrade replaces. Such a run gets a snapshot now: of its own code if that is sti
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import os
+import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,15 +19,19 @@ from kuiper.agent.protocol import Order
 from kuiper.agent.survey import PREFIX, RECIPE
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel, on_host
+from kuiper.cluster.hosts.parallel import Session, in_parallel, on_host
 from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack
+from kuiper.cluster.prepare.data import copy, sources_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
+from kuiper.cluster.restart.stored_spec import setup_of, submitter_spec
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.relocation import Relocation
 from kuiper.compat import formats, tokenizers_shim
 from kuiper.compat.configs import upgraded_config
 from kuiper.errors import HostError, KuiperError, SpecError, Unreachable
 from kuiper.identity.code_digest import changes
+from kuiper.identity.environment import drift, environment
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -79,9 +85,38 @@ def read_orders(job: Job) -> dict[str, Order]:
         except (HostError, ValueError) as error:
             said = error.message if isinstance(error, HostError) else f"{job.at(process).agent}: {error}"
             raise SpecError(f"the run {job.run_id} is not whole any more: {said}", "submit the job again") from error
-        return cast(Order, formats.unstamped(job.at(process).agent, order))
+        found = cast(Order, formats.unstamped(job.at(process).agent, order))
+        return _for_this_machine(found, job) if process.host == LOCAL else found
 
     return dict(zip((one.name for one in job.processes), in_parallel(read, job.processes), strict=True))
+
+
+def _for_this_machine(order: Order, job: Job) -> Order:
+    """Point a local process at this copy of its project. It gets this interpreter unless its spec chose one."""
+    python, *arguments = order["argv"]
+    if job.origin:
+        relocation = Relocation.of(job.run_dir)
+        python, code = relocation.path(python), relocation.path(order["cwd"])
+        order = order | {"cwd": code, "env": order["env"] | {"PYTHONPATH": code}}
+    is_gone = os.path.isabs(python) and not os.path.exists(python)
+    if order.get("choose_python", True) and (job.origin or is_gone):
+        python = sys.executable
+    return order | {"argv": [python, *arguments]}
+
+
+def follow_project(jobs: Sequence[Job], progress: Progress) -> None:
+    """Copy the `data` of relocated jobs to its new path on their hosts, and report other libraries on this machine."""
+    if not (jobs := [job for job in jobs if job.origin]):
+        return
+    addresses = {run.address for job in jobs for run in filter(job.folders, job.host_runs) if run.address.host != LOCAL}
+    if not addresses:
+        recorded = read_json(jobs[0].paths.environment)
+        if recorded and (other := drift(recorded, environment())):
+            progress(f"warning: results may not be bitwise identical here: {', '.join(other)}")
+    elif jobs[0].paths.setup.exists() and setup_of(jobs[0])["spec"].get("data"):
+        for source in sources_of(submitter_spec(jobs[0]), [address.host for address in addresses]):
+            for address in addresses:
+                progress(f"{source.label}: {copy(connect(address), source, Session(progress))}", address.host)
 
 
 def prepare_again(
@@ -178,7 +213,12 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
 
 def record_of(job: Job) -> Mapping[str, Any]:
     """Read the record of a run's code (see `Snapshot.record`); empty if it is missing."""
-    return read_json(job.paths.code) or {}
+    record = read_json(job.paths.code) or {}
+    if job.origin and record.get("beside"):
+        relocation = Relocation.of(job.run_dir)
+        paths = {name: relocation.path(path) for name, path in record.get("paths", {}).items()}
+        return record | {"beside": relocation.path(record["beside"]), "paths": paths}
+    return record
 
 
 def report_changes(job: Job, allow: list[str], progress: Progress) -> None:

@@ -7,8 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.cluster.restart.stored_spec import whole_spec
+from kuiper.cluster.restart.stored_spec import hash_as_submitted, whole_spec
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.causes import diverged_in_evaluation
 from kuiper.cluster.runs.ledger import Job, config_of, unit_of
@@ -56,10 +55,10 @@ def _longer_hash(job: Job, config: Mapping[str, Any], lengths: Mapping[str, Any]
         raise SpecError(f"{key} is {conf[key]} in {job.job_name}, and cannot become smaller", "give a greater number")
     if following := [name for name in differing(old, new) if name != key]:
         raise _refusal(job, f"{', '.join(following)} is computed from {key}", lengths)
-    stored = {"conf": conf, "processes": config["job"].get("first_placement", config["processes"])}
-    if spec_hash(before, old | stored) != job.spec_hash:  # no spec describes it now, so it is not reused
+    placed = {"processes": config["job"].get("first_placement", config["processes"])}
+    if hash_as_submitted(job, config, before, old | placed) != job.spec_hash:  # no spec describes it, so no reuse
         return f"{job.spec_hash[:20]}+{new['conf'][key]}"
-    return spec_hash(after, new | stored | {"conf": conf | {key: new["conf"][key]}})
+    return hash_as_submitted(job, {**config, "conf": conf | {key: new["conf"][key]}}, after, new | placed)
 
 
 def _check_record(job: Job, lengths: Mapping[str, Any]) -> EarlyEnd:

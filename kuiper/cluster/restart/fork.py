@@ -81,7 +81,7 @@ def parent_record(
         which = "" if step is None else f" of {registry.unit(old['conf'])} {step}"
         kept = ", ".join(map(str, state.steps())) or "none"
         raise ConflictError(f"{' '.join(names.values())} has no intact checkpoint{which}", f"its checkpoints: {kept}")
-    changed = [key for key in differing(old, new) if key != "hosts"]
+    changed = differing(old, new)
     _refuse_changes(old, new, changed, found)
     validated = any(name.startswith(VALIDATION) for each in state.events("evaluation") for name in each)
     refuse_leaks(old["conf"], new["conf"], changed, validated)

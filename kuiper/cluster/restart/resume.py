@@ -19,8 +19,9 @@ from kuiper.cluster.prepare.preflight import REMEDY, check_ports, folder_problem
 from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.prepare.run_files import File, series_files, write_files
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.changes import UNCHANGED, Changes, changed_config
-from kuiper.cluster.restart.earlier_run import prepare_again, read_orders, report_changes
+from kuiper.cluster.restart.earlier_run import follow_project, prepare_again, read_orders, report_changes
 from kuiper.cluster.restart.extend import extended
 from kuiper.cluster.restart.move import Move, move, move_to, silent_hosts
 from kuiper.cluster.restart.stored_spec import host_spec
@@ -69,6 +70,9 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
         f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
         else _start_point(job, status, configs[job.run_id]["conf"], changes.accept_loss) for job, status in found
     ]  # fmt: skip
+    with names_locked({job.lock for job in jobs}):
+        follow_project([job for job, _ in found], progress)
+        adopt([job for job, _ in found], progress)
     orders = {job.run_id: read_orders(job) for job, _ in found}
     secrets = secret_values(next(iter(orders[found[0][0].run_id].values()))["secrets"])
     taken: list[Job] = []
@@ -105,7 +109,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 run.orders[process.name]["series"] = places.get((job.run_id, process.host))
             if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
                 first["failures"] = {"checkpoint": changes.reached.get(job.run_id, 0), "blamed": [[]] * job.recoveries}
-            code = run.record if run.restaged or run.config != stored[job.run_id] else None
+            code = run.record if run.restaged or job.branch or run.config != stored[job.run_id] else None
             resumes = job.run_id not in again
             files += attempt_files(
                 job, run.config, run.orders, run.hosts, secrets, code, resumes=resumes, keep_warm=changes.keep_warm
@@ -132,6 +136,7 @@ def _move(jobs: Sequence[Job], changes: Changes, longer: Collection[str], progre
                 moves.append(move_to(job, host_spec(job, changes.hosts, changes.host_files), len(moves)))
         if moves:
             dead = silent_hosts({run.address for one in moves for run in one.job.host_runs})
+            adopt([one.job for one in moves], progress, dead)
             move(moves, lambda job, carrier: carrier.chosen_step(changes.accept_loss), dead, progress)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -15,9 +16,11 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import new_run_ids, run_directories
 from kuiper.cluster.prepare.run_files import queue_files, turn, write_files
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.restart.earlier_run import EarlierRun, prepare_again, read_orders, report_changes
+from kuiper.cluster.restart.earlier_run import EarlierRun, follow_project, prepare_again, read_orders, report_changes
+from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
 from kuiper.cluster.runs.start import rollback_on_failure, start_all
+from kuiper.compat import formats
 
 HOST_FILES = "servers", "workers"
 
@@ -41,6 +44,7 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
         prepared_hosts = {name: host for run in earlier for name, host in run.hosts.items()}
         if not earlier[0].restaged:
             report_changes(jobs[0], configs[0]["job"]["allow"], progress)
+        follow_project(jobs, progress)
         new: list[Job] = []
         for job, config, run_id in zip(jobs, configs, new_run_ids(len(jobs)), strict=True):
             config["job"]["run_id"] = run_id
@@ -61,7 +65,10 @@ def _written(job: Job, again: Job) -> dict[Path, bytes]:
     """Read the files that the user wrote, by their paths in the new run."""
     kept = [job.paths.setup, *map(job.paths.host_file, HOST_FILES)]
     names = [job.paths.spec, *filter(Path.exists, kept)]
-    return {again.run_dir / path.name: read_kept(path) for path in names}
+    written = {again.run_dir / path.name: read_kept(path) for path in names}
+    if job.origin and job.paths.setup in names:
+        written[again.paths.setup] = json.dumps(formats.stamped(again.paths.setup, setup_of(job))).encode()
+    return written
 
 
 def _new_run(
@@ -90,6 +97,8 @@ def _new_run(
         moves=0,
         former=[],
         given_up=[],
+        origin=None,
+        branch="",
     )
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from kuiper import registry
 from kuiper.cluster.files import read_json
+from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.spec import reader, source
@@ -24,12 +28,37 @@ def setup_of(job: Job) -> dict[str, Any]:
         SpecError: the run is too old to have one, or it is damaged.
     """
     if (setup := read_json(job.paths.setup)) is not None:
-        return setup
+        return _relocated(setup, Relocation.of(job.run_dir)) if job.origin else setup
     why = f"{job.paths.setup} is damaged" if job.paths.setup.exists() else "it was submitted by a release before 0.4.0"
     raise SpecError(
         f"{job.job_name} {job.run_id} cannot be moved, forked or trained longer: {why}",
         "submit it again; `init_from` starts a new run from its saved model",
     )
+
+
+def _relocated(setup: dict[str, Any], relocation: Relocation) -> dict[str, Any]:
+    setup = setup | {"path": relocation.path(setup["path"]), "spec": relocation.values(setup["spec"])}
+    if "job_conf" in setup:
+        setup["job_conf"] = source.dump(relocation.values(source.parse(setup["job_conf"], setup["path"]).data))
+    return setup
+
+
+def hash_as_submitted(job: Job, stored: Mapping[str, Any], spec: Spec, config: Mapping[str, Any]) -> str:
+    """Return the `spec_hash` of a job with the job_conf, `allow` and original paths of an earlier run.
+
+    Args:
+        job, stored: the earlier run and its configuration.
+        spec, config: the job, which contributes its hosts, setup commands and other settings.
+    """
+    first = stored["job"].get("first_paths", {})
+    path = Path(first.get("spec") or recorded_spec(job.paths) or spec.path)
+    about, conf = config["job"] | {"allow": stored["job"]["allow"]}, stored["conf"] | first.get("conf", {})
+    if first and (weights := about.get("weights")):
+        named, was_named = (os.path.expanduser(each["init_from"]) for each in (stored["conf"], conf))
+        if not os.path.isabs(named):
+            named, was_named = os.getcwd(), os.path.normpath(path.parent / os.path.relpath(".", spec.path.parent))
+        about["weights"] = weights | {"file": weights["file"].replace(named, was_named, 1)}
+    return spec_hash(replace(spec, path=path, allow=about["allow"]), {**config, "job": about, "conf": conf})
 
 
 def host_spec(job: Job, overrides: Sequence[str] = (), host_files: Mapping[str, Path | None] | None = None) -> Spec:
@@ -40,6 +69,13 @@ def host_spec(job: Job, overrides: Sequence[str] = (), host_files: Mapping[str, 
     """
     if job.scheduled:
         raise SpecError(f"{job.job_name} cannot be moved: its scheduler chooses the hosts", "resume it without hosts")
+    return submitter_spec(job, overrides, host_files)
+
+
+def submitter_spec(
+    job: Job, overrides: Sequence[str] = (), host_files: Mapping[str, Path | None] | None = None
+) -> Spec:
+    """Return the spec of a run without its experiment, with or without a scheduler."""
     setup = setup_of(job)
     document = source.written(setup["spec"], str(job.paths.setup))
     spec, problems, _ = reader.read(

@@ -6,11 +6,13 @@ The hosts know the real state. Every status request asks them again, and the rec
 from __future__ import annotations
 
 import difflib
+import os
 import re
+import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +24,8 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs import studies
-from kuiper.cluster.runs.project import Project, is_here
+from kuiper.cluster.runs.project import Project, is_here, nearby_log_paths
+from kuiper.cluster.runs.relocation import origin_of, relocated_config
 from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
@@ -30,13 +33,14 @@ from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob, Usage
 from kuiper.files.messages import FileError, warn
 from kuiper.files.text import read_text
 from kuiper.spec.address import Address
+from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
 
 SHOWN = 10
 """Known names that are listed when a name is unknown."""
 UNSEEN = 3600.0
 """Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
-_SINCE_0_4 = "recoveries", "moves", "former", "given_up"
+_SINCE_0_4 = "recoveries", "moves", "former", "given_up", "branch"
 """Fields that job.json has only if they are set, because earlier releases cannot read a record with them."""
 
 
@@ -93,6 +97,8 @@ class Job:
         moves: how often its hosts were replaced.
         former: its run directories from before those moves.
         given_up: hosts that count as dead, and may still have processes of it. They are not asked for its state.
+        origin: the run directory that its records name, if its project was moved or copied since.
+        branch: random digits that set its folders and processes apart, once it was resumed in such a project.
     """
 
     run_dir: Path
@@ -120,6 +126,8 @@ class Job:
     moves: int = 0
     former: list[HostRun] = field(default_factory=list)
     given_up: list[str] = field(default_factory=list)
+    origin: Path | None = None
+    branch: str = ""
 
     @property
     def lock(self) -> str:
@@ -129,7 +137,8 @@ class Job:
     @property
     def movable(self) -> bool:
         """True if another host may run it instead: a cell of a study that is a single process."""
-        return self.at_once > 0 and len(self.processes) == 1 and not (self.moves or self.given_up)
+        has_moved = self.moves or self.given_up or self.origin or self.branch
+        return self.at_once > 0 and len(self.processes) == 1 and not has_moved
 
     @property
     def scheduled(self) -> bool:
@@ -148,6 +157,11 @@ class Job:
     @property
     def project(self) -> Project:
         return Project.of_run(self.paths)
+
+    def owns(self, host_run: HostRun) -> bool:
+        """Return False for a folder on another host that may belong to another copy of the project."""
+        suffix = Path(host_run.run_dir).name.partition("+")[2]
+        return host_run.address.host == LOCAL or (self.origin is None and suffix.startswith(self.branch))
 
     def host_run(self, process: PlacedProcess) -> HostRun:
         """Return the part of the run on that process's host."""
@@ -169,7 +183,10 @@ class Job:
         """Write job.json."""
         record = {key: value for key, value in asdict(self).items() if value or key not in _SINCE_0_4}
         record["sites"] = record.pop("host_runs")  # the key on disk since the first version
-        record["run_dir"] = str(self.run_dir)
+        record["run_dir"] = str(record.pop("origin") or self.run_dir)
+        for site in record["sites"]:
+            if self.origin and site["address"]["host"] == LOCAL:
+                site["run_dir"] = record["run_dir"]
         record["processes"] = [{"name": process.name, "host": process.host} for process in self.processes]
         write_json(self.paths.job, record)
 
@@ -212,14 +229,20 @@ def load(run_dir: Path) -> Job | None:
     value = read_json(RunPaths(run_dir).job)
     if value is None:
         return None
+
+    def host_run(site: dict[str, Any]) -> HostRun:
+        address = Address(**site["address"])
+        if value["origin"] and address.host == LOCAL:
+            return HostRun(replace(address, python=sys.executable), str(absolute(run_dir)))
+        return HostRun(address, str(site["run_dir"]))
+
     try:
+        value["origin"] = origin_of(run_dir, value)
         processes = [
             PlacedProcess(process["name"], process["host"], rank) for rank, process in enumerate(value.pop("processes"))
         ]
-        host_runs, value["former"] = (
-            [HostRun(Address(**each["address"]), str(each["run_dir"])) for each in listed]
-            for listed in (value.pop("sites"), value.get("former", ()))
-        )
+        host_runs = list(map(host_run, value.pop("sites")))
+        value["former"] = list(map(host_run, value.get("former", ())))
         if (before := value.pop("after", None)) is not None:  # of an older version
             value |= {"position": len(before), "first": before[0] if before else str(run_dir)}
         job = Job(**{**value, "run_dir": run_dir, "processes": processes, "host_runs": host_runs})
@@ -238,9 +261,10 @@ def register(log_path: Path) -> None:
             write_json(path, {"log_paths": [*known, str(log_path)]})
 
 
-def log_paths() -> list[Path]:
-    """List the registered log_paths and `logs` in the working directory, each once."""
-    return list(dict.fromkeys(absolute(path) for path in (*_registered(), "logs")))
+def log_paths(project: Project | None = None) -> list[Path]:
+    """List the registered log_paths, those around the working directory and that of a project, each once."""
+    own = [project.log_path] if project else []
+    return list(dict.fromkeys([*map(absolute, _registered()), *nearby_log_paths(), *own]))
 
 
 def _registered() -> list[str]:
@@ -249,21 +273,21 @@ def _registered() -> list[str]:
     return [path for path in known if isinstance(path, str)] if isinstance(known, list) else []
 
 
-def jobs(name: str = "*") -> list[Job]:
-    """List the jobs on record, or those of one name, series or run id, oldest first."""
+def jobs(name: str = "*", project: Project | None = None) -> list[Job]:
+    """List the jobs on record, or those of one name, series or run id, oldest first; of one project or all."""
     patterns = [f"{name}/*", f"*/{name}", f"{name}/*=*/*", f"*/*=*/{name}"] if name != "*" else ["*/*", "*/*=*/*"]
     patterns += [f"{name}-seed*/*"] if name != "*" else []  # the seeds of a job of release 0.1.0
-    paths = [path for folder in log_paths() for one in patterns for path in folder.glob(f"{one}/job.json")]
+    paths = [path for folder in log_paths(project) for one in patterns for path in folder.glob(f"{one}/job.json")]
     found = [(_readable if name == "*" else load)(path.parent) for path in paths]
     unique = {job.run_dir: job for job in found if job is not None}
     named = [job for job in unique.values() if name in ("*", job.job_name, job.series, job.run_id)]
-    return sorted(named, key=lambda job: (job.created, job.run_id))
+    return sorted(_within(project, named), key=lambda job: (job.created, job.run_id))
 
 
 def of_names(names: Iterable[str], project: Project | None = None) -> list[Job]:
     """List the jobs whose own name or study has one of these names, of one project or of all."""
     wanted = set(names)
-    tops = [log_path / name for log_path in log_paths() for name in {name.partition("/")[0] for name in wanted}]
+    tops = [log_path / name for log_path in log_paths(project) for name in {name.partition("/")[0] for name in wanted}]
     found = [load(path.parent) for top in tops for run in ("*", "*=*/*") for path in top.glob(f"{run}/job.json")]
     named = [job for job in found if job is not None and wanted & {job.job_name, job.series}]
     return sorted(_within(project, named), key=lambda job: (job.created, job.position))
@@ -312,7 +336,7 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
 
     A name means a smoke test only when it has no other run; a run id always finds it. Of a study and a job of one
     name it means the one that was submitted last. Runs of cells that a study no longer has are found by their own
-    names.
+    names. A cell whose run is gone is left out, with a warning unless `project` is given.
 
     Args:
         project: the only one to search. By default jobs under the working directory come first, then those of a
@@ -323,37 +347,66 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
         UnknownJob: there is none.
         UsageError: the name is ambiguous, and `destructive` is set.
     """
-    named = _within(project, jobs(key) if _is_name(key) else [])
+    found, missing = _find(key, project, destructive)
+    if not found:
+        raise UnknownJob(f"all {len(missing)} runs of {key!r} are missing", "submit the study again")
+    if missing and project is None:
+        count = f"{len(missing)} of {len(found) + len(missing)} runs {'are' if missing[1:] else 'is'} missing"
+        warn(key, f"{count} ({missing[0]}{', ...' if missing[1:] else ''}); submit the study again to complete it")
+    for job in found if project is None else ():
+        if job.origin and job.final is None and not (job.run_dir / job.processes[0].name / "exit.json").exists():
+            warn(key, f"{job.job_name} was submitted from {job.origin}")
+            break
+    return found
+
+
+def _find(key: str, project: Project | None, destructive: bool) -> tuple[list[Job], list[str]]:
+    """Return the jobs of `find`, and the cells that have no run."""
+    named = jobs(key, project) if _is_name(key) else []
     found = named if project else [job for job in named if job.run_id == key or is_here(job.paths)]
     folders = [project.log_path] if project else log_paths()
     near = [folder for folder in folders if project or not named or folder.is_relative_to(Path.cwd())]
-    if not found and (reused := _only_reused(key, near)):
-        return reused
+    for folder in sorted(near, key=_distance) if _is_name(key) and not found else ():
+        study = studies.load(folder / key)
+        if study and (study.reused or study.runs):  # Its runs have other names, or are gone.
+            return _runs_of(study, folder / key, [])
     found = found or [job for job in named if Path.cwd().is_relative_to(job.project.folder)] or named
     if not found:
         raise UnknownJob(f"no job is called {key!r}, nor is that a run id", _suggestion(key))
     found = [job for job in found if not job.smoke or job.run_id == key] or found
-    newest = found[-1]
-    if project is None and newest.run_id != key:
-        _tell_origin(key, found, destructive)
-    related = _within(newest.project, named)
-    last = {job.job_name: job for job in related if job.series == key and job.smoke == newest.smoke}
-    if newest.series != key and (not last or studies.submitted(newest.paths.log_path / key) < newest.created):
-        return [newest]
-    study = studies.load(newest.paths.log_path / key)
-    if study is None:
-        return list(last.values())
-    submitted = studies.submitted(newest.paths.log_path / key)
+    copies = [job for job in reversed(found) if job.run_id == found[-1].run_id]
+    newest = min(copies, key=lambda job: _distance(job.paths.log_path))
+    if project is None and (newest.run_id != key or (copies[1:] and not is_here(newest.paths))):
+        _tell_origin(key, [*found, newest], destructive)
+    cells = [job for job in _within(newest.project, named) if job.series == key and job.smoke == newest.smoke]
+    folder = newest.paths.log_path / key
+    if newest.series != key and (not cells or studies.submitted(folder) < newest.created):
+        return [newest], []
+    if study := studies.load(folder):
+        return _runs_of(study, folder, cells)
+    return list({job.job_name: job for job in cells}.values()), []
+
+
+def _distance(log_path: Path) -> tuple[int, int]:
+    """Return how many folders lie between the working directory and a log_path: upwards, and in all."""
+    parts = Path(os.path.relpath(log_path)).parts
+    return parts.count(".."), len(parts)
+
+
+def _runs_of(study: studies.StudyRecord, folder: Path, own: Sequence[Job]) -> tuple[list[Job], list[str]]:
+    """Return the run that the last submit chose for each cell, or a later one; and the cells whose run is gone."""
+    submitted, last = studies.submitted(folder), {job.job_name: job for job in own}
 
     def run_of(cell: str) -> Job | None:
-        """Return the run that the last submit reused for a cell, unless the cell has run since."""
-        own = last.get(f"{key}/{cell}")
-        if cell not in study.reused or (own and own.created > submitted):
-            return own
-        return load(Path(study.reused[cell]))
+        newest = last.get(f"{study.name}/{cell}")
+        if newest and newest.created > submitted:
+            return newest
+        if cell in study.reused:
+            return load(Path(study.reused[cell]))
+        return newest if newest and study.runs.get(cell, newest.run_id) == newest.run_id else None
 
-    of_cells = map(run_of, study.cells)
-    return [job for job in of_cells if job] or list(last.values())  # theirs may have been removed
+    found = {cell: run_of(cell) for cell in study.cells}
+    return [job for job in found.values() if job], [cell for cell, job in found.items() if job is None]
 
 
 def _tell_origin(name: str, candidates: list[Job], destructive: bool) -> None:
@@ -375,12 +428,6 @@ def _tell_origin(name: str, candidates: list[Job], destructive: bool) -> None:
 def _is_name(key: str) -> bool:
     """Tell if a text may name a job: it is no pattern, and no path from the root."""
     return bool(key) and not set(key) & set("*?[]\0") and not key.startswith("/")
-
-
-def _only_reused(key: str, folders: Iterable[Path]) -> list[Job]:
-    """Return the jobs of a study all of which had succeeded under other names when it was submitted."""
-    records = [studies.load(folder / key) for folder in folders] if _is_name(key) else []
-    return [job for study in records if study for path in study.reused.values() if (job := load(Path(path)))]
 
 
 def _suggestion(key: str) -> str:
@@ -454,7 +501,7 @@ def config_of(job: Job) -> dict[str, Any]:
     except yaml.YAMLError as error:
         raise SpecError(f"{job.paths.config} is not YAML: {error}", "submit the job again") from error
     formats.require_known(job.paths.config, config)
-    return config
+    return relocated_config(job.run_dir, config) if job.origin else config
 
 
 def read_kept(path: Path) -> bytes:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import re
+import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from kuiper.cluster.files import read_json
-from kuiper.cluster.paths import RunPaths, absolute
+from kuiper.cluster.paths import RunPaths, absolute, code_folder
+from kuiper.cluster.runs.relocation import Relocation
 from kuiper.errors import NewerFormat
 
 if TYPE_CHECKING:
@@ -28,13 +33,30 @@ class Project(NamedTuple):
         """Return the project of a run. If its spec's path is not on record, the folder is that above its log_path."""
         try:
             spec = (read_json(run.setup) or {}).get("path")
+            spec = Relocation.of(run.folder).path(spec) if isinstance(spec, str) else None
         except NewerFormat:
             spec = None
-        return cls((Path(spec) if isinstance(spec, str) else run.log_path).parent.resolve(), run.log_path)
+        return cls((Path(spec) if spec else run.log_path).parent.resolve(), run.log_path)
 
     def has(self, run: RunPaths) -> bool:
         """Return True if a run belongs to this project."""
         return run.log_path == self.log_path or Project.of_run(run).folder == self.folder
+
+
+def nearby_log_paths() -> list[Path]:
+    """List the log_paths of the project in or around the working directory, which may not be registered."""
+    here = Path.cwd()
+    found = [here / "logs"]
+    with suppress(OSError):
+        for spec in sorted(here.glob("*.y*ml")):
+            text = spec.read_text(errors="replace") if spec.is_file() else ""
+            found += map(absolute, re.findall(r"^log_path:\s*['\"]?([\w./-]+)", text, re.MULTILINE))
+    with suppress(OSError):
+        for folder in (*sorted(here.iterdir()), *(parent / "logs" for parent in here.parents)):
+            # Anyone may have left runs in a folder such as /tmp.
+            if os.path.isdir(code_folder(folder)) and not folder.parent.stat().st_mode & stat.S_ISVTX:
+                found.append(folder)
+    return found
 
 
 def is_here(run: RunPaths) -> bool:

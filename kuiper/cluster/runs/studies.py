@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
@@ -30,6 +31,8 @@ class StudyRecord:
         reused: cell -> directory of an equal run that was started under another name, or is not the cell's newest.
         search: the fields of `spec.study.Search`, or None.
         continued: run id -> its number of resumes, for interrupted runs that the last submit lets a search continue.
+        runs: cell -> id of its own run at the last submit. Releases up to 0.5.0 recorded none.
+        submitted: unix seconds; 0 in records of those releases.
     """
 
     name: str
@@ -39,6 +42,8 @@ class StudyRecord:
     reused: dict[str, str] = field(default_factory=dict)
     search: dict[str, Any] | None = None
     continued: dict[str, int] = field(default_factory=dict)
+    runs: dict[str, str] = field(default_factory=dict)
+    submitted: float = 0.0
 
     def save(self, folder: Path) -> None:
         """Write study.json to the folder of the study.
@@ -46,8 +51,8 @@ class StudyRecord:
         Raises:
             KuiperError: it cannot be written.
         """
-        unused = () if self.search else ("search", "continued")  # Releases up to 0.3.0 ignore a record that has them.
-        write_json(folder / FILE, {key: value for key, value in asdict(self).items() if key not in unused})
+        reused = {cell: os.path.relpath(run_dir, folder) for cell, run_dir in self.reused.items()}
+        write_json(folder / FILE, asdict(self) | {"reused": reused})
 
 
 def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
@@ -76,9 +81,28 @@ def left_grid(folder: Path, study: StudyRecord) -> str:
     return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept" if left else ""
 
 
+def read(folder: Path) -> dict[str, Any]:
+    """Return the content of study.json, with the current directories of reused runs; {} if there is none."""
+    known = read_json(folder / FILE) or {}
+    if isinstance(known.get("reused"), dict):
+        known["reused"] = {cell: str(_located(Path(run), folder)) for cell, run in known["reused"].items()}
+    return known
+
+
+def _located(run_dir: Path, folder: Path) -> Path:
+    """Return where a reused run is. Releases up to 0.5.0 recorded absolute paths, which a move outdates."""
+    if not run_dir.is_absolute():
+        return absolute(folder / run_dir)
+    old, log_path = log_path_of(run_dir), folder.parent
+    candidates = [each / run_dir.relative_to(old) for each in (log_path, log_path.parent / old.name)]
+    if not os.path.exists(old / folder.name / FILE):  # Otherwise this study is a copy of the one there.
+        candidates.append(run_dir)
+    return next(filter(os.path.exists, candidates), candidates[0])
+
+
 def load(folder: Path) -> StudyRecord | None:
     """Read the study of a folder; None where there is none, or its record is damaged."""
-    known = read_json(folder / FILE) or {}
+    known = read(folder)
     try:
         if isinstance(known.get("cells"), list):  # of an older version
             known["cells"] = {name: {} for name in known["cells"]}
@@ -90,7 +114,7 @@ def load(folder: Path) -> StudyRecord | None:
 def submitted(folder: Path) -> float:
     """Return when the study of a folder was last submitted, in unix seconds; 0 where there is none."""
     try:
-        return (folder / FILE).stat().st_mtime
+        return (read_json(folder / FILE) or {}).get("submitted") or (folder / FILE).stat().st_mtime
     except OSError:
         return 0.0
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
@@ -19,10 +20,12 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.prepare import data
-from kuiper.cluster.prepare.code import snapshot_of, used_by
+from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
 from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
+from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.restart.stored_spec import hash_as_submitted
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
@@ -32,8 +35,7 @@ from kuiper.errors import HostError, KuiperError
 from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.files.early_end import is_paused
 from kuiper.files.user_paths import DEFAULT_ROOT
-from kuiper.identity.code_digest import changes
-from kuiper.identity.configuration import configuration_key, differing
+from kuiper.identity.configuration import configuration_key, differing, placement
 from kuiper.identity.environment import drift, environment
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -91,7 +93,7 @@ class Finding:
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
-            return "the earlier run may have been scored with blank BatchNorm statistics"
+            return "a fault of its release may have made the earlier run's scores wrong"
         if self.missing:
             return f"the earlier run's results are not here: {self.missing}"
         changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | self.files).items())]
@@ -112,23 +114,24 @@ def search(
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
     project = Project.of_spec(jobs[0][0])
-    everything = [job for job in ledger.jobs() if job.smoke == jobs[0][0].smoke_test and project.has(job.paths)]
+    everything = [job for job in ledger.jobs(project=project) if job.smoke == jobs[0][0].smoke_test]
     seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     degraded = {job.run_id for job, status in seen if status.degraded}
     wrong = {job.run_id for job, status in seen if status.caveats.keys() & {WRONG, POSSIBLY_WRONG}}
-    running = {job.spec_hash: job for job, status in seen if not status.state.final}
+    active = [job for job, status in seen if not status.state.final]
     names = {one.job_name for one, _ in jobs}
     newest = {job.job_name: job for job in everything}
     hosts = {process["host"] for _, config in jobs for process in config["processes"]}
     own = [(job, status) for job, status in seen if partial and job.job_name in names and newest[job.job_name] is job]
     paused = {job.run_id: job for job, status in own if _is_partial(job, status, hosts)}
-    today = _hashes_today([job for job in succeeded if accept_code or job.job_name in names], jobs)
+    today = _hashes_today([*succeeded, *paused.values(), *(job for job in active if job.job_name in names)], jobs)
+    running = {today.get(job.run_id, job.spec_hash): job for job in active}
     by_hash: dict[str, list[Job]] = {}
     for job in (*paused.values(), *succeeded):
         by_hash.setdefault(today.get(job.run_id, job.spec_hash), []).append(job)
     by_name = {job.job_name: job for job in succeeded}  # the newest
-    now, here = snapshot_of(jobs[0][0]).record, environment()
+    now, here = snapshot_of(jobs[0][0]), environment()
     current = InputFiles(jobs[0][0], hosts)
 
     wanted = {job.run_id for one, config in jobs for job in by_hash.get(spec_hash(one, config), [])} - degraded - wrong
@@ -141,7 +144,7 @@ def search(
             return Finding(one, Need.AGAIN, job, wrong=True)
         if job.run_id in missing:
             return Finding(one, Need.AGAIN, job, missing=missing[job.run_id])
-        files = {} if accept_code else changed_files(job, now)
+        files = {} if accept_code else UsedCode(job.run_dir).changes(now)
         inputs = {name: how for name, how in current.changes(job, config).items() if how == CHANGED or not accept_code}
         if job.run_id in paused:
             return Finding(one, Need.AGAIN if files or inputs else Need.PAUSED, job, files=files, inputs=inputs)
@@ -161,10 +164,28 @@ def search(
             found.append(earlier[0])
         elif one.job_name in by_name:
             last = by_name[one.job_name]
-            found.append(Finding(one, Need.AGAIN, last, keys=differing(config_of(last), config)))
+            found.append(Finding(one, Need.AGAIN, last, keys=_reasons(last, one, config)))
         else:
             found.append(Finding(one, Need.NEW))
     return found
+
+
+def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
+    """Name the settings in which a job differs from an earlier run."""
+    stored = config_of(job)
+    if keys := differing(stored, config):
+        return keys
+    labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
+    if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
+        return keys
+    if placement(stored) != placement(config):
+        return ["hosts"]
+    setup = (read_json(job.paths.setup) or {}).get("spec")
+    if setup and (setup.get("setup_commands") or []) != (spec.document.data.get("setup_commands") or []):
+        return ["setup_commands"]
+    if setup and (setup.get("requirements") or spec.environment.requirements):
+        return ["requirements"]
+    return ["settings that the earlier run did not record"]
 
 
 def _is_partial(job: Job, status: JobStatus, hosts: set[str]) -> bool:
@@ -194,7 +215,7 @@ def _hashes_today(runs: Sequence[Job], jobs: Sequence[tuple[Spec, Mapping[str, A
         with suppress(KuiperError, KeyError, TypeError):  # it has other settings, or its config.yaml is damaged
             stored = config_of(run)
             one, config = wanted[configuration_key(stored), stored["conf"]["seed"]]
-            if spec_hash(one, {**config, "conf": stored["conf"]}) == run.spec_hash:  # the same setup and requirements
+            if hash_as_submitted(run, stored, one, config) == run.spec_hash:  # the same setup and requirements
                 found[run.run_id] = spec_hash(one, config)
     return found
 
@@ -217,15 +238,6 @@ def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[s
     running = [(one.spec, one.job) for one in found if one.need is Need.RUNNING and one.job and spec.launcher]
     queued = [one.cell.name for one, job in running if one.cell and job.job_name == one.job_name]
     return spec.without([*done, *(queued if len(done) + len(queued) < len(found) else ())]), reused
-
-
-def changed_files(job: Job, now: Mapping[str, Any]) -> dict[str, str]:
-    """Return the files that a run used and that differ now; none if it has no record of its code."""
-    old = read_json(job.paths.code)
-    if not old:
-        return {}
-    used = used_by(job.run_dir)
-    return {name: how for name, how in changes(old, now).items() if used(name)}
 
 
 def _seconds(job: Job) -> float | None:
@@ -269,7 +281,10 @@ class InputFiles:
             if process.host not in self._hosts:  # a simulation that would now run elsewhere
                 host = config["processes"][0]["host"]
                 address = self._spec.here if host == LOCAL else self._spec.address(host, python="python3")
-            found.update(self._outdated(address))
+            outdated = self._outdated(address)
+            if outdated and job.origin and self._reads_only_copies(named):  # They are not at their new path yet.
+                address, outdated = self._spec.here, {}
+            found.update(outdated)
             recorded = self._recorded(job, process)
             for key, source in named.items():
                 now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
@@ -279,6 +294,12 @@ class InputFiles:
         if named or self._sources:
             in_parallel(compare, list({process.host: process for process in reversed(job.processes)}.values()))
         return dict(sorted(found.items()))
+
+    def _reads_only_copies(self, named: Mapping[str, Mapping[str, Any]]) -> bool:
+        """Return True if the inputs that job_conf names lie in `data`, and each path of `data` has one."""
+        inputs = [Path(source["path"] or "", part) for source in named.values() for part in source["below"] or [""]]
+        within = [{path for path in self._spec.data if each.is_relative_to(path)} for each in inputs]
+        return all(within) and set().union(*within) == set(self._spec.data)
 
     def _outdated(self, address: Address) -> dict[str, str]:
         """Return the paths of `data` whose copies on a host the submit is about to change."""

@@ -1,0 +1,166 @@
+"""The code that a run used, and whether it has changed since. Comments and blank lines are not code."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import cache, lru_cache
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from kuiper.cluster.files import read_json
+from kuiper.cluster.paths import RunPaths, absolute, code_folder
+from kuiper.cluster.prepare.code import NO_CODE, SPEC, Snapshot
+from kuiper.cluster.prepare.own_modules import GROUPS, file_names_in, module_location
+from kuiper.cluster.runs.relocation import Relocation
+from kuiper.identity.code_digest import NOT_THE_USERS, changes, file_digest, statements_digest
+from kuiper.identity.used_files import RECORD
+
+SHOWN = 3
+_names_in_snapshot = lru_cache(maxsize=4096)(file_names_in)
+
+
+@dataclass(frozen=True, eq=False)
+class Version:
+    """The content of a file. Two versions are equal if they differ at most in comments and blank lines.
+
+    Attributes:
+        statements: returns its `statements_digest`, or None if that is unknown. It is called only if the bytes differ.
+    """
+
+    digest: str
+    statements: Callable[[], str | None] = lambda: None
+
+    @classmethod
+    def of(cls, name: str, data: bytes) -> Version:
+        return cls(file_digest(data), lambda: statements_digest(data) if name.endswith(".py") else None)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Version):
+            return NotImplemented
+        return self.digest == other.digest or (self.statements() or self.digest) == other.statements()
+
+
+def _read(path: Path) -> Version | None:
+    return Version.of(path.name, path.read_bytes()) if os.path.isfile(path) and os.access(path, os.R_OK) else None
+
+
+class UsedCode:
+    """The files that the processes of one run imported or read."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._run = RunPaths(absolute(run_dir))
+        self._record = read_json(self._run.code) or {}
+        self._files: dict[str, str] = self._record.get("files", {})
+        self._snapshot = code_folder(self._run.log_path) / self._record.get("digest", "")
+        ends = [read_json(path) or {} for path in run_dir.glob("*/code.json")]
+        watched = [record for path in run_dir.glob(f"*/{RECORD}") if (record := read_json(path))]
+        self._imported = {name for record in ends for name in record.get("files", ())}
+        self._own = {name for record in watched for name in record["snapshot"]}
+        self._own |= {name for name in self._imported if not name.startswith(NOT_THE_USERS)}
+        self._outside = [entry for record in watched for entry in record["outside"]]
+        self._is_watched = bool(watched)
+        self._is_complete = bool(self._imported or (ends and watched))
+
+    def uses(self, name: str) -> bool:
+        """Return True if the run may have used a file of a snapshot. An unfinished run may still use any."""
+        if name.startswith(NOT_THE_USERS):
+            return name in self._imported if self._imported else not name.startswith(NO_CODE)
+        return not self._is_complete or self._has_used(name)
+
+    def _has_used(self, name: str) -> bool:
+        if name in self._own or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
+            return name in self._own
+        # Compiled libraries open files without Python's knowledge, so any file that the run could name counts.
+        path, modules = PurePosixPath(name), [self._snapshot / each for each in self._own if each.endswith(".py")]
+        return bool(modules) and (
+            path.suffix == ".so"
+            or any(f"{package}/__init__.py" in self._own for package in path.parents)
+            or any(not module.is_file() or path.name in _names_in_snapshot(module) for module in modules)
+            or os.fsencode(path.name) in self._run.config.read_bytes()
+        )
+
+    def _version(self, name: str) -> Version:
+        def statements() -> str | None:
+            kept = None if name.startswith(NOT_THE_USERS) else _read(self._snapshot / name)
+            return kept.statements() if kept and kept.digest == self._files[name] else None
+
+        return Version(self._files[name], statements)
+
+    def versions(self) -> dict[str, Version]:
+        """Return the version of each used file by name."""
+        outside = {entry["name"]: _recorded(entry) for entry in self._outside}
+        return outside | {name: self._version(name) for name in self._files if self.uses(name)}
+
+    def changes(self, now: Snapshot) -> dict[str, str]:
+        """Return "added", "removed" or "changed" for each used file that differs for a job with this snapshot."""
+        found = {name: how for name, how in changes({"files": self._files}, now.record).items() if self.uses(name)}
+        for name in (name for name in self._files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
+            if current := _in_snapshot(name, now):
+                found.pop(name, None)
+                found |= {name: "changed"} if current != self._version(name) else {}
+        for entry in self._outside:
+            name, path = entry["name"], Path(Relocation.of(self._run.folder).path(entry["path"]))
+            importable = _on_path(name)
+            candidates = [_read(path), _read(importable) if importable else None]
+            if any(current != _recorded(entry) for current in candidates if current):
+                found[name] = "changed"
+        return found if self._record else {}
+
+    def originals(self) -> Iterator[tuple[str, Version, Path]]:
+        """Yield the name, the used version and the current path of each of the user's files that the run has used."""
+        relocation = Relocation.of(self._run.folder)
+
+        def located(name: str, recorded: str) -> Path | None:
+            path = relocation.path(recorded)
+            return Path(path) if os.path.exists(path) else _on_path(name)
+
+        is_known = self._is_complete or self._is_watched
+        for name in self._files:
+            if name.startswith(NOT_THE_USERS) or (is_known and not self._has_used(name)):
+                continue
+            top, _, below = name.partition("/")
+            if top == SPEC:
+                beside = relocation.path(self._record.get("beside") or "")
+                if os.path.isdir(beside):
+                    yield below, self._version(name), Path(beside, below)
+            elif path := located(name, self._record.get("paths", {}).get(name, "")):
+                yield name, self._version(name), path
+        for entry in self._outside:  # Generated modules, and those that only a host has, cannot be compared.
+            if (path := located(entry["name"], entry["path"])) and path.exists():
+                yield entry["name"], _recorded(entry), path
+
+
+def _recorded(entry: dict[str, Any]) -> Version:
+    return Version(entry["digest"], lambda: entry["statements"])
+
+
+def _in_snapshot(name: str, snapshot: Snapshot) -> Version | None:
+    """Return the file that a job would import under a name: one on the path comes before one beside the spec."""
+    plain = name.removeprefix(f"{SPEC}/")
+    data = snapshot.contents.get(plain, snapshot.contents.get(f"{SPEC}/{plain}"))
+    return None if data is None else Version.of(name, data)
+
+
+def _on_path(name: str) -> Path | None:
+    """Return where this interpreter would find a file such as `package/module.py`."""
+    top, _, below = name.partition("/")
+    location = module_location(top.removesuffix(".py"))
+    return location / below if location else None
+
+
+def stale_notes(run_dirs: Iterable[Path]) -> list[str]:
+    """Return a sentence that names the user's files that have changed since these runs used them, if there are any."""
+    read = cache(_read)
+    stale = [
+        {name for name, version, path in UsedCode(run_dir).originals() if read(path) != version}
+        for run_dir in dict.fromkeys(run_dirs)
+    ]
+    names = [name for name, _ in Counter(name for own in stale for name in sorted(own)).most_common()]
+    if not names:
+        return []
+    more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
+    runs = "the run" if len(stale) == 1 else f"{sum(map(bool, stale))} of {len(stale)} runs"
+    return [f"Code has changed since {runs} used it: {', '.join(names[:SHOWN])}{more}."]

@@ -1,0 +1,115 @@
+"""Record which of the user's files a process executes or reads, in used.json in its folder.
+
+`snapshot` lists files of the code snapshot by name. `outside` has the path and the digests of every other module that
+is not part of an installed release, and of the small files that were read from its package.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from kuiper._base.user_code import is_own
+from kuiper.compat.formats import read_json
+from kuiper.identity.code_digest import NOT_THE_USERS, file_digest, names_in, running, statements_digest
+
+RECORD = "used.json"
+MAX_BYTES = 1 << 20
+"""Limit on the outside files that are tokenized, and on the outside data that is read. Further modules are hashed."""
+_active: list[_Recorder] = []
+
+
+class _Recorder:
+    def __init__(self, record: Path, snapshot: Mapping[str, str]) -> None:
+        self._record, self._snapshot = record, snapshot
+        self._seen: set[str] = set()
+        self._packages: tuple[str, ...] = ()
+        self._bytes_left = MAX_BYTES
+
+    def note(self, path: str, is_executed: bool) -> None:
+        """Record the first use of a file."""
+        if path in self._seen:
+            return
+        if path in self._snapshot:
+            self._seen.add(path)
+            self.add("snapshot", self._snapshot[path])
+        elif is_executed or (path.startswith(self._packages) and ".py" not in os.path.basename(path)):
+            self._seen.add(path)
+            if is_own(Path(path)) and (is_executed or os.path.getsize(path) <= self._bytes_left):
+                self._note_outside(Path(path))
+
+    def _note_outside(self, path: Path) -> None:
+        top = next((Path(package) for package in self._packages if path.is_relative_to(package)), path)
+        while (top.parent / "__init__.py").exists() and top != top.parent:
+            top = top.parent
+        if top != path:
+            self._packages = tuple({*self._packages, f"{top}/"})
+        data = path.read_bytes()
+        self._bytes_left -= len(data)
+        statements = statements_digest(data) if path.suffix == ".py" and self._bytes_left > 0 else None
+        name = path.relative_to(top.parent).as_posix()
+        self.add("outside", {"name": name, "path": str(path), "digest": file_digest(data), "statements": statements})
+
+    def add(self, key: str, *entries: Any) -> None:
+        """Add to the record, which earlier attempts and child processes also write."""
+        record = read_json(self._record) or {"snapshot": [], "outside": []}
+        record[key] += [entry for entry in entries if entry not in record[key]]
+        temporary = self._record.with_name(f".{RECORD}.{os.getpid()}-{threading.get_ident()}")
+        temporary.write_text(json.dumps(record))
+        temporary.replace(self._record)
+
+
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event not in ("exec", "open") or not _active:
+        return
+    with suppress(OSError, ValueError):  # The user's own call must not fail here.
+        if event == "exec":
+            _active[-1].note(os.path.abspath(getattr(arguments[0], "co_filename", "<unknown>")), is_executed=True)
+        elif not isinstance(arguments[0], int) and arguments[2] & os.O_ACCMODE == os.O_RDONLY:
+            _active[-1].note(os.path.abspath(os.fsdecode(arguments[0])), is_executed=False)
+
+
+@cache  # An audit hook cannot be removed.
+def _install_hook() -> None:
+    sys.addaudithook(_audit)
+
+
+@contextmanager
+def recording_used_files(
+    folder: Path, job: Mapping[str, Any], files: Mapping[str, Path] | None = None
+) -> Iterator[None]:
+    """Record the user's files that the block uses. Nothing is recorded for a job without modules of its own.
+
+    Args:
+        folder: of the process.
+        job: that section of the resolved configuration.
+        files: where this process finds the user's files, by their names in the snapshot; by default in the snapshot.
+    """
+    if not job["allow"]:
+        yield
+        return
+    if files is None:
+        snapshot = Path(job["spec_folder"]).parent
+        files = {name: snapshot / name for name in names_in(snapshot) if not name.startswith(NOT_THE_USERS)}
+    running()  # Its first call reads the whole snapshot.
+    names = {form(path): name for name, path in files.items() for form in (os.path.abspath, os.path.realpath)}
+    recorder = _Recorder(folder / RECORD, names)
+    with suppress(OSError):
+        recorder.add("snapshot")
+        allowed = {prefix.partition(".")[0] for prefix in job["allow"]}
+        for name in [name for name in sys.modules if name.partition(".")[0] in allowed]:  # imported by a notebook
+            if path := getattr(sys.modules[name], "__file__", None):
+                recorder.note(path, is_executed=True)
+    _install_hook()
+    _active.append(recorder)
+    try:
+        yield
+    finally:
+        _active.remove(recorder)
