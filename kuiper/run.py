@@ -28,6 +28,7 @@ from kuiper.files.yaml_text import parse
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger
+from kuiper.runtime.hardware_errors import hardware_cause
 from kuiper.runtime.pool import Pool
 
 LOCAL = "127.0.0.1"
@@ -55,6 +56,8 @@ def report_error(error: BaseException, folder: Path, name: str) -> int:
     cause = known.__cause__ if known else error
     details = user_code.details(cause) if cause else ""
     remedy = known.remedy if known else user_code.REMEDY if details else "see the traceback in the log"
+    if hardware_cause(cause) and not known:
+        remedy = "check the GPU and the free memory of this host; if other hosts fail too, see the traceback in the log"
     if isinstance(cause, BdbQuit):
         remedy = "a submitted job has no terminal: remove the `breakpoint()`, or debug with `kuiper run SPEC`"
     report = {
@@ -62,7 +65,7 @@ def report_error(error: BaseException, folder: Path, name: str) -> int:
         "message": (known.message if known else str(error)) + details,
         "remedy": remedy,
         "node": name,
-        "cause": known.cause if known else Cause.ERROR,
+        "cause": hardware_cause(cause) or (known.cause if known else Cause.ERROR),
         "peers": known.peers if known else (),
     }
     text = f"{report['type']}: {report['message']}\n  -> {report['remedy']}"

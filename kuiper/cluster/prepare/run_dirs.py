@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.processes import alive, usable_cores
+from kuiper.agent.processes import usable_cores
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
@@ -22,10 +22,10 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
+from kuiper.cluster.runs.active import refuse_active
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT
-from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
@@ -160,20 +160,12 @@ def _newest_runs(folder: Path) -> dict[str, str]:
     return {job.job_name.partition("/")[2]: job.run_id for job in jobs if project and project.has(job.paths)}
 
 
-def refuse_duplicates(names: Sequence[str], but: Collection[str] = (), project: Project | None = None) -> None:
-    """Raise ConflictError if a job or study of one of these names is running. Ignores run ids and names in `but`."""
-    unfinished = [job for job in ledger.of_names(names, project) if job.final is None]
-    same = [job for job in unfinished if job.run_id not in but and job.job_name not in but]
-    for job, status in zip(same, watch.observe(same), strict=True):
-        # Until a resume has submitted its job, the scheduler still reports the previous attempt.
-        state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
-        if status.alive or not state.final:
-            name = next(name for name in names if name in (job.job_name, job.series))
-            raise ConflictError(
-                f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}",
-                f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
-                "or give this job another job_name",
-            )
+def refuse_duplicates(
+    names: Sequence[str], but: Collection[str] = (), project: Project | None = None, resumed: Collection[str] = ()
+) -> None:
+    """Raise ConflictError if a job or study of one of these names is active. Ignores run ids and names in `but`."""
+    same = [job for job in ledger.of_names(names, project) if job.run_id not in but and job.job_name not in but]
+    refuse_active(watch.observe_unfinished(same), names, resumed)
 
 
 def _discard(job: Job) -> None:

@@ -231,5 +231,6 @@ def report_changes(job: Job, allow: list[str], progress: Progress) -> None:
         if count:
             files = "file" if count == 1 else "files"
             progress(
-                f"{count} {files} of the code here changed since {job.run_id}: this run uses the code of that time"
+                f"{count} {files} of the code here changed since {job.run_id}: this run uses the code of that time; "
+                f"`kuiper fork {job.run_id}` continues from a checkpoint with the new code"
             )

@@ -78,10 +78,10 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     taken: list[Job] = []
     with Lease() as lease, rollback_on_failure(taken, progress):
         with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([job.job_name for job, _ in found], project=jobs[0].project)
+            refuse_duplicates([job.job_name for job, _ in found], project=jobs[0].project, resumed=stored.keys())
             unfinished = [job for job, _ in _unfinished([job for job, _ in found], longer=longer)]
             for job in unfinished:
-                if changes.is_recovery and job.paths.stopped.exists():
+                if (changes.is_recovery or changes.is_automatic) and job.paths.stopped.exists():
                     raise JobStopped(f"{job.job_name} was stopped meanwhile")
                 if wrong := folder_problem(job.run_dir, len(job.processes)):
                     raise JobFailed(f"{job.job_name} {job.run_id} cannot go on: {wrong}", REMEDY)
@@ -108,7 +108,10 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 run.orders[process.name] |= run.overrides(process.name)
                 run.orders[process.name]["series"] = places.get((job.run_id, process.host))
             if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
-                first["failures"] = {"checkpoint": changes.reached.get(job.run_id, 0), "blamed": [[]] * job.recoveries}
+                first["failures"] = {
+                    "checkpoint": changes.reached.get(job.run_id, 0),
+                    "blamed": [[]] * changes.attempts.get(job.run_id, job.recoveries),
+                }
             code = run.record if run.restaged or job.branch or run.config != stored[job.run_id] else None
             resumes = job.run_id not in again
             files += attempt_files(
