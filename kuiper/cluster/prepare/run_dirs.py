@@ -7,10 +7,11 @@ import shutil
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.processes import alive, usable_cores
+from kuiper.agent.processes import usable_cores
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
@@ -21,10 +22,10 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
+from kuiper.cluster.runs.active import refuse_active
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT
-from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
@@ -112,6 +113,7 @@ def run_directories(
         KuiperError: a directory cannot be created.
     """
     created: list[Job] = []
+    folder, before = jobs[0].paths.log_path / jobs[0].lock, None
     try:
         with names_locked({job.lock for job in jobs}):
             refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but, project)
@@ -121,10 +123,15 @@ def run_directories(
                 _create(job)
                 created.append(job)
             ledger.save(jobs)
-            if study:
+            if study and not (jobs[0].smoke and _newest_runs(folder)):  # A smoke test does not replace results.
+                if before := studies.load(folder):
+                    before = replace(before, submitted=studies.submitted(folder))
                 record_study(study, jobs[0].paths.log_path, progress)
         yield
     except BaseException:
+        if before:
+            with suppress(KuiperError):
+                before.save(folder)
         for job in created:
             _discard(job)
         raise
@@ -139,25 +146,26 @@ def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent
     ledger.register(log_path)
     folder = make_folder(log_path / study.name)
     left = studies.left_grid(folder, study)
-    study.save(folder)
+    runs = {cell: run for cell, run in _newest_runs(folder).items() if cell in study.cells and cell not in study.reused}
+    replace(study, runs=runs, submitted=time.time()).save(folder)
     if left:
         progress(left)
 
 
-def refuse_duplicates(names: Sequence[str], but: Collection[str] = (), project: Project | None = None) -> None:
-    """Raise ConflictError if a job or study of one of these names is running. Ignores run ids and names in `but`."""
-    unfinished = [job for job in ledger.of_names(names, project) if job.final is None]
-    same = [job for job in unfinished if job.run_id not in but and job.job_name not in but]
-    for job, status in zip(same, watch.observe(same), strict=True):
-        # Until a resume has submitted its job, the scheduler still reports the previous attempt.
-        state = State.STARTING if status.over and job.failure is None and alive(job.submitter) else status.state
-        if status.alive or not state.final:
-            name = next(name for name in names if name in (job.job_name, job.series))
-            raise ConflictError(
-                f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}",
-                f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
-                "or give this job another job_name",
-            )
+def _newest_runs(folder: Path) -> dict[str, str]:
+    """Return the id of the newest run of each cell of the study in a folder, without smoke tests."""
+    jobs = [job for job in ledger.of_names([folder.name]) if job.series and not job.smoke]
+    here = [job for job in jobs if job.paths.log_path == folder.parent]
+    project = ledger.project_of(here) if here else None
+    return {job.job_name.partition("/")[2]: job.run_id for job in jobs if project and project.has(job.paths)}
+
+
+def refuse_duplicates(
+    names: Sequence[str], but: Collection[str] = (), project: Project | None = None, resumed: Collection[str] = ()
+) -> None:
+    """Raise ConflictError if a job or study of one of these names is active. Ignores run ids and names in `but`."""
+    same = [job for job in ledger.of_names(names, project) if job.run_id not in but and job.job_name not in but]
+    refuse_active(watch.observe_unfinished(same), names, resumed)
 
 
 def _discard(job: Job) -> None:
