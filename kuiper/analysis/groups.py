@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from functools import cache
 from itertools import combinations
 from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.runs import Run, read_json
-from kuiper.cluster.prepare.code import used_by
+from kuiper.cluster.prepare.used_code import UsedCode, Version, stale_notes
 from kuiper.compat.keys import with_defaults
 from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.identity.configuration import configuration_key, placement
@@ -24,14 +25,14 @@ class _Identity:
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
         self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
-        self.code, self.study = _used_code(run), job.get("series")
+        self.code, self.study = run.code_key, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
 
-    def is_other_seed(self, other: _Identity) -> bool:
-        """Return True if both runs belong in one mean."""
+    def is_other_seed(self, other: _Identity, changes: Callable[[str, str], int]) -> bool:
+        """Return True if both runs belong in one mean. `changes` counts the files that differ between two codes."""
         if self.seed == other.seed:
             return False
         together = self.submitted_as and self.submitted_as == other.submitted_as
@@ -40,18 +41,24 @@ class _Identity:
         if self.is_outdated != other.is_outdated:
             return False
         of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
-        return self.key == other.key and bool(of_one_study or not _changed([self.code, other.code]))
+        return self.key == other.key and bool(of_one_study or not changes(self.code, other.code))
 
 
 def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
     """Group the runs that have the same configuration and used the same code. A repeated seed begins another group."""
+    by_code = {run.code_key: run for run in runs}
+
+    @cache
+    def changes(one: str, other: str) -> int:
+        return 0 if one == other else len(_changed(_used_code([by_code[one], by_code[other]]).values()))
+
     known = [_Identity(run) for run in runs]
     groups: list[list[int]] = []
     for index in sorted(range(len(runs)), key=lambda index: bool(runs[index].degraded)):  # a repetition takes its place
         own = known[index]
-        fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
+        fitting = [group for group in groups if all(own.is_other_seed(known[other], changes) for other in group)]
         if fitting:
-            min(fitting, key=lambda group: len(_changed([own.code, known[group[0]].code]))).append(index)
+            min(fitting, key=lambda group: changes(own.code, known[group[0]].code)).append(index)
         else:
             groups.append([index])
     return [[runs[index] for index in sorted(group)] for group in sorted(groups, key=min)]
@@ -69,7 +76,7 @@ def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> 
         found = [{"fork": _origin(group[0])} for group in groups]
     if any(_hosts(one) != _hosts(other) for one, other in alike()):
         found = [{**axes, "hosts": _hosts(group)} for axes, group in zip(found, groups, strict=True)]
-    if any(_changed(map(_used_code, [*one, *other])) for one, other in alike()):
+    if any(_changed(_used_code([*one, *other]).values()) for one, other in alike()):
         digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
         found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]
     if any(alike()):
@@ -118,31 +125,31 @@ def compression_notes(runs: Iterable[Run]) -> list[str]:
 
 
 def caveat_notes(runs: Sequence[Run]) -> list[str]:
-    """Return a sentence for each kind of caveat, with the explanation of the first run that has it."""
+    """Return a sentence for each kind of caveat, explained by the first run that has it, and one on changed code."""
     notes = []
     for label in dict.fromkeys(label for run in runs for label in run.caveats):
         first, *others = (run for run in runs if label in run.caveats)
         which = first.config["job"]["job_name"] + (f" and {len(others)} more" if others else "")
         notes.append(f"{label.capitalize()} in {which}: {first.caveats[label].rstrip('.')}.")
-    return notes
+    return notes + stale_notes(run.folder for run in runs)
 
 
 def code_notes(runs: Iterable[Run]) -> list[str]:
     """Return a sentence that names the files that several runs used with different contents, if there are any."""
-    files = sorted(_changed(map(_used_code, runs)), key=lambda name: (name.startswith("kuiper/"), name))
+    files = sorted(_changed(_used_code(runs).values()), key=lambda name: (name.startswith("kuiper/"), name))
     more = f" and {len(files) - MOST_FILES} more" if len(files) > MOST_FILES else ""
     return [f"The runs used different code: {', '.join(files[:MOST_FILES])}{more}."] if files else []
 
 
-def _used_code(run: Run) -> dict[str, str]:
-    """Return the digest of each file that a run used; {} without a record of its code."""
-    used = used_by(run.folder)
-    return {name: digest for name, digest in read_json(run.folder / "code.json").get("files", {}).items() if used(name)}
+def _used_code(runs: Iterable[Run]) -> dict[str, dict[str, Version]]:
+    """Return the version of each used file, once for each `code_key` among some runs."""
+    folders = {run.code_key: run.folder for run in runs}
+    return {key: UsedCode(folder).versions() for key, folder in folders.items()}
 
 
-def _changed(codes: Iterable[Mapping[str, str]]) -> set[str]:
-    first: dict[str, str] = {}
-    return {name for code in codes for name, digest in code.items() if first.setdefault(name, digest) != digest}
+def _changed(codes: Iterable[Mapping[str, Version]]) -> set[str]:
+    first: dict[str, Version] = {}
+    return {name for code in codes for name, version in code.items() if first.setdefault(name, version) != version}
 
 
 def _origin(run: Run) -> str:

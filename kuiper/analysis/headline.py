@@ -11,6 +11,7 @@ from kuiper.analysis.curves import Curve
 from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import differing_keys, is_other_data, show
 from kuiper.analysis.panels import WHOLE, View, marks_note, start_note
+from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.files.display_names import DisplayNames
 
 SEPARATOR = "  ·  "
@@ -92,7 +93,8 @@ def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:
         said.append("some clocks are virtual and others wall clocks: their times do not compare")
     if of_bytes and "mode" in different:
         said.append("a simulation counts a message for each node, and a real run may count one for each process")
-    return said + code_notes(run for curve in curves for run in curve.runs)
+    runs = [run for curve in curves for run in curve.runs]
+    return said + code_notes(runs) + stale_notes(run.folder for run in runs)
 
 
 def _differing_data(different: set[str]) -> str:

@@ -80,7 +80,7 @@ def settings(config: Mapping[str, Any]) -> dict[str, Any]:
             conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}
         else:
             conf[key] = value
-    job = {f"job.{key}": value for key, value in config["job"].items()}
+    job = {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
     processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
     return {**conf, **job, **processes}
 

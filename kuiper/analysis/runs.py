@@ -19,6 +19,8 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper.analysis.labels import labels
 from kuiper.analysis.measures import Series, mean_rejections, series, traffic
 from kuiper.analysis.privacy import privacy_by_round
+from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat import formats
 from kuiper.compat.names import keeps_old_names
@@ -29,6 +31,7 @@ from kuiper.files.display_names import FILE, DisplayNames
 from kuiper.files.disturbances import Disturbance, disturbances, train_clock_of
 from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
+from kuiper.identity.code_digest import file_digest
 from kuiper.identity.configuration import forked_at
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
@@ -87,6 +90,7 @@ class Run:
         display_names: the `labels` of its spec.
         train_clock: `clock` without the pauses for evaluations and checkpoints; empty if it is not on record.
         disturbances: rollbacks, resumes, moves and stalls, each with its `kind` and the last `step` before it.
+        code_key: equal for runs that used the same files with the same contents.
     """
 
     label: str
@@ -120,6 +124,7 @@ class Run:
     train_clock: tuple[float, ...] = ()
     disturbances: tuple[Disturbance, ...] = ()
     next_train_clock: tuple[float, ...] = field(default=(), compare=False)
+    code_key: str = field(default="", repr=False, compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -214,7 +219,7 @@ def load_runs(
 def _load(folder: Path, state: str | None, measure: str | None, without_evaluation: bool) -> Run:
     if folder.is_file():
         return _load_file(folder, measure)
-    config, perf = _read_config(folder / "config.yaml"), folder / "ps" / "training_perf"
+    config, perf = relocated_config(folder, _read_config(folder / "config.yaml")), folder / "ps" / "training_perf"
     metrics = folder / "ps" / "metrics.jsonl"
     if job := incomplete_copy(folder):
         raise RecordError(
@@ -233,7 +238,8 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
     job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
     names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
-    run = replace(run, display_names=names)
+    used = {name: version.digest for name, version in UsedCode(folder).versions().items()}
+    run = replace(run, display_names=names, code_key=file_digest(repr(used).encode()))
     return replace(run, degraded=tuple(absences_in(folder)), early_end=early_end, caveats=caveats_in(folder))
 
 

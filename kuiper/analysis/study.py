@@ -353,11 +353,12 @@ def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
 
 def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
     """Return the record of a study with these jobs, some or all of which may have run under other names; else {}."""
+    from kuiper.cluster.runs import studies
     from kuiper.cluster.runs.ledger import log_paths
 
     own = [job.paths.log_path for job in jobs if job.series == name]
     folders = own[:1] or [*(job.paths.log_path for job in jobs[:1]), *log_paths()]
-    return next(filter(None, (read_json(folder / name / "study.json") for folder in folders)), {})
+    return next(filter(None, (studies.read(folder / name) for folder in folders)), {})
 
 
 def _study_names(name: str, jobs: Sequence[Job]) -> dict[Path, DisplayNames]:

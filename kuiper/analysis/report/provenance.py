@@ -71,14 +71,15 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     found: Counter[tuple[str, ...]] = Counter()
     for run in runs:
         if read := read_json(run.folder / "environment.json"):
-            found[_described(read, run.config["job"])] += 1
+            project_git = read_json(run.folder / "code.json").get("project_git") or {}
+            found[_described(read, run.config["job"], project_git)] += 1
     if not found:
         return None, []
-    header = ["runs", "code", "commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
+    header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
     rows = [[(str(count), False), *((text, False) for text in key)] for key, count in found.items()]
     differing = [
         name for index, name in enumerate(header[1:])
-        if name not in ("commit", "machine") and len({key[index] for key in found}) > 1
+        if name not in ("commit", "project commit", "machine") and len({key[index] for key in found}) > 1
         and (name != "code" or _used_other_code(runs))
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []
@@ -97,14 +98,17 @@ def _used_other_code(runs: Runs) -> bool:
     return bool(code_notes(runs)) or not all("files" in read_json(run.folder / "code.json") for run in runs)
 
 
-def _described(read: Mapping[str, Any], job: Mapping[str, Any]) -> tuple[str, ...]:
+def _commit(git: Mapping[str, Any]) -> str:
+    return str(git.get("commit") or "–")[:12] + (", changed" if git.get("modified") else "")
+
+
+def _described(read: Mapping[str, Any], job: Mapping[str, Any], project_git: Mapping[str, Any]) -> tuple[str, ...]:
     packages, git = read.get("packages") or {}, read.get("git") or job.get("git") or {}
-    commit = str(git.get("commit") or "–")[:12] + (", changed" if git.get("modified") else "")
     machine = f"{read.get('cpu') or '?'}, {read.get('cores') or '?'} cores"
     versions = (packages.get(name) or "–" for name in ("torch", "numpy", "kuiper"))
     return (
-        str(read.get("code") or job.get("code") or "–"), commit, machine, str(read.get("device") or "–"),
-        str(read.get("python") or "–"), *map(str, versions),
+        str(read.get("code") or job.get("code") or "–"), _commit(git), _commit(project_git), machine,
+        str(read.get("device") or "–"), str(read.get("python") or "–"), *map(str, versions),
     )  # fmt: skip
 
 
