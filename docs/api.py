@@ -21,8 +21,8 @@ SECTIONS: dict[str, dict[str, str]] = {
         "kuiper:plot": "",
         "kuiper.analysis.study:Runs": "__getitem__ __iter__ __len__ axes evaluations model preprocessing rows score "
         "steps summary tune where",
-        "kuiper.analysis.runs:Run": "bytes caveats clock config degraded diverged early_end epochs evaluations folder "
-        "label loss model moved preprocessing rounds score state unit values wall worst",
+        "kuiper.analysis.runs:Run": "bytes caveats clock config degraded disturbances diverged early_end epochs "
+        "evaluations folder label loss model moved preprocessing rounds score state train_clock unit values wall worst",
         "kuiper.analysis.tables:Table": "caption cells columns frame notes records rows score worst_over",
         "kuiper.analysis.tables:Cell": "",
         "kuiper.analysis.tables:choose": "",

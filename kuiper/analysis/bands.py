@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -15,10 +15,13 @@ BANDS = {
     "none": "",
 }
 """The kinds of band, each with the words that follow "mean of 3 seeds" in a caption."""
+MOST_BANDS = 50  # More would cover one another completely.
 
 
-def default_band(curves: Iterable[Curve]) -> str:
+def default_band(curves: Sequence[Curve]) -> str:
     """Return the band of a figure. The confidence interval of two seeds is 13 times as wide as their range."""
+    if len({curve.label for curve in curves}) > MOST_BANDS:
+        return "none"
     return "range" if any(len(curve.runs) == 2 for curve in curves) else "ci"
 
 

@@ -29,7 +29,8 @@ def time_text(runs: Sequence[Run], x: X) -> str:
     simulated = [run.config for run in runs if run.virtual]
     if not simulated:
         return f"time is {real}"
-    differ = any(key.partition(".")[0] in _AGGREGATION for key in differing_keys(simulated))
+    distinct = {repr([config["conf"].get(key) for key in _AGGREGATION]): config for config in simulated}
+    differ = any(key.partition(".")[0] in _AGGREGATION for key in differing_keys(list(distinct.values())))
     text = "time is simulated" + (", and aggregation takes no time" if differ else "")
     return text if len(simulated) == len(runs) else f"{text}; that of real runs is {real}"
 

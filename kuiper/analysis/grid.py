@@ -55,9 +55,10 @@ def grid(
         names: of the lines, by their style; None: as the first panel's curves are called.
         view: its target is drawn in the panels of the first number.
     """
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
 
-    view = view.of((curve for panel in panels for curve in panel.curves), (panel.x for panel in panels))
+    view = view.of([curve for panel in panels for curve in panel.curves], (panel.x for panel in panels))
     size = SIZES[width]
     wide = size.width or SCREEN_WIDTH
     columns = min(len(panels), max(1, int(wide / NARROWEST)))
@@ -65,6 +66,7 @@ def grid(
     columns = -(-len(panels) // rows)
     first = panels[0].curves
     figure = Figure(figsize=(wide, TALL * rows), facecolor="white", layout="constrained")
+    FigureCanvasAgg(figure)  # so that all texts are measured with one renderer
     above = 0.0 if width else _title(figure, panels, wide, view)
     lines = names or [named(curve, first, view) for curve in first]
     room = (TALL * rows + above) * MAX_SHARE / (1 - MAX_SHARE)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from functools import cache
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from functools import cached_property
 from itertools import combinations
 from typing import Any
 
@@ -25,14 +25,23 @@ class _Identity:
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
         self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
-        self.code, self.study = run.code_key, job.get("series")
+        self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
 
-    def is_other_seed(self, other: _Identity, changes: Callable[[str, str], int]) -> bool:
-        """Return True if both runs belong in one mean. `changes` counts the files that differ between two codes."""
+    @cached_property
+    def code(self) -> dict[str, Version]:
+        """The version of each file that the run used."""
+        return UsedCode(self.run.folder).versions()
+
+    def changes(self, other: _Identity) -> int:
+        """Return the number of files that both runs used, in different versions."""
+        return 0 if self.run.code_key == other.run.code_key else len(_changed([self.code, other.code]))
+
+    def is_other_seed(self, other: _Identity) -> bool:
+        """Return True if both runs belong in one mean."""
         if self.seed == other.seed:
             return False
         together = self.submitted_as and self.submitted_as == other.submitted_as
@@ -41,24 +50,20 @@ class _Identity:
         if self.is_outdated != other.is_outdated:
             return False
         of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
-        return self.key == other.key and bool(of_one_study or not changes(self.code, other.code))
+        return self.key == other.key and bool(of_one_study or not self.changes(other))
 
 
 def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
     """Group the runs that have the same configuration and used the same code. A repeated seed begins another group."""
-    by_code = {run.code_key: run for run in runs}
-
-    @cache
-    def changes(one: str, other: str) -> int:
-        return 0 if one == other else len(_changed(_used_code([by_code[one], by_code[other]]).values()))
-
     known = [_Identity(run) for run in runs]
     groups: list[list[int]] = []
     for index in sorted(range(len(runs)), key=lambda index: bool(runs[index].degraded)):  # a repetition takes its place
         own = known[index]
-        fitting = [group for group in groups if all(own.is_other_seed(known[other], changes) for other in group)]
-        if fitting:
-            min(fitting, key=lambda group: changes(own.code, known[group[0]].code)).append(index)
+        fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
+        if len(fitting) == 1:
+            fitting[0].append(index)
+        elif fitting:
+            min(fitting, key=lambda group: own.changes(known[group[0]])).append(index)
         else:
             groups.append([index])
     return [[runs[index] for index in sorted(group)] for group in sorted(groups, key=min)]
@@ -76,7 +81,7 @@ def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> 
         found = [{"fork": _origin(group[0])} for group in groups]
     if any(_hosts(one) != _hosts(other) for one, other in alike()):
         found = [{**axes, "hosts": _hosts(group)} for axes, group in zip(found, groups, strict=True)]
-    if any(_changed(_used_code([*one, *other]).values()) for one, other in alike()):
+    if any(_differing_files([*one, *other]) for one, other in alike()):
         digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
         found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]
     if any(alike()):
@@ -136,15 +141,16 @@ def caveat_notes(runs: Sequence[Run]) -> list[str]:
 
 def code_notes(runs: Iterable[Run]) -> list[str]:
     """Return a sentence that names the files that several runs used with different contents, if there are any."""
-    files = sorted(_changed(_used_code(runs).values()), key=lambda name: (name.startswith("kuiper/"), name))
+    files = sorted(_differing_files(list(runs)), key=lambda name: (name.startswith("kuiper/"), name))
     more = f" and {len(files) - MOST_FILES} more" if len(files) > MOST_FILES else ""
     return [f"The runs used different code: {', '.join(files[:MOST_FILES])}{more}."] if files else []
 
 
-def _used_code(runs: Iterable[Run]) -> dict[str, dict[str, Version]]:
-    """Return the version of each used file, once for each `code_key` among some runs."""
-    folders = {run.code_key: run.folder for run in runs}
-    return {key: UsedCode(folder).versions() for key, folder in folders.items()}
+def _differing_files(runs: Sequence[Run]) -> set[str]:
+    """Return the files that some runs used in different versions."""
+    if len({run.code_key for run in runs}) < 2:
+        return set()
+    return _changed(UsedCode(run.folder).versions() for run in runs)
 
 
 def _changed(codes: Iterable[Mapping[str, Version]]) -> set[str]:

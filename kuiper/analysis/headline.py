@@ -94,7 +94,9 @@ def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:
     if of_bytes and "mode" in different:
         said.append("a simulation counts a message for each node, and a real run may count one for each process")
     runs = [run for curve in curves for run in curve.runs]
-    return said + code_notes(runs) + stale_notes(run.folder for run in runs)
+    distinct = {(curve.label, run.code_key): run.folder for curve in curves for run in curve.runs}
+    stale = stale_notes(distinct.values()) and stale_notes(run.folder for run in runs)  # Seeds use the same files.
+    return said + code_notes(runs) + stale
 
 
 def _differing_data(different: set[str]) -> str:

@@ -31,10 +31,12 @@ SLACK = 1.03  # a text is drawn up to so many times as wide as it is measured
 
 def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: View = WHOLE) -> Figure:
     """A title above, and each line named at its end."""
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
 
     view = view.of(curves, shown)
     figure = Figure(figsize=(10, 4), facecolor="white")
+    FigureCanvasAgg(figure)  # Without a canvas, each text that is measured keeps a bitmap of the whole figure.
     panels = _panels(figure, curves, shown, SCREEN, opaque, view)
     title, subtitle = headline(curves, view=view)
     head = [

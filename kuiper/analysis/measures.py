@@ -86,8 +86,7 @@ def series(
     Raises:
         UsageError: the run has no such number.
     """
-    known = names(evaluations, events)
-    if name not in known:
+    if name not in names(evaluations, ()) and name not in (known := names(evaluations, events)):
         near = difflib.get_close_matches(name, known, 1)
         raise UsageError(
             f"no {name!r} is on record", f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"

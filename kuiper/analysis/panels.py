@@ -49,7 +49,7 @@ class View:
     band: str | None = None
     time: X | None = None
 
-    def of(self, curves: Iterable[Curve], xs: Iterable[X]) -> View:
+    def of(self, curves: Sequence[Curve], xs: Iterable[X]) -> View:
         """Complete the view for a figure with these curves and horizontal axes."""
         return replace(self, band=self.band or default_band(curves), time=next((x for x in xs if x in TIMES), None))
 

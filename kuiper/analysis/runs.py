@@ -19,7 +19,6 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper.analysis.labels import labels
 from kuiper.analysis.measures import Series, mean_rejections, series, traffic
 from kuiper.analysis.privacy import privacy_by_round
-from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat import formats
@@ -33,6 +32,7 @@ from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.configuration import forked_at
+from kuiper.identity.used_files import RECORD
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 
@@ -90,7 +90,8 @@ class Run:
         display_names: the `labels` of its spec.
         train_clock: `clock` without the pauses for evaluations and checkpoints; empty if it is not on record.
         disturbances: rollbacks, resumes, moves and stalls, each with its `kind` and the last `step` before it.
-        code_key: equal for runs that used the same files with the same contents.
+        code_key: runs with equal keys cannot have used different versions of a file.
+        is_primary: False if `values` are of another metric than the primary one.
     """
 
     label: str
@@ -125,6 +126,7 @@ class Run:
     disturbances: tuple[Disturbance, ...] = ()
     next_train_clock: tuple[float, ...] = field(default=(), compare=False)
     code_key: str = field(default="", repr=False, compare=False)
+    is_primary: bool = field(default=True, repr=False)
 
     @property
     def _excluded(self) -> bool:
@@ -226,7 +228,9 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
             f"the last evaluations of {job.job_name} {job.run_id} are on {job.processes[0].host}",
             f"copy them here first: `kuiper collect {job.series or job.run_id}`",
         )
-    score, evaluations = (ACCURACY, []) if without_evaluation and not perf.exists() else _evaluations(perf)
+    score, evaluations = (
+        (ACCURACY, []) if without_evaluation and not perf.exists() else _evaluations(perf, load_perf(perf))
+    )
     if not (evaluations or without_evaluation):
         raise RecordError(f"{folder} has no evaluation yet", "wait for the first one")
     conf, events = config["conf"], read_metrics(metrics) if evaluations or metrics.exists() else []
@@ -238,9 +242,17 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
     job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
     names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
-    used = {name: version.digest for name, version in UsedCode(folder).versions().items()}
-    run = replace(run, display_names=names, code_key=file_digest(repr(used).encode()))
+    run = replace(run, display_names=names, code_key=_code_key(folder))
     return replace(run, degraded=tuple(absences_in(folder)), early_end=early_end, caveats=caveats_in(folder))
+
+
+def _code_key(folder: Path) -> str:
+    """Return a digest of the run's snapshot of the code, and of the files outside it that the run used."""
+    snapshot = folder / "code.json"
+    outside = sorted(
+        {repr(entry) for path in folder.glob(f"*/{RECORD}") for entry in read_json(path).get("outside", ())}
+    )
+    return file_digest(repr(outside).encode() + (snapshot.read_bytes() if snapshot.is_file() else b""))
 
 
 def recorded_names(job_folder: Path) -> DisplayNames | None:
@@ -252,7 +264,7 @@ def recorded_names(job_folder: Path) -> DisplayNames | None:
 def _load_file(path: Path, measure: str | None) -> Run:
     """Load a training_perf alone, this version's or one of Oort's or FedScale's, whose clocks are virtual."""
     perf = load_perf(path)
-    score, evaluations = _evaluations(path)
+    score, evaluations = _evaluations(path, perf)
     if not evaluations:
         raise RecordError(f"{path} has no evaluation", "give one of a run that has been evaluated")
     groups = {"dataset": "data_set", "model": "model", "selector": "sample_mode", "algorithm": "gradient_policy"}
@@ -321,6 +333,7 @@ def _run(
         train_clock=at(dict(sorted(train_clock.items()))),
         next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),
         disturbances=tuple(disturbances(events, virtual)),
+        is_primary=found.score == score,
     )
 
 
@@ -373,9 +386,8 @@ def read_json(path: Path) -> dict[str, Any]:
     return formats.read_json(path) or {}
 
 
-def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:
+def _evaluations(path: Path, content: dict[str, Any]) -> tuple[Score, list[dict[str, Any]]]:
     """Return the leading score, and the evaluations of `perf` in the order of rounds, scores under their names."""
-    content = load_perf(path)
     score, perf = Score.of(content), scores_by_name(content)
     range_ = (0.0, 100.0) if score.unit == "%" else NUMBERS
     optional = {"worst", "train_clock", *(() if score.name == "loss" or "format" not in content else ["loss"])}

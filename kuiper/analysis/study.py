@@ -230,6 +230,14 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         UnknownJob: a name is of no job.
         RecordError: a path leads to no run, the record of one is damaged, or a search has not ended.
     """
+    runs = load_reusing(names_or_paths, include_degraded, ())
+    for caveat in caveat_notes(runs):
+        warnings.warn(caveat, CaveatWarning, stacklevel=2)
+    return runs
+
+
+def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, at_hand: Sequence[Run]) -> Runs:
+    """Load runs as `load` does, without warnings. Those `at_hand` are not read again, and keep their metric."""
     if not names_or_paths:
         raise UsageError("there is nothing to load", "name a job, a study or a run directory")
     found: dict[Path, str | None] = {}
@@ -250,10 +258,13 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         if len(names_or_paths) == 1:
             study = _study(str(key), jobs)
     known = {path: state for path, state in found.items() if state}
-    runs = load_runs(list(found), known, without_evaluation=True, include_degraded=include_degraded)
-    runs = [replace(run, display_names=renamed.get(run.folder, run.display_names)) for run in runs]
-    for caveat in caveat_notes(runs):
-        warnings.warn(caveat, CaveatWarning, stacklevel=2)
+    by_folder = {run.folder: run for run in at_hand if run.is_primary or not study.get("tune")}
+    if unread := [path for path in found if path not in by_folder]:
+        read = load_runs(unread, known, without_evaluation=True, include_degraded=include_degraded)
+        by_folder |= {run.folder: run for run in read}
+    runs = [
+        replace(by_folder[path], display_names=renamed[path]) if path in renamed else by_folder[path] for path in found
+    ]
     if searches and study:
         return _at_chosen_values(runs, study, searches[0])
     loaded = compared(runs, study)
@@ -363,7 +374,8 @@ def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
 
 def _study_names(name: str, jobs: Sequence[Job]) -> dict[Path, DisplayNames]:
     """Return the `labels` of a study by run directory. They also hold for the runs that it reuses from other jobs."""
-    names = next(filter(None, (recorded_names(job.paths.log_path / name) for job in jobs)), None)
+    log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
+    names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
     return {job.run_dir: names for job in jobs if names}
 
 

@@ -16,7 +16,8 @@ from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.outcomes import Target, is_counted
-from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load
+from kuiper.analysis.runs import Run
+from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load_reusing
 from kuiper.cluster.study.search.state import LEARNED, edge_warning
 from kuiper.errors import UsageError
 from kuiper.files.display_names import DisplayNames
@@ -156,11 +157,15 @@ def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str
     return tuple(attack for attack, gain in gains.items() if gain < LEARNED * most)
 
 
-def load_chosen(names: Sequence[str], include_degraded: bool = False) -> Runs:
-    """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods."""
+def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Sequence[Run] = ()) -> Runs:
+    """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods.
+
+    Args:
+        loaded: runs that need not be read again.
+    """
     if len(names) == 1:
-        return load(*names, include_degraded=include_degraded)
-    parts = [choose(load(name, include_degraded=include_degraded))[0] for name in names]
+        return load_reusing(names, include_degraded, loaded)
+    parts = [choose(load_reusing([name], include_degraded, loaded))[0] for name in names]
     runs = list({run.folder: run for part in parts for run in part}.values())
     found = compared([
         replace(run, label=label, _included=include_degraded)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -14,7 +13,7 @@ import typer
 from kuiper._base.score import REJECTED, Score
 from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
-from kuiper.files.caveats import CaveatWarning, caveat_lines, counted_labels
+from kuiper.files.caveats import caveat_lines, counted_labels
 from kuiper.files.early_end import early_end_text
 
 if TYPE_CHECKING:
@@ -185,8 +184,8 @@ def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: boo
     from kuiper.analysis.study import compared
     from kuiper.analysis.tuning import load_chosen
 
-    with suppress(RecordError), warnings.catch_warnings(action="ignore", category=CaveatWarning):
-        chosen = load_chosen(keys, include_degraded)
+    with suppress(RecordError):
+        chosen = load_chosen(keys, include_degraded, loaded)
         folders = {run.folder.resolve() for run in chosen}
         kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
         if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
@@ -205,7 +204,7 @@ def _with_evaluation(
     for same in found:
         begun = [job for job in same if job.paths.process(job.processes[0].name).training_perf.exists()]
         run_dirs |= dict.fromkeys(job.run_dir for job in begun)
-        without = [_why_empty(job, seen[job.run_dir]) for job in same if job not in begun]
+        without = [_why_empty(job, seen[job.run_dir]) for job in same if job.run_dir not in run_dirs]
         if not begun:
             missing.append(without[0])
         for each in without if begun else ():

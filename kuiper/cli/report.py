@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -90,7 +89,6 @@ def report(
     from kuiper.analysis.tuning import load_chosen
     from kuiper.display.called import program
     from kuiper.display.output import note, print_json
-    from kuiper.files.caveats import CaveatWarning
 
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]
@@ -105,8 +103,7 @@ def report(
     output = output or Path(f"{'table' if alone else 'report'}{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
-    with warnings.catch_warnings(action="ignore", category=CaveatWarning):
-        runs = load_chosen(jobs, include_degraded)
+    runs = load_chosen(jobs, include_degraded)
     for caveat in caveat_notes(runs):
         note(f"warning: {caveat}")
     goal = None if target is None else parse_target(target, runs.score)

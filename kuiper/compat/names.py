@@ -146,8 +146,10 @@ def moved_names(package: str) -> Callable[[str], Any]:
 
 def current_module(name: str) -> str:
     """Return today's path of a module, or of a name within it."""
-    moved = max((old for old in MODULES if f"{name}.".startswith(f"{old}.")), key=len, default=None)
-    return name if moved is None else MODULES[moved] + name.removeprefix(moved)
+    moved = name
+    while moved and moved not in MODULES:
+        moved = moved.rpartition(".")[0]
+    return MODULES[moved] + name.removeprefix(moved) if moved else name
 
 
 def current_target(target: str) -> str:

@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -120,6 +121,10 @@ def read_metrics(path: Path) -> list[dict[str, Any]]:
         reason = error.strerror or error
         raise RecordError(f"cannot read {path}: {reason}", "give a run's metrics.jsonl") from error
     lines.pop()  # what follows the last newline: nothing, or a line still being written
+    with suppress(ValueError):  # One call is faster than one per line, but cannot name a damaged line.
+        later = json.loads(b"[" + b",".join(lines[1:]) + b"]")
+        if len(later) == len(lines) - 1 and all(isinstance(each, dict) for each in later):
+            return [_parse(path, 1, lines[0]), *later]
     return [_parse(path, number, line) for number, line in enumerate(lines, start=1)]
 
 

@@ -45,6 +45,35 @@ def test_marks_of_several_comparisons(score: Score) -> None:
         top = (np.argmin if score.lower_is_better else np.argmax)(values.mean(1))
         p = stats.ttest_rel(np.delete(values, top, 0), np.tile(values[top], (4, 1)), axis=1).pvalue
         alike = np.array(closed_bonferroni(list(p))) >= 0.05
-        assert [entry.best for entry in column] == np.insert(alike, top, True).tolist()
+        assert [entry.best for entry in column] == [index == top for index in range(5)]
+        assert [entry.like_best for entry in column] == np.insert(alike, top, False).tolist()
         correction_mattered += (alike != (p >= 0.05)).any()
     assert correction_mattered
+
+
+def test_marks_with_ties_constant_differences_and_unequal_seeds() -> None:
+    rng, seen = np.random.default_rng(0), set()
+    for _ in range(150):
+        shared = rng.integers(0, 3, 7) * rng.integers(2)
+        rows = [50.0 + shared + rng.integers(3) + rng.integers(0, 2, 7) * rng.integers(2) for _ in range(4)]
+        values = [{int(seed): row[seed] for seed in rng.permutation(7)[: rng.integers(1, 8)]} for row in rows]
+        column = [Entry(np.mean([*each.values()]), None, each) for each in values]
+        mark_best(column, ACCURACY)
+        top, expected = max(column, key=lambda entry: (entry.mean, entry.count)), {}
+        for index, entry in enumerate(column):
+            pairs = [(top.values[seed], value) for seed, value in entry.values.items() if seed in top.values]
+            differences = {a - b for a, b in pairs}
+            if entry is top or len(pairs) < 2:
+                kind = "top" if entry is top else "too few"
+            elif differences == {0}:
+                kind, expected[index] = "tie", 1.0
+            elif len(differences) == 1:
+                kind, expected[index] = "sign", stats.binomtest(0, len(pairs)).pvalue
+            else:
+                kind, expected[index] = "t", stats.ttest_rel(*zip(*pairs, strict=True)).pvalue
+            seen.add(kind)
+        adjusted = dict(zip(expected, closed_bonferroni([*expected.values()]), strict=True))
+        for index, entry in enumerate(column):
+            assert entry.p_value == pytest.approx(adjusted.get(index)) and entry.best == (entry.mean == top.mean)
+            assert entry.like_best == (not entry.best and adjusted.get(index, 0) >= 0.05)
+    assert seen == {"top", "too few", "tie", "sign", "t"}

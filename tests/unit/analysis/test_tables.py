@@ -57,7 +57,7 @@ def study(folder: Path, axes: Mapping[str, list[str]], about: Callable[[Mapping[
 def test_statistics_agree_with_scipy_and_with_an_example_by_hand() -> None:
     first, second = np.random.default_rng(1).normal(size=(2, 5))
     assert paired_p(first, second) == pytest.approx(scipy.stats.ttest_rel(first, second).pvalue)
-    assert (paired_p([1, 2], [1, 2]), paired_p([1, 2], [2, 3]), paired_p([1, 1], [2, 2])) == (1, 0.5, 0)
+    assert (paired_p([1, 2], [1, 2]), paired_p([1, 2], [2, 3]), paired_p([1, 1], [2, 2])) == (1, 0.5, 0.5)
     assert holm([0.01, 0.04, 0.03, 0.005]) == pytest.approx([0.03, 0.06, 0.06, 0.02])
     assert holm([]) == []
 
@@ -74,7 +74,8 @@ def test_entries_have_the_mean_and_students_interval_and_the_best_are_marked(tmp
     entry, values = made.cells["krum", "ipm"], [90.1 + 2 * NOISE[seed] for seed in (1, 2, 3)]
     low, high = scipy.stats.t.interval(0.95, 2, np.mean(values), scipy.stats.sem(values))
     assert (entry.mean, entry.half_width, entry.count) == pytest.approx((np.mean(values), (high - low) / 2, 3))
-    assert [made.cells[row, "alie"].best for row in base] == [True, True, False]
+    assert [made.cells[row, "alie"].best for row in base] == [False, True, False]
+    assert [made.cells[row, "alie"].like_best for row in base] == [True, False, False]
     assert "over 3 seeds" in made.caption and "Holm" in made.caption
 
 
@@ -141,7 +142,7 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     tune = {"over": "optimizer.lr", "by": "validation_top_1"}
     known = {name: study(tmp_path / name, {"aggregator": [name], "optimizer.lr": rates, "seed": ["1", "2"]}, about, tune=tune)
              for name, rates in (("a", ["0.1", "0.2"]), ("b", ["0.3", "0.1"]))}
-    monkeypatch.setattr(tuning, "load", lambda name, include_degraded: known[name])
+    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
     both = tuning.load_chosen(["a", "b"])
     assert len(both) == 4
     assert {run.evaluations[-1]["validation_top_1"] for run in both} == {20, 30}
