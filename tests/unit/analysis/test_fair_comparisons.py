@@ -160,7 +160,7 @@ def test_python_refuses_bad_arguments(run, function: str, name: str, value) -> N
 def test_labels_stay_as_typed(tmp_path: Path) -> None:
     conf = "{algorithm: parameter_server, num_workers: 2, dataset: synthetic, model: softmax, steps: 2}"
     (tmp_path / "c.yml").write_text(f"job_name: a\nmode: simulate\nlabels: {{seed=1: 1e-3, seed=2: 0.10, seed=3: 007}}\njob_conf: {conf}")
-    assert [*load(tmp_path / "c.yml").spec.labels.values()] == ["1e-3", "0.10", "007"]
+    assert [*load(tmp_path / "c.yml").labels.values()] == ["1e-3", "0.10", "007"]
 
 
 def test_symbols_become_latex_commands_and_others_are_named() -> None:
