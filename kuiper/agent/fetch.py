@@ -108,11 +108,18 @@ def hold_command(folders: list[str]) -> int:
         for name in names:
             with suppress(FileNotFoundError):
                 if not os.path.basename(name).startswith("."):  # else it is being written
-                    os.link(os.path.join(folder, name), os.path.join(folder, HELD, name))
+                    _link_or_copy(os.path.join(folder, name), os.path.join(folder, HELD, name))
                     held.append(name)
         found[folder] = {"names": held, "shared": _is_shared(folder)}
     answer(found)
     return 0
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # Some file systems, such as AFS, have no hard links across folders.
+        shutil.copyfile(source, target)
 
 
 def verify_command(folders: list[str]) -> int:

@@ -193,24 +193,21 @@ def elsewhere(who: Identity | None) -> str | None:
 
 def send(who: Identity, number: int) -> bool:
     """Signal exactly that process, never a later one with its pid. Return False if it has ended."""
-    try:
-        if not hasattr(os, "pidfd_open"):  # before Python 3.9, and on macOS
-            there = alive(who)
-            if there:
-                os.kill(who["pid"], number)
-            return there
-        handle = os.pidfd_open(who["pid"])  # novm: checked above
-    except OSError:
-        return False
-    try:
-        if not alive(who):  # checked after opening the handle, which cannot come to mean another process
-            return False
-        signal.pidfd_send_signal(handle, number)  # novm: as above
-        return True
-    except OSError:
-        return False
-    finally:
-        os.close(handle)
+    # Without pidfds (before Python 3.9 or Linux 5.3, on macOS, under seccomp), the pid is checked just before `kill`.
+    with suppress(OSError, AttributeError):
+        handle = os.pidfd_open(who["pid"])  # novm: falls back below
+        try:
+            if not alive(who):  # checked after opening the handle, which cannot come to mean another process
+                return False
+            signal.pidfd_send_signal(handle, number)  # novm: as above
+            return True
+        finally:
+            os.close(handle)
+    with suppress(OSError):
+        if alive(who):
+            os.kill(who["pid"], number)
+            return True
+    return False
 
 
 def with_variable(name: str) -> Iterator[tuple[Identity, dict[str, str]]]:

@@ -54,6 +54,8 @@ SIGTERM_LAG = 1.0
 """Seconds for which the agent of a terminated process waits for a SIGTERM of its own."""
 SCHEDULER_GRACE = 15.0
 """Most seconds for a last checkpoint after Slurm's SIGTERM: half its default KillWait, so that the end is recorded."""
+KILL_TIMEOUT = 60.0
+"""Seconds after which a hung process that has survived SIGKILL counts as stuck in a driver."""
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
 SERVER_KNOWS = 4, 100
 """Exit codes of a process that has lost the server, or that ends because the job has failed."""
@@ -118,7 +120,8 @@ class Supervisor:
         self.got_sigterm = False
         self._followed = 0
         self._pulse = os.path.join(folder, "pulse")
-        self._hung = ""
+        self._hung = self._last_failure = ""
+        self._is_stuck = False
         self._budget = Budget(folder, order) if "failures" in order else None
         self._has_trained = False
 
@@ -131,8 +134,13 @@ class Supervisor:
                 say("it ended with %d after it had finished" % code)
                 code, error = 0, None
             failed = not self.interrupted and code != 0 and code not in self.order.get("final_codes", ())
-            if not failed or self.pid is None or not self._may_restart(code):
+            if not failed or self.pid is None or self._is_stuck or not self._may_restart(code):
                 break
+            if self._budget and (missing := self._report_missing_card()):
+                code, error = FAILED, missing
+                break
+            if code and code != FOLLOWS:
+                self._last_failure = _signal_text(-code) if code < 0 else error or "exit code %d" % code
             self._pause(self._budget.pause if self._budget else RETRY_PAUSE)
             if self.interrupted or self._job_has_ended():
                 error = self._error(0) if self.interrupted == "duration" else error
@@ -155,6 +163,21 @@ class Supervisor:
         if not (is_left := self._budget.spend(code, self._has_trained)):
             say("no restart is left: %d in a row have led to no new checkpoint (recover.attempts)" % retry)
         return is_left
+
+    def _report_missing_card(self) -> str:
+        """If the GPU of the process has disappeared, write error.json and return its message; else return ""."""
+        if not self.claim:
+            return ""
+        from .cards import NO_CARD, Reading
+        from .survey import ask_smi
+
+        if self.claim[0] in (NO_CARD, *(card["uuid"] for card in Reading(ask_smi).cards(set()))):
+            return ""
+        message = "nvidia-smi no longer lists its GPU, %s" % self.claim[0]
+        say(message)
+        with suppress(OSError):  # a full disk
+            write(os.path.join(self.folder, "error.json"), {"type": "HostError", "message": message, "cause": "device"})
+        return message
 
     def _pause(self, seconds: float) -> None:
         """Wait between two attempts, unless the process is asked to end."""
@@ -207,6 +230,8 @@ class Supervisor:
         proc: Identity = {**full_identity(pid), "attempt": self.attempts, "started": time.time()}
         if self._hung:
             proc["hung"] = self._hung
+        elif self._last_failure:
+            proc["last_failure"] = self._last_failure.splitlines()[0]
         if self._budget:
             proc["failures"] = self._budget.failures
         try:
@@ -245,7 +270,7 @@ class Supervisor:
         """Wait for the end of the process, and do the periodic work meanwhile. Return its code, and why it hung."""
         limit = self.order.get("hang")
         watch = HangWatch(self._pulse, pid, limit, self.order.get("hang_factor", 0.0)) if limit else None
-        code, hung = reap(self.pid), ""
+        code, hung, stuck_at = reap(self.pid), "", float("inf")
         while code is None:
             self.got_sigterm |= next_signal(AGENT_SIGNALS, TICK) == signal.SIGTERM
             code = reap(self.pid)  # first: a process that has already ended does not count as stopped
@@ -258,6 +283,10 @@ class Supervisor:
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
                 say("the process is killed: %s" % hung)
                 signal_group(pid, signal.SIGKILL)
+                stuck_at = time.monotonic() + KILL_TIMEOUT
+            if code is None and time.monotonic() > stuck_at:
+                self._is_stuck = True
+                code, hung = -signal.SIGKILL, hung + "; it survives SIGKILL, so it may be stuck in a driver"
         self._has_trained = bool(watch and watch.has_trained)
         return code, hung
 
