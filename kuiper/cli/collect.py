@@ -42,6 +42,10 @@ def collect(
                 failures.append(outcome.message)
             elif outcome is None and not quiet:
                 note(f"{one.job_name} has no checkpoint that all its processes have")
+    lacking = [one for one in jobs if not one.paths.process(one.processes[0].name).training_perf.exists()]
+    if lacking and not (failures or quiet or as_json):
+        which = lacking[0].job_name + (f" and {len(lacking) - 1} more jobs" if len(lacking) > 1 else "")
+        note(f"there is no training_perf of {which}: no evaluation was recorded; see `kuiper status {job}`")
     for one in jobs:
         perf = one.paths.process(one.processes[0].name).training_perf
         try:

@@ -36,11 +36,13 @@ def resume(
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
     from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.balance import Balancer
     from kuiper.cluster.study.search.drive import resume_search
     from kuiper.cluster.study.search.state import record_of
-    from kuiper.cluster.watch.background import watching_accepted
+    from kuiper.cluster.watch.background import needs_new_watcher, watching_accepted
     from kuiper.display.log_warnings import LogWarnings
+    from kuiper.display.output import note
     from kuiper.display.progress import progress
 
     require_follow(checkpoints, follow)
@@ -48,6 +50,11 @@ def resume(
     files = {name: path for name, path in (("servers", servers), ("workers", workers)) if path}
     changes = replace(changes, host_files=files, accept_loss=accept_loss)
     warnings = {one.run_id: LogWarnings(one).skip() for one in found} if follow else {}
+    if changes == UNCHANGED and any(map(needs_new_watcher, found)):
+        left = [status for status in observe(found) if status.state.exit_code]
+        if left and not any(status.over for status in left):  # Only a watcher restarts a job that is partly alive.
+            note(f"{job} has not ended, and its watcher cannot work: starting another")
+            return show(found, follow, as_json, quiet, warnings, checkpoints)
     with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
         resumed = (
             resume_search(job, display, changes != UNCHANGED)

@@ -5,17 +5,21 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import json
+import signal
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent import files
+from kuiper.agent import files, processes
 from kuiper.cluster.paths import state_folder
 from kuiper.compat import formats
 from kuiper.compat.formats import read_json as read_json
 from kuiper.errors import ConflictError, KuiperError
 
+WATCHER_MARKER = "KUIPER_WATCHER"
+"""The environment variable that marks background watchers. Its value is their state folder."""
 _REMEDY = "free space there, or choose a folder that this user may write to"
 
 
@@ -75,13 +79,32 @@ def locked(path: Path) -> Iterator[None]:
         raise KuiperError(f"cannot lock {path}: {error.strerror or error}", _REMEDY) from error
     with file:
         try:
-            fcntl.flock(file, fcntl.LOCK_EX)
+            _acquire(file.fileno())
         except OSError as error:
             raise KuiperError(
                 f"cannot lock {path}: {error.strerror or error}",
                 "its file system has no locks: set XDG_STATE_HOME to a folder on a local disk",
             ) from error
         yield
+
+
+def _acquire(descriptor: int) -> None:
+    """Wait for a lock. Suspended background watchers are continued meanwhile, since one of them may hold it."""
+    with contextlib.suppress(BlockingIOError):
+        return fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    acquired = threading.Event()
+
+    def continue_watchers() -> None:
+        while not acquired.wait(1.0):
+            for who in processes.marked(**{WATCHER_MARKER: str(state_folder())}):
+                if processes.suspended(who["pid"]):
+                    processes.send(who, signal.SIGCONT)
+
+    threading.Thread(target=continue_watchers, daemon=True).start()
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    finally:
+        acquired.set()
 
 
 @contextmanager

@@ -70,6 +70,12 @@ def sources() -> dict[str, str]:
     return {path.name: _code(path.name) for path in sorted(FOLDER.glob("*.py")) if path.stem not in PROVISIONING}
 
 
+def read_all() -> None:
+    """Read every file of the agent now, so that later changes on disk do not affect this process."""
+    sources()
+    _sources_of(PROVISIONING)
+
+
 def _sources_of(modules: Sequence[str]) -> dict[str, str]:
     """Return the files of some modules, of those that they import, and of the entry point."""
     found: dict[str, str] = {}

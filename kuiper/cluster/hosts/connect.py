@@ -28,6 +28,15 @@ def connect(address: Address) -> Host:
     return SshHost(address)
 
 
+def login_refusal(address: Address) -> str:
+    """Return why a host has refused the last login, or "". For commands that poll: the next one waits for minutes."""
+    if address.host == LOCAL:
+        return ""
+    from kuiper.cluster.hosts.login import Login
+
+    return Login.of(address.host, address.user, address.port, address.key).back_off()
+
+
 class LocalHost:
     """The submitter's machine; see `Host`."""
 

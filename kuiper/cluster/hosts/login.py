@@ -40,6 +40,8 @@ from kuiper.errors import HostError, Unreachable
 TRIES, PAUSE = 3, 1.0
 """A busy sshd drops some of many simultaneous connections (MaxStartups). They are retried one by one, after up to PAUSE
 seconds, and then after up to twice that."""
+REFUSAL_PAUSE = 300.0
+"""Seconds between the refused logins of a command that polls. Many hosts ban an address that fails more often."""
 KEEPALIVE = 15
 IDLE_CHECK = 1.0
 """Seconds between two looks of Paramiko's thread at an idle connection. It has a tenth, which adds up over hundreds."""
@@ -152,6 +154,10 @@ class Login:
         """A second connection to a jump host that Paramiko is connected to, for hosts behind it that need ssh."""
         self._refused: tuple[float, HostError] | None = None
         """Time and error of the last failed connection attempt."""
+        self._denial: HostError | None = None
+        """The error of the last attempt, if an sshd answered and the host key or the authentication failed."""
+        self._denied_at = self._retry_at = 0.0
+        self._jump: Jump | None = None
 
     @classmethod
     @cache
@@ -204,11 +210,30 @@ class Login:
             if self._refused is not None and self._refused[0] > asked:  # while this thread waited
                 raise self._refused[1]
             try:
-                self._connection = self._connect(self.route())
+                route = self.route()
+                if self._denial and time.monotonic() < self._retry_at:
+                    master = self._by_ssh(route, log_in=False) if route.ssh else None
+                    if not isinstance(master, Master):
+                        raise Unreachable(self._denial.message, self._denial.remedy)
+                    self._connection = master
+                else:
+                    self._denial, self._jump = None, jump_chain(route)[0] if route.jump else None
+                    self._connection = self._connect(route)
             except HostError as error:
                 self._refused = time.monotonic(), error
                 raise
+            self._denial, self._retry_at = None, 0.0
             return self._connection
+
+    def back_off(self) -> str:
+        """If the last login here or at a jump host was refused, postpone the next one and return why; else "".
+
+        A master connection that the user opens meanwhile is used at once.
+        """
+        if (denial := self._denial) is None:
+            return jump_host(self._jump).back_off() if self._jump else ""
+        self._retry_at = self._denied_at + REFUSAL_PAUSE
+        return str(denial)
 
     def master(self) -> Master:
         """Return a connection of the system's ssh to this jump host.
@@ -300,7 +325,9 @@ class Login:
             authenticate(transport, route, self._where, self._key)
             transport.set_keepalive(KEEPALIVE)
             end_when_silent(transport.sock)
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, HostError):
+                self._denial, self._denied_at = error, time.monotonic()
             transport.close()
             raise
         return transport

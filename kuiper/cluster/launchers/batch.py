@@ -75,6 +75,12 @@ class Entry(NamedTuple):
         return False
 
 
+def _signs(facts: ProcessFacts, now: float) -> object:
+    """Return a value that changes when a process starts, is asked to stop, or ceases to write heartbeats."""
+    is_silent = now - (facts["heartbeat"] or {}).get("time", now) > 5 * HEARTBEAT
+    return facts["agent"], facts["proc.json"], facts["stop"], is_silent
+
+
 def output_of(scheduler: str, host: Host, done: Result) -> str:
     """Return the output of a scheduler's command, or raise HostError with its last line if it has failed."""
     if done.code:
@@ -91,13 +97,15 @@ class Batch(Direct):
 
     Attributes:
         name: of the scheduler, for users.
+        quiet_interval: seconds for which `look` reuses a listing of active jobs whose files show no change.
     """
 
     whole = True
     name = "the scheduler"
+    quiet_interval = FRESH
 
     def __init__(self) -> None:
-        self._said: dict[Host, tuple[float, dict[str, Entry]]] = {}
+        self._said: dict[Host, tuple[float, dict[str, Entry], dict[str, object]]] = {}
 
     def script(self, options: Mapping[str, Any], name: str, processes: int, command: str) -> str:
         """Return the script of a job.
@@ -195,7 +203,8 @@ class Batch(Direct):
             for folder, facts in report["folders"].items() if not facts["exit.json"]
         }  # fmt: skip
         try:
-            found = self._recent(host, set(runs.values()))
+            signs = {folder: _signs(report["folders"][folder], report["time"]) for folder in runs}
+            found = self._recent(host, set(runs.values()), signs)
             over = [folder for folder, run_id in runs.items() if run_id not in found or not found[run_id].is_active]
             again = agent_report(host, over) if over else report  # they may have ended between the two questions
             if isinstance(again, str):
@@ -206,12 +215,16 @@ class Batch(Direct):
         now = report["time"]
         return {**report, "folders": {at: self.facts(one, found.get(runs.get(at, "")), now) for at, one in each}}
 
-    def _recent(self, host: Host, run_ids: set[str]) -> dict[str, Entry]:
-        """Return the jobs of runs, as they were asked for a moment ago or now."""
-        asked, found = self._said.get(host, (0.0, {}))
-        if time.monotonic() - asked > FRESH or not run_ids <= found.keys():
+    def _recent(self, host: Host, run_ids: set[str], signs: dict[str, object]) -> dict[str, Entry]:
+        """Return the jobs of runs, as they were asked for a moment ago or now. `signs` has `_signs` by folder."""
+        if not run_ids:
+            return {}
+        asked, found, before = self._said.get(host, (0.0, {}, {}))
+        is_known = run_ids <= found.keys()
+        is_quiet = is_known and signs == before and all(found[run_id].is_active for run_id in run_ids)
+        if not is_known or time.monotonic() - asked > (self.quiet_interval if is_quiet else FRESH):
             found = self.described(host, run_ids)
-            self._said[host] = time.monotonic(), found
+            self._said[host] = time.monotonic(), found, signs
         return found
 
     def described(self, host: Host, run_ids: Iterable[str]) -> dict[str, Entry]:

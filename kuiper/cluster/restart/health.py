@@ -1,20 +1,17 @@
-"""Find the hosts that answer over SSH, but on which jobs keep failing."""
+"""Judge from observations which hosts are dead, and which are sick: they answer, but jobs keep failing on them.
+
+These functions are part of `decide`. They do no I/O, and change only the memory that they are given.
+"""
 
 from __future__ import annotations
 
-import time
-from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection
+from dataclasses import replace
 
-from kuiper.agent.protocol import NAME_UNKNOWN, NOT_REACHED
-from kuiper.cluster.hosts.parallel import try_each
-from kuiper.cluster.launchers.base import START_TIMEOUT
-from kuiper.cluster.prepare.run_files import server_endpoint
-from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.restart.observation import Access, Memory, Observation, Run, Suspicion
+from kuiper.cluster.runs.states import State
 from kuiper.errors import Cause
 from kuiper.spec.hostnames import LOCAL
-from kuiper.spec.placement import PlacedProcess
 
 FAILURES = 2
 """Failures in a row after which a host is replaced."""
@@ -22,88 +19,101 @@ _CONSEQUENCES = {Cause.NONE, Cause.SERVER_GONE, Cause.QUORUM_LOST, Cause.TOO_MAN
 """The causes with which a process ends because of another one."""
 
 
-class HostHealth:
-    """Counts the failures of each host since a job on it last wrote a checkpoint.
-
-    Args:
-        patience: seconds without a step after which a job's hosts are asked whether they reach its server.
-
-    Attributes:
-        checkpoints: by run id, the highest step at which the job has had a checkpoint.
-    """
-
-    def __init__(self, patience: float) -> None:
-        self._patience = patience
-        self._failures: Counter[str] = Counter()
-        self.checkpoints: dict[str, int] = {}
-        self._probes: dict[str, tuple[tuple[int, int | None], float]] = {}  # attempt and step; time of the next probe
-        self._cut_off: dict[str, list[str]] = {}
-
-    @property
-    def sick(self) -> set[str]:
-        """The hosts to replace. The submitter's machine is never one of them."""
-        return {host for host, count in self._failures.items() if count >= FAILURES and host != LOCAL}
-
-    def blame(self, hosts: Iterable[str]) -> None:
-        """Count one failure for each of these hosts."""
-        self._failures.update(set(hosts))
-
-    def has_progressed(self, job: Job, status: JobStatus) -> bool:
-        """Return True if a job has a newer checkpoint than ever before, and forget its hosts' failures if so."""
-        if not (status.processes and status.reached):
-            return False
-        newest = status.processes[0].checkpoint or 0
-        if newest <= self.checkpoints.setdefault(job.run_id, newest):
-            return False
-        self.checkpoints[job.run_id] = newest
-        for process in job.processes:
-            self._failures.pop(process.host, None)
-        return True
-
-    def trouble(self, job: Job, status: JobStatus) -> str:
-        """Return why a job that runs or is queued should leave a host; "" if it need not."""
-        if status.state not in (State.RUNNING, State.QUEUED):
-            return ""
-        own = self.sick.intersection(process.host for process in job.processes)
-        if hosts := own & _restarted_by(job, status):
-            return f"its processes on {', '.join(sorted(hosts))} keep failing"
-        hosts = own.intersection(host for found in self._cut_off.values() for host in found)  # by any job's probe
-        return f"{', '.join(sorted(hosts))} is cut off from its other processes" if hosts else ""
-
-    def examine(self, job: Job, status: JobStatus) -> None:
-        """Find the sick hosts of a running job: from its restarts, and if it makes no steps, by probing the network."""
-        if status.state is not State.RUNNING or not status.reached or job.scheduled:
-            self._cut_off.pop(job.run_id, None)
-            return
-        self._failures |= dict.fromkeys(_restarted_by(job, status), FAILURES)
-        now, place = time.monotonic(), (job.resumes, status.processes[0].step)
-        if self._probes.get(job.run_id, [None])[0] != place:
-            self._cut_off.pop(job.run_id, None)
-            self._probes[job.run_id] = place, now + self._patience
-        if now < self._probes[job.run_id][1]:
-            return
-        clients = {one.host: one for one in job.processes if server_endpoint(job, one)}
-        codes = try_each(lambda process: _connect_from(job, process), clients.values())
-        failed = [host for host, code in zip(clients, codes, strict=True) if code in (NOT_REACHED, NAME_UNKNOWN)]
-        hosts = [job.processes[0].host] if len(failed) == len(clients) > 1 else failed
-        self._failures |= dict.fromkeys(hosts, FAILURES)
-        self._cut_off[job.run_id] = hosts
-        self._probes[job.run_id] = place, time.monotonic() + self._patience
+def count_silence(seen: Observation, memory: Memory, patience: float) -> None:
+    """Count for how long each host has looked dead. It must do so in several observations, even after a long gap."""
+    elapsed = min(seen.time - memory.time, patience / 2)
+    unreached = {
+        one.host for run in seen.runs if is_online(run, seen) for one in run.status.processes if not one.reached
+    }
+    training = {host for run in seen.runs for host in training_hosts(run)}
+    dead = sorted(host for host in unreached - training if seen.access.get(host) is Access.SILENT)
+    memory.silence = {host: memory.silence[host] + elapsed if host in memory.silence else 0.0 for host in dead}
+    memory.time = seen.time
 
 
-def culprits(status: JobStatus) -> set[str]:
-    """Return the host on which a job's failure began; none if it began on several."""
-    hosts = {process.host for process in status.processes if process.cause not in _CONSEQUENCES}
-    return hosts if len(hosts) == 1 else set()
+def is_online(run: Run, seen: Observation) -> bool:
+    """Return True if a host that could take a run answers. This machine counts only if no second host could."""
+    remote = [host for host in run.candidates if host != LOCAL]
+    return any(seen.access.get(host) is Access.ANSWERS for host in (remote if len(remote) > 1 else run.candidates))
 
 
-def _restarted_by(job: Job, status: JobStatus) -> set[str]:
-    """Return the host whose processes alone have caused the last restarts of a job, if there is one."""
-    last = status.processes[0].blamed[-FAILURES:]
-    hosts = {process.host for process in job.processes if any(process.name in names for names in last)}
-    return hosts if len(hosts) == 1 and len(last) == FAILURES and all(last) else set()
+def training_hosts(run: Run) -> set[str]:
+    """Return the hosts that take part in a run's steps, as far as the processes on reachable hosts can tell."""
+    running = (one for one in run.status.processes if one.reached and one.state is State.RUNNING)
+    if not any(one.step is not None and not (one.starting or one.stalled) for one in running):
+        return set()
+    absent = {one["rank"] for one in run.status.degraded if one["back_at"] is None}
+    return {process.host for process in run.job.processes if process.rank not in absent}
 
 
-def _connect_from(job: Job, process: PlacedProcess) -> int:
-    host = job.host(process)
-    return host.run([host.python, "-I", host.agent, "reach", str(server_endpoint(job, process))], START_TIMEOUT).code
+def note_progress(run: Run, memory: Memory) -> bool:
+    """Return True if a run has a newer checkpoint than ever before, and forget its failures if so."""
+    run_id, newest = run.job.run_id, run.status.processes[0].checkpoint or 0
+    if run_id in memory.suspicions and newest > memory.suspicions[run_id].step:
+        del memory.suspicions[run_id]
+    if not run.status.reached or newest <= memory.checkpoints.setdefault(run_id, newest):
+        return False
+    memory.checkpoints[run_id] = newest
+    memory.tries.pop(run_id, None)
+    memory.broken -= run.hosts
+    for host in run.hosts:
+        del memory.failures[host]
+    return True
+
+
+def note_failures(run: Run, memory: Memory) -> None:
+    """Mark the hosts on which a run keeps failing, or clear its former hosts if the failure has followed it."""
+    suspicion = memory.suspicions.get(run.job.run_id)
+    has_left = suspicion and not suspicion.has_followed and run.hosts.isdisjoint(suspicion.hosts)
+    if suspicion and has_left and _failed_processes(run).intersection(suspicion.processes):
+        memory.suspicions[run.job.run_id] = replace(suspicion, has_followed=True)
+        for host in set(suspicion.hosts) - memory.broken:
+            del memory.failures[host]
+    memory.broken |= run.cut_off
+    memory.failures |= dict.fromkeys(run.cut_off | failing_hosts(run, memory), FAILURES)
+
+
+def suspect(run: Run, memory: Memory, left: Collection[str]) -> None:
+    """Remember the failed processes that a run takes away from some hosts."""
+    failed, first = _failed_processes(run), run.status.processes[0]
+    moved = [one for one in run.job.processes if one.name in failed and one.host in set(left) - memory.broken]
+    if moved and not has_own_fault(run, memory):
+        step = max(first.step or 0, first.checkpoint or 0) + 1
+        hosts, names = sorted({one.host for one in moved}), [one.name for one in moved]
+        memory.suspicions[run.job.run_id] = Suspicion(hosts, names, step)
+
+
+def has_own_fault(run: Run, memory: Memory) -> bool:
+    """Return True if a run's failure has followed it to another host."""
+    suspicion = memory.suspicions.get(run.job.run_id)
+    return suspicion is not None and suspicion.has_followed
+
+
+def sick_hosts(run: Run, memory: Memory) -> set[str]:
+    """Return the hosts that a run should avoid. The submitter's machine is never one of them."""
+    sick = {host for host, count in memory.failures.items() if count >= FAILURES and host != LOCAL}
+    return sick & memory.broken if has_own_fault(run, memory) else sick
+
+
+def failing_hosts(run: Run, memory: Memory) -> set[str]:
+    """Return the hosts whose device has ended a run, and the one that alone has caused its agents' last restarts."""
+    if run.job.scheduled or has_own_fault(run, memory):
+        return set()
+    last = run.status.processes[0].blamed[-FAILURES:]
+    hosts = {process.host for process in run.job.processes if any(process.name in names for names in last)}
+    repeated = hosts if len(hosts) == 1 and len(last) == FAILURES and all(last) else set()
+    return repeated | {one.host for one in run.status.processes if one.cause is Cause.DEVICE}
+
+
+def culprits(run: Run, memory: Memory) -> set[str]:
+    """Return the host on which a run's failure began; none if it began on several, or is the job's own."""
+    hosts = {process.host for process in run.status.processes if process.cause not in _CONSEQUENCES}
+    return hosts if len(hosts) == 1 and not (run.job.scheduled or has_own_fault(run, memory)) else set()
+
+
+def _failed_processes(run: Run) -> set[str]:
+    """Return the names of the processes that have failed by themselves, and were not lost with their hosts."""
+    processes = run.status.processes
+    blamed = {name for names in processes[0].blamed[-1:] for name in names}
+    restarted = {one.name for one in processes if one.name in blamed and one.reached and one.state is State.RUNNING}
+    return restarted | {one.name for one in processes if one.state is State.FAILED and one.cause not in _CONSEQUENCES}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import io
 import tarfile
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -33,6 +34,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.config.bounds.processes import default_device
 from kuiper.errors import KuiperError, SpecError
+from kuiper.files.early_end import is_held
 from kuiper.identity.code_digest import contents_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -82,6 +84,29 @@ def move_to(job: Job, spec: Spec, number: int) -> Move:
                 f"name {had} in all; host:2 puts two on one host",
             )
     return Move(job, spec, [*servers, *workers])
+
+
+def move_within(job: Job, spec: Spec, usable: list[Worker], load: Counter[str]) -> Move:
+    """Place a job on usable hosts. A spare takes a dead host's processes; else the others share them."""
+    if job.mode == "simulate":
+        slots = Counter(slot.host for slot in slots_of(usable))
+        host = min(slots, key=lambda host: load[host] / slots[host])
+        own = [slot for slot in slots_of(usable) if slot.host == host]
+        load[host] += 1
+        return Move(job, replace(spec, worker_ips=usable), [own[load[host] % len(own)]])
+    placed = slots_of([*spec.ps_ip, *spec.worker_ips])
+    hosts, used = {entry.host for entry in usable}, Counter(slot.host for slot in placed)
+    remote = [slot for slot in slots_of(usable) if slot.host != LOCAL] or slots_of(usable)
+    spares = [host for host in dict.fromkeys(slot.host for slot in remote) if not used[host]]
+    spare_of = dict(zip((host for host in used if host not in hosts), spares, strict=False))
+    for rank, slot in enumerate(placed):
+        if slot.host not in hosts:
+            host = spare_of.get(slot.host) or min((one.host for one in remote), key=used.__getitem__)
+            own = [one for one in remote if one.host == host]
+            placed[rank] = own[used[host] % len(own)]
+            used[host] += 1
+    servers = len(slots_of(spec.ps_ip))
+    return Move(job, replace(spec, ps_ip=placed[:servers], worker_ips=placed[servers:]), placed)
 
 
 def silent_hosts(addresses: Collection[Address]) -> set[str]:
@@ -144,7 +169,8 @@ def _move(
     hosts = {slot.host: prepared[slot.host] for slot in move.slots}
     suffixes = {name: "" if name == LOCAL else suffix for name in hosts}
     host_runs = [HostRun(host.address, host.run_dir(job.run_dir) + suffixes[name]) for name, host in hosts.items()]
-    new = replace(job, processes=recorded(spec, config), host_runs=host_runs, moves=job.moves + 1, final=None, seen={})
+    new = replace(job, processes=recorded(spec, config), host_runs=host_runs, moves=job.moves + 1, seen={})
+    new.final = job.final if is_held((job.final or {}).get("early_end")) else None
     new.former = [*job.former, *(run for run in job.host_runs if run not in host_runs)]
     new.given_up = sorted({*job.given_up, *(one.host for one in job.processes if one.host in dead)} - hosts.keys())
     setup = setup_of(job)

@@ -295,6 +295,8 @@ def _living(facts: ProcessFacts) -> tuple[State, str]:
     if proc is None:
         return State.STARTING, ""
     again = _restarts(proc.get("attempt"), proc)
+    if "last_failure" in proc:
+        again += f", last after {proc['last_failure']}"
     return State.RUNNING, again if facts["agent_alive"] else "its agent died: nothing supervises it"
 
 
@@ -426,6 +428,7 @@ def _explain_start(processes: Sequence[ProcessStatus]) -> list[str]:
         return []
     late = [
         f"{process.name} is {process.starting or 'running setup_commands or starting Python'}"
+        if process.reached else f"{process.name} is on {process.host}, which cannot be reached"
         for process in processes
         if process.state is State.RUNNING and not process.starting.startswith(WAITING)
         and (process.starting or process.step is None)
@@ -457,6 +460,8 @@ def _blamed(processes: Sequence[ProcessStatus]) -> list[ProcessStatus]:
         wrong = [one for one in wrong if one.cause is not Cause.SERVER_GONE]
     wrong.sort(key=lambda one: (one.cause is Cause.QUORUM_LOST, one.ended_ago is None, -(one.ended_ago or 0.0)))
     server = [process for process in wrong[1:] if process is processes[0]]
+    if server and server[0].cause is Cause.QUORUM_LOST and wrong[0].cause is Cause.REPEATED:
+        return wrong[:1]  # The user's exception says it all.
     return [*server, *wrong[:1]]
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel, try_each
+from kuiper.cluster.hosts.parallel import in_parallel, on_host, try_each
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.ledger import Job, amended, config_of, folders_by_address, follow_moves
 from kuiper.cluster.runs.states import JobStatus, State
@@ -86,7 +86,12 @@ def stop_remaining(seen: Sequence[tuple[Job, JobStatus]]) -> None:
         replace(job, processes=[one for one in job.processes if now.processes[one.rank].alive]) for job, now in seen
     ]
     folders, grace = folders_by_address(reversed(alive)), max(job.grace for job in alive)
-    in_parallel(lambda address: launcher_of(address).stop(connect(address), folders[address], grace), folders)
+
+    def stop_on(address: Address) -> None:
+        with on_host(address.host):
+            launcher_of(address).stop(connect(address), folders[address], grace)
+
+    in_parallel(stop_on, folders)
 
 
 def give_up(jobs: Sequence[Job], host: str) -> list[Job]:

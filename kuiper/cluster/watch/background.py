@@ -6,10 +6,14 @@ names it, and until then the locks of recovery keep both from acting on the same
 
 from __future__ import annotations
 
+import errno
 import json
 import os
+import signal
 import subprocess
 import sys
+import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -17,14 +21,20 @@ from pathlib import Path
 
 from kuiper.agent import processes
 from kuiper.agent.protocol import Identity
-from kuiper.cluster.files import read_json, records_locked, write_json
-from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.files import WATCHER_MARKER, read_json, records_locked, write_json
+from kuiper.cluster.hosts.connect import connect, login_refusal
+from kuiper.cluster.hosts.parallel import in_parallel, try_each
+from kuiper.cluster.paths import state_folder
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.recovery_record import RecoveryRecord, is_watched
 from kuiper.cluster.runs.start import PartlySubmitted
 from kuiper.cluster.runs.watch import Seen
+from kuiper.spec.address import Address
 
 RUNNING, ENDED, GONE = "running", "ended", "gone"
+HEARTBEAT, SILENCE = 10.0, 180.0
+"""Seconds between a watcher's touches of its log, and without any until another machine counts it as gone."""
 _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from kuiper.cluster.watch.background_main import main; main()"
 
 
@@ -41,6 +51,24 @@ class WatcherStatus:
     process: Identity
     log: Path
 
+    @property
+    def is_suspended(self) -> bool:
+        return processes.alive(self.process) and processes.suspended(self.process["pid"])
+
+    def obstacle(self, name: str) -> str:
+        """Return what keeps the running watcher of a job from working and from reporting that, or ""."""
+        if self.state != RUNNING:
+            return ""
+        if self.is_suspended:
+            return f"it is suspended; `kuiper wait {name}` continues it"
+        try:
+            with tempfile.TemporaryFile(dir=self.log.parent) as probe:
+                probe.write(bytes(4096))
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                return f"it cannot write to {self.log.parent}: {error.strerror}; free space there"
+        return ""
+
     def lines(self) -> list[str]:
         """Return the complete lines of the log."""
         return self.log.read_text(errors="replace").split("\n")[:-1] if self.log.exists() else []
@@ -51,12 +79,25 @@ def watcher_of(job: Job) -> WatcherStatus | None:
     if not (record := read_json(job.paths.watcher)):
         return None
     log, who = job.paths.log_path / record["log"], record["process"]
-    with suppress(OSError):  # another machine can only tell from the log, which the watcher keeps touching
-        who = {**who, "time": log.stat().st_mtime}
-    if ledger.is_alive(who):
+    is_alive = processes.alive(who)
+    if processes.elsewhere(who) and "ended" not in record:
+        with suppress(OSError):
+            is_alive = time.time() - log.stat().st_mtime < SILENCE
+    if is_alive:
         return WatcherStatus(RUNNING, who, log)
     has_ended = (read_json(job.paths.watcher) or {}).get("ended")  # read again: it may have ended just now
     return WatcherStatus(ENDED if has_ended else GONE, who, log)
+
+
+def needs_new_watcher(job: Job) -> bool:
+    """Return True if a job's watcher is gone, or cannot log in to a host to which this command can."""
+    watcher = watcher_of(job)
+    if watcher is None or watcher.state != RUNNING:
+        return watcher is not None and watcher.state == GONE
+    refused = [Address(**fields) for fields in RecoveryRecord.of(job).refused] if is_watched(job) else []
+    for address in refused:
+        login_refusal(address)  # Postpones the next login if this command was refused too.
+    return None in try_each(lambda address: connect(address).reach(), refused)
 
 
 def start_watcher(jobs: Sequence[Job]) -> None:
@@ -84,6 +125,7 @@ def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
         child = subprocess.Popen(
             [sys.executable, "-c", _PROGRAM, *paths],
             stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
+            env={**os.environ, WATCHER_MARKER: str(state_folder())},
         )  # fmt: skip
     record = {"process": processes.full_identity(child.pid), "log": os.path.relpath(log, own[0].paths.log_path)}
     assert child.stdin is not None
@@ -94,29 +136,40 @@ def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
 
 
 class BackgroundStep:
-    """The step of a `Watcher` in a terminal: it shows what background watchers do, and replaces those that are gone."""
+    """The step of a `Watcher` in a terminal: it shows what background watchers do, and replaces those that fail."""
 
     def __init__(self, jobs: Sequence[Job]) -> None:
         found = [(job, watcher) for job in jobs if (watcher := watcher_of(job))]
         self._jobs = [job for job, _ in found]
         self._shown = {log: len(one.lines()) for log, one in {one.log: one for _, one in found}.items()}
         self._started: list[subprocess.Popen[bytes]] = []
+        self._own: set[str] = set()  # ids of the runs whose watcher this command has started
         self.busy = bool(found)
 
     def act(self, seen: Sequence[Seen], tell: Callable[[str], None], warn: Callable[[str], None]) -> bool:
         found = [(job, watcher) for job in self._jobs if (watcher := watcher_of(job))]
         for log, watcher in {one.log: one for _, one in found}.items():
+            if watcher.is_suspended:
+                tell("the watcher was suspended: continuing it")
+                processes.send(watcher.process, signal.SIGCONT)
+            elif obstacle := watcher.obstacle(found[0][0].lock):
+                warn(f"warning: the watcher cannot work: {obstacle}")
             for line in watcher.lines()[self._shown.setdefault(log, 0) :]:
                 self._shown[log] += 1
                 tell(line)
         was_busy, self.busy = self.busy, any(watcher.state == RUNNING for _, watcher in found)
         gone = [job for job, watcher in found if watcher.state == GONE]
+        why = "is gone" if gone else "cannot log in"
+        if not gone:
+            refused = next((one for job, one in found if job.run_id not in self._own and needs_new_watcher(job)), None)
+            gone = [job for job, one in found if one == refused]
         if gone and any((child.poll() or 0) > 0 for child in self._started):  # another one would fail too
             warn(f"warning: the watcher has failed, so nothing recovers {gone[0].lock}")
         elif gone:
-            tell(f"the watcher of {gone[0].lock} is gone: starting another")
+            tell(f"the watcher of {gone[0].lock} {why}: starting another")
             own = [job for job in gone if (job.lock, job.paths.log_path) == (gone[0].lock, gone[0].paths.log_path)]
             self._started.append(_start(own, [job for job, _ in seen]))  # the others follow in the next refreshes
+            self._own |= {job.run_id for job in own}
             self.busy = True
         for job in (
             self._jobs if was_busy and not self.busy else ()

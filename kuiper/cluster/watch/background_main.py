@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -12,28 +13,43 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.agent import processes
-from kuiper.cluster.files import read_json, records_locked, write_json
+from kuiper.cluster.files import WATCHER_MARKER, read_json, records_locked, write_json
+from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.restart.recover import Recovery
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.study.search.state import searches_among
+from kuiper.cluster.watch.background import HEARTBEAT
+from kuiper.cluster.watch.frozen_code import freeze_code
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.errors import KuiperError
 
 SHORTEST_PAUSE, LONGEST_PAUSE, PAUSE_SHARE = 0.5, 5.0, 0.02
 """The pause between two refreshes is this share of the watcher's age, so a short job is not kept waiting."""
+SCHEDULER_PAUSE = 60.0
+"""Seconds between two questions to a scheduler while the files of its jobs show no change."""
 ERRORS = 10
 """Refreshes in a row that may fail before the watcher gives up."""
 
 
 def main() -> None:
     """Watch the jobs until they have ended, or until another watcher has taken their place."""
+    os.environ.pop(WATCHER_MARKER, None)  # The jobs that it starts must not inherit it.
     known = list(filter(None, (ledger.load(Path(path)) for path in json.load(sys.stdin))))
     if not (jobs := [job for job, _ in _own_records(known)]):
         return
+    log_folder = os.open(jobs[0].paths.log_path, os.O_RDONLY)
+    freeze_code()
+    Batch.quiet_interval = SCHEDULER_PAUSE
+    threading.Thread(target=_beat, daemon=True).start()
     try:
-        of_search = searches_among(known).get(jobs[0].series, set()) - {job.run_id for job in jobs}
-        _watch([*jobs, *(job for job in known if job.run_id in of_search)])  # a search also needs the runs it reuses
+        while jobs:
+            of_search = searches_among(known).get(jobs[0].series, set()) - {job.run_id for job in jobs}
+            _watch([*jobs, *(job for job in known if job.run_id in of_search)])  # A search needs the runs it reuses.
+            if any(_own_records(jobs)):
+                break
+            known = _renamed(known, jobs[0].paths.log_path, log_folder)
+            jobs = [job for job, _ in _own_records(known)]
     except KuiperError as error:
         _log(f"the watcher has failed: {error}")
         sys.exit(error.exit_code)
@@ -44,23 +60,46 @@ def main() -> None:
     os._exit(0)  # a thread may still be calling a dead host
 
 
+def _renamed(jobs: Sequence[Job], old: Path, descriptor: int) -> list[Job]:
+    """Load jobs from the present path of their open log_path. Return none unless that folder was renamed."""
+    try:
+        working_directory = os.open(os.curdir, os.O_RDONLY)
+        os.fchdir(descriptor)
+        new = Path.cwd()
+        os.fchdir(working_directory)
+    except OSError:  # It was deleted.
+        return []
+    if new == old.resolve():
+        return []
+    _log(f"{old} was moved to {new}: watching the jobs there")
+    ledger.register(new)
+    paths = (new / job.run_dir.relative_to(old) if job.run_dir.is_relative_to(old) else job.run_dir for job in jobs)
+    return list(filter(None, map(ledger.load, paths)))
+
+
+def _beat() -> None:
+    """Keep touching the log, from which other machines can tell that this process is alive."""
+    while True:
+        with suppress(OSError):
+            os.utime(sys.stdout.fileno())
+        time.sleep(HEARTBEAT)
+
+
 def _watch(jobs: Sequence[Job]) -> None:
     watcher = Watcher(jobs, tell=_log, checkpoints=True, in_background=True)
-    watcher.recover_with(Recovery(jobs))
+    watcher.recover_with(Recovery(jobs, in_background=True))
     began, errors = time.monotonic(), 0
     while any(_own_records(jobs)):
         try:
             seen, errors = list(zip(jobs, watcher.refresh(), strict=False)), 0
-        except KuiperError as error:
+        except Exception as error:  # Nobody is there to start another watcher, so even a bug gets more tries.
             if (errors := errors + 1) == ERRORS:
                 raise
-            watcher.warn(str(error))
+            watcher.warn(str(error) if isinstance(error, KuiperError) else repr(error))
         else:
             ended = (status.settled or (job.paths.stopped.exists() and not status.reached) for job, status in seen)
             if all(ended) and not watcher.busy:
                 return
-        with suppress(OSError):
-            os.utime(sys.stdout.fileno())
         time.sleep(min(max(SHORTEST_PAUSE, PAUSE_SHARE * (time.monotonic() - began)), LONGEST_PAUSE))
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from kuiper.agent.fetch import HELD, HISTORY
 from kuiper.agent.look import checkpoint_steps
 from kuiper.agent.protocol import CHECKPOINTS
-from kuiper.cluster.files import locked, make_folder, read_json, write_bytes
+from kuiper.cluster.files import locked, make_folder, names_locked, read_json, write_bytes
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel, try_each
 from kuiper.cluster.paths import state_folder
 from kuiper.cluster.runs.checkpoint_files import checkpoint_name, is_intact, stored_steps
@@ -76,8 +76,15 @@ def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | 
     in_parallel(lambda process: _download(job, process, wanted[process.name]), away)
     if failures := fetch_records([(job, status)]):  # a resumed run continues the records up to the checkpoint
         raise HostError("; ".join(failures.values()))
-    if not is_current(job):
-        return None
+    with names_locked({f"{job.lock}+recovery"}):  # A recovery may be reading the previous copy.
+        if not is_current(job):
+            return None
+        _replace_copy(folders, wanted, step)
+    return step
+
+
+def _replace_copy(folders: Mapping[str, Path], wanted: Mapping[str, Sequence[str]], step: int) -> None:
+    """Move the downloaded files of each process into place, and remove its other checkpoints."""
     for own, folder in folders.items():
         make_folder(folder / CHECKPOINTS)
         for name in wanted[own]:
@@ -87,7 +94,6 @@ def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | 
     for folder in folders.values():
         for other in stored_steps(folder) - {step}:
             (folder / checkpoint_name(other)).unlink()
-    return step
 
 
 def _complete_step(job: Job, status: JobStatus, steps: Sequence[set[int]]) -> int | None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from copy import copy
 
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.states import State
@@ -25,6 +27,7 @@ class Fetcher:
         checkpoints: also fetch the latest complete checkpoint of each job.
         missing: why the results of a job that has succeeded are not here, by run id.
         busy: True while an ended job's files are still to be fetched.
+        copy_timeout: seconds after which `update` leaves the fetching of checkpoints to a thread; None waits for it.
     """
 
     def __init__(self, warn: Callable[[str], None], checkpoints: bool = False) -> None:
@@ -32,6 +35,9 @@ class Fetcher:
         self.checkpoints = checkpoints
         self.missing: dict[str, str] = {}
         self.busy = False
+        self.copy_timeout: float | None = None
+        self._copier = ThreadPoolExecutor(1)
+        self._copying: tuple[list[Seen], Future[list[int | KuiperError | None]]] | None = None
         self._due = 0.0
         self._complete: set[tuple[str, int]] = set()  # run id and number of resumes, as in `_tries`
         self._tries: Counter[tuple[str, int]] = Counter()
@@ -39,6 +45,7 @@ class Fetcher:
 
     def update(self, seen: Sequence[Seen]) -> bool:
         """Fetch what is due of jobs that were just observed. Return True if that included the running ones."""
+        self._await_copies(0.0)
         begun = time.monotonic()
         due, chosen, waiting = begun >= self._due, [], []
         for job, status in (pair for pair in seen if is_remote(pair[0])):
@@ -71,19 +78,36 @@ class Fetcher:
             if process.host in failures
         }
         newer = [pair for pair in seen if self.checkpoints and pair[0].run_id not in problems and self._is_newer(pair)]
-        for (job, _), outcome in zip(newer, fetch_checkpoints(newer) if newer else (), strict=True):
+        unfinished = {job.run_id for job, _ in newer}
+        self._count([pair for pair in seen if pair[0].run_id not in unfinished], problems)
+        for job, _ in seen:
+            self.missing.pop(job.run_id, None)
+        self.missing |= missing_results(seen, failures)
+        if newer and self._copying is None:
+            newer = [(copy(job), status) for job, status in newer]  # A recovery may change the jobs meanwhile.
+            self._copying = newer, self._copier.submit(fetch_checkpoints, newer)
+            self._await_copies(self.copy_timeout)
+
+    def _await_copies(self, timeout: float | None) -> None:
+        """Take note of the checkpoints that the thread has fetched, if it finishes in time."""
+        if self._copying is None or not wait([self._copying[1]], timeout).done:
+            return
+        (seen, outcomes), self._copying, problems = self._copying, None, {}
+        for (job, _), outcome in zip(seen, outcomes.result(), strict=True):
             if isinstance(outcome, KuiperError):
                 problems[job.run_id] = f"cannot fetch a checkpoint of {job.job_name}: {outcome.message}"
             elif outcome is not None:
                 self._copied[job.run_id, job.resumes] = outcome
+        self._count(seen, problems)
+
+    def _count(self, seen: Sequence[Seen], problems: dict[str, str]) -> None:
+        """Show the problems of a try, by run id, and count it for the jobs that have ended."""
         for problem in problems.values():
             self._warn(f"warning: {problem}")
         for job, _ in (pair for pair in seen if pair[1].state.final):
-            self.missing.pop(job.run_id, None)
             self._tries[job.run_id, job.resumes] += 1
             if job.run_id not in problems:
                 self._complete.add((job.run_id, job.resumes))
-        self.missing |= missing_results(seen, failures)
 
     def _is_newer(self, seen: Seen) -> bool:
         """Tell if a job may have a checkpoint that is newer than its copy."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from kuiper.cluster.hosts.connect import login_refusal
 from kuiper.cluster.progress import silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus
@@ -15,6 +16,9 @@ from kuiper.cluster.watch.background import BackgroundStep
 from kuiper.cluster.watch.fetcher import Fetcher
 from kuiper.cluster.watch.forwarder import Forwarder
 from kuiper.errors import HostError, PartlyDone
+
+COPY_TIMEOUT = 2.0
+"""Seconds for which a recovery waits for a checkpoint that is being fetched."""
 
 
 class Step(Protocol):
@@ -77,7 +81,7 @@ class Watcher:
     def recover_with(self, recovery: Step) -> None:
         """Run a recovery before the other steps."""
         self.steps.insert(0, recovery)
-        self._recovers = True
+        self._recovers, self.fetcher.copy_timeout = True, COPY_TIMEOUT
 
     def refresh(self) -> list[JobStatus]:
         """Observe the jobs, run each step, and return the status of each of `jobs`."""
@@ -102,6 +106,9 @@ class Watcher:
     def _observe(self) -> list[Seen]:
         self.statuses = self._balancer.observe(self.jobs, self._detailed)
         seen = list(zip(self.jobs, self.statuses, strict=True))
+        for job in (job for job, status in seen if not status.reached):
+            for host_run in job.host_runs:
+                login_refusal(host_run.address)  # Postpones the next login.
         self._forwarder.update(seen, self.fetcher.update(seen))
         return seen
 

@@ -11,8 +11,7 @@ from kuiper.cluster.runs.ledger import Job, project_of
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.watch import Seen
 from kuiper.cluster.study.search.state import record_of, searches_among, state_of
-from kuiper.errors import ConflictError, Unreachable, UsageError
-from kuiper.files.early_end import is_held
+from kuiper.errors import ConflictError, JobStopped, Unreachable, UsageError
 
 
 def advance(
@@ -47,7 +46,10 @@ def advance(
         goal = f"{ledger.unit_of(due[0])} {rung}" if rung else "the end"
         submitted = studies.submitted(due[0].paths.log_path / name)  # The next submit may find other data.
         keep_warm = str(submitted) if state.search.race else ""
-        resumed = resume(due, changes=Changes(pause_at=rung or 0, keep_warm=keep_warm))
+        try:
+            resumed = resume(due, changes=Changes(pause_at=rung or 0, keep_warm=keep_warm, is_automatic=not force))
+        except JobStopped:
+            return None
         if not state.search.race:
             progress(f"{name}: {len(resumed)} of {len(jobs)} runs continue to {goal}")
         return resumed
@@ -59,9 +61,9 @@ def _is_race(name: str, jobs: Sequence[Job]) -> bool:
 
 
 def release(name: str, project: Project | None = None) -> None:
-    """Let a search start its held runs again after a `stop`."""
+    """Let a search start its runs again after a `stop`."""
     for job in ledger.find(name, project):
-        if is_held((job.final or {}).get("early_end")):
+        if job.series == name:  # The others are reused.
             job.paths.stopped.unlink(missing_ok=True)
 
 

@@ -49,7 +49,7 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     else:
         record_study(record, absolute(spec.log_path), progress)
     project = Project.of_spec(spec)
+    release(spec.job_name, project)
     if search.race or len(kept) == len(found):
-        release(spec.job_name, project)
         advance(spec.job_name, progress, project=project)
     return ledger.find(spec.job_name, project)

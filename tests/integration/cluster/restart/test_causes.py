@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
-from kuiper.cluster.restart.recover import Recovery
+from kuiper.cluster.restart.observe import is_open
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.causes import causes_in_text
 from kuiper.cluster.runs.watch import has_failed
@@ -33,16 +33,12 @@ def failed(folder, **conf):
     return ledger.load(path.parent)
 
 
-def is_recovered(job, status):
-    return Recovery([job], [], attempts=1, patience=1)._is_open(job, status)
-
-
 def test_the_text_of_the_users_error_decides_nothing(tmp_path):
     job = failed(tmp_path, train_step={"_target_": "mine.step", "text": MISLEADING})
     for detailed in (True, False):
         [status] = watch.observe([ledger.load(job.run_dir)], detailed)
         assert MISLEADING in status.reason and status.causes == {Cause.ERROR}
-        assert has_failed(job, status) and is_recovered(job, status)
+        assert has_failed(job, status) and is_open(job, status)
 
 
 def test_a_run_that_stops_when_it_diverges_is_not_recovered(tmp_path):
@@ -50,7 +46,7 @@ def test_a_run_that_stops_when_it_diverges_is_not_recovered(tmp_path):
     [status] = watch.observe([job], detailed=True)
     assert json.loads(Path(job.run_dir, "ps/exit.json").read_text())["error_cause"] == "diverged"
     assert status.causes == causes_in_text(status.reason) == {Cause.DIVERGED}
-    assert has_failed(job, status) and not is_recovered(job, status)
+    assert has_failed(job, status) and not is_open(job, status)
 
 
 @pytest.mark.parametrize(("reason", "expected"), [
