@@ -90,6 +90,7 @@ class ProcessStatus:
         blamed: of rank 0 under `recover`: for each restart since the newest checkpoint, the names of the processes
             that caused it. Not part of the JSON.
         last_active: unix seconds of its end, or else of its last heartbeat or step. Not part of the JSON.
+        trackers_off: of rank 0: the reason why each tracker that failed gets no more metrics.
     """
 
     name: str
@@ -125,6 +126,7 @@ class ProcessStatus:
     caveats: Caveats = field(default_factory=dict)
     blamed: Sequence[Sequence[str]] = ()
     last_active: float = 0.0
+    trackers_off: dict[str, str] = field(default_factory=dict)
 
     @property
     def cause(self) -> Cause:
@@ -228,6 +230,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         reached=not elsewhere,
         checkpoint=facts.get("checkpoint"),
         wandb=facts.get("wandb") or {},
+        trackers_off=facts.get("trackers_off") or {},
         degraded=(facts.get("degraded") or {}).get("absences", []),
         caveats=(facts.get("caveats") or {}).get("caveats", {}),
         device=(facts.get("device") or {}).get("device"),
