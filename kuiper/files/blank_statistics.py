@@ -15,9 +15,9 @@ WRONG, POSSIBLY_WRONG = "wrong scores", "possibly wrong scores"
 
 def blank_statistics(run_dir: Path) -> dict[str, str]:
     """Return the caveat of such a run by its label; {} for any other run."""
-    config = _text(run_dir / "config.yaml")
+    config = stored_text(run_dir / "config.yaml")
     own_step = re.search(r"(?m)^  (train_step|local_update):(?! null$)", config)
-    if not (own_step and "\n  buffers: reestimate\n" in config and _is_of_0_4_0(run_dir)):
+    if not (own_step and "\n  buffers: reestimate\n" in config and release_of(run_dir) == "0.4.0"):
         return {}
     fault = f"kuiper 0.4.0 scored and saved it with blank BatchNorm statistics because of its {own_step[1]}"
     if (affected := _is_affected(run_dir, config)) is None:
@@ -25,13 +25,14 @@ def blank_statistics(run_dir: Path) -> dict[str, str]:
     return {WRONG: f"{fault}; submit the spec again"} if affected else {}
 
 
-def _is_of_0_4_0(run_dir: Path) -> bool:
-    """Until the records of a remote run are fetched, only its copy of the code has the version."""
-    if environment := _text(run_dir / "environment.json"):
-        return '"kuiper": "0.4.0"' in environment
-    digest = re.search(r'"digest": "(\w+)"', _text(run_dir / "code.json"))
+def release_of(run_dir: Path) -> str:
+    """Return the version that made a run, or "". Until a remote run is fetched, only its copy of the code has it."""
+    if found := re.search(r'"kuiper": "(.+?)"', stored_text(run_dir / "environment.json")):
+        return found[1]
+    digest = re.search(r'"digest": "(\w+)"', stored_text(run_dir / "code.json"))
     copies = [folder / ".code" / digest[1] / "kuiper" / "__init__.py" for folder in run_dir.parents] if digest else []
-    return any('__version__ = "0.4.0"' in _text(copy) for copy in copies)
+    found = re.search(r'__version__ = "(.+?)"', "".join(map(stored_text, copies)))
+    return found[1] if found else ""
 
 
 def _is_affected(run_dir: Path, config: str) -> bool | None:
@@ -67,7 +68,8 @@ def _has_zero_running_mean(path: Path) -> bool | None:
     return False
 
 
-def _text(path: Path) -> str:
+def stored_text(path: Path) -> str:
+    """Return the text of a run's file; "" if it cannot be read."""
     try:
         return path.read_text(errors="replace")
     except OSError:
