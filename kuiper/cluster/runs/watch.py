@@ -29,7 +29,7 @@ from kuiper.cluster.runs.states import (
     stopped_together,
 )
 from kuiper.errors import Cause, HostError, KuiperError, Unreachable
-from kuiper.files.blank_statistics import blank_statistics
+from kuiper.files.corrections import release_faults
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.phases import StepTime, step_time
 from kuiper.spec.address import Address
@@ -88,7 +88,7 @@ def look(address: Address, folders: Sequence[str]) -> Observed | str:
 
 def _with_faults(job: Job, status: JobStatus) -> JobStatus:
     """Add the caveat of an earlier release's fault. It is not stored, because a collected model may settle it."""
-    return replace(status, caveats=status.caveats | blank_statistics(job.run_dir)) if status.evaluation else status
+    return replace(status, caveats=status.caveats | release_faults(job.run_dir)) if status.evaluation else status
 
 
 def _reconcile(job: Job, reports: dict[Address, Observed | str] | None) -> JobStatus:
