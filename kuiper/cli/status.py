@@ -99,31 +99,37 @@ def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
 
 
 def _watcher_json(job: Job) -> dict[str, Any]:
+    from kuiper.cluster.runs.recovery_record import note_on
     from kuiper.cluster.watch.background import watcher_of
 
-    watcher = watcher_of(job)
-    return (
-        {"watcher": {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}} if watcher else {}
-    )
+    if (watcher := watcher_of(job)) is None:
+        return {}
+    about = {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}
+    return {"watcher": about | {"note": watcher.obstacle(job.lock) or note_on(job)}}
 
 
 def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the state of each background watcher of these jobs, and the last things that it has done."""
+    from kuiper.cluster.runs.recovery_record import note_on
     from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
     from kuiper.display.called import as_called
     from kuiper.display.output import short
 
     unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]
     for watcher in {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values():
+        command = f"kuiper {'resume' if jobs[0].origin else 'wait'} {jobs[0].lock}"
         about = {
             RUNNING: f" on {watcher.process['node']}, pid {watcher.process['pid']}",
-            GONE: f", so no host is replaced; `kuiper wait {jobs[0].lock}` starts another",
+            GONE: f", so no host is replaced; `{command}` starts another",
         }
-        yield as_called(f"watcher: {watcher.state}{about.get(watcher.state, '')}")
+        obstacle = watcher.obstacle(jobs[0].lock)
+        yield as_called(f"watcher: {watcher.state}{about.get(watcher.state, '')}{obstacle and ', but ' + obstacle}")
         lines = watcher.lines()
         if len(lines) > WATCHER_LINES:
             yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"
         yield from (f"  {as_called(line)}" for line in lines[-WATCHER_LINES:])
+    for note in list(dict.fromkeys(filter(None, map(note_on, unfinished))))[:WATCHER_LINES]:
+        yield as_called(f"recovery: {note}")
 
 
 def _view(job: Job, seen: JobStatus) -> Group:

@@ -7,6 +7,7 @@ import re
 import secrets
 import shutil
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
@@ -109,22 +110,23 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     jobs = [job for job in everything if log_path is None or job.paths.log_path == log_path]
     found.other_log_paths = sorted({str(job.paths.log_path) for job in everything if job not in jobs})
     statuses = watch.observe(jobs, detailed=True)
-    log_paths = {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}
+    log_paths = {log_path} if log_path else {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}
     here = [Address(LOCAL, base=str(path)) for path in log_paths]  # on this machine, a log_path is kuiper's folder
     addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
     reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
     found.failures = _messages(reports.values())
     there = {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
-    known = {job.run_id for job in everything}
+    known = Counter(job.run_id for job in everything)
     removed_dirs, needed = set(), _needed_by_searches(jobs, statuses)
     for job, status in zip(jobs, statuses, strict=True):
         if not is_removable(job, status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
-        for host_run in job.host_runs:
+        is_shared = job.origin or known[job.run_id] > 1  # Its processes may be those of another copy of the project.
+        for host_run in () if is_shared else job.host_runs:
             if pids := there[host_run.address]["marked"].get(job.run_id):
                 found.leftovers.append(LeftoverProcesses(job, host_run.address.host, pids))
         try:
-            lines = on_nodes(job, status, "inventory", NOWHERE, NOWHERE)
+            lines = [] if is_shared else on_nodes(job, status, "inventory", NOWHERE, NOWHERE)
         except KuiperError as error:  # processes may be left there, so the run stays on record
             found.failures.append(error.message)
             continue
@@ -132,11 +134,12 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
         found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids]
         age = time.time() - (max(one.last_active for one in status.processes) or job.created)
         if age >= older_than and job.run_id not in needed and all(_as_laid_out(job, run) for run in job.host_runs):
-            away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in job.host_runs]
+            own = list(filter(job.owns, job.host_runs))
+            away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in own]
             each = {tuple(about["file"]): about["bytes"] for about in away if about}  # hosts may share it
             bytes_here = size(str(job.run_dir))
             found.runs.append(OldRun(job, status.state.value, age, sum(each.values()) + bytes_here))
-            removed_dirs |= {str(job.run_dir), *(host_run.run_dir for host_run in job.host_runs)}
+            removed_dirs |= {str(job.run_dir), *(host_run.run_dir for host_run in own)}
     seen = set()
     for address, report in there.items():
         leases = live_leases(report["code"])
@@ -147,7 +150,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
                 seen.add(same)
                 found.code.append(UnusedCode(address, folder, about["bytes"], about["age"]))
         whole = address.host != LOCAL or not address.base  # not only a log_path
-        if whole and (unknown_runs := sorted(set(report["marked"]) - known)):
+        if whole and (unknown_runs := sorted(set(report["marked"]) - known.keys())):
             found.unknown_runs[address.host] = unknown_runs
     return found
 
@@ -215,10 +218,11 @@ def _remove_run(old: OldRun) -> None:
     with names_locked([job.lock]):
         if not _still_ended(job):
             raise ConflictError(f"{job.job_name} {job.run_id} is running again: it was not removed", "")
-        end_old_processes([job])
+        if not job.origin:
+            end_old_processes([job])
         former = [run for run in job.former if _as_laid_out(job, run) and run.address.host not in job.given_up]
         for host_run in (*former, *job.host_runs):
-            if host_run.address.host != LOCAL:
+            if host_run.address.host != LOCAL and job.owns(host_run):
                 _run(host_run.address, "rm", "-rf", "--", host_run.run_dir)
                 above = PurePosixPath(host_run.run_dir)
                 while above.parent != log_path_of(PurePosixPath(host_run.run_dir)):

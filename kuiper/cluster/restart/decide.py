@@ -19,7 +19,8 @@ from kuiper.cluster.restart.observation import (
     Run,
     Wait,
 )
-from kuiper.cluster.runs.states import GIVEN_UP, INTERRUPTED, State
+from kuiper.cluster.runs.active import is_between_attempts
+from kuiper.cluster.runs.states import GIVEN_UP, State
 from kuiper.errors import Cause
 from kuiper.files.early_end import is_held, is_paused
 
@@ -84,8 +85,9 @@ def fault_of(run: Run) -> str:
     if lost:
         why = GIVEN_UP if lost[0].host in job.given_up else lost[0].reason or "it was not started"
         return f"{lost[0].name} on {lost[0].host}: {why}"
-    has_failed = status.state is State.FAILED or (job.failure == INTERRUPTED and job.recoveries)
-    return status.reason if has_failed and status.settled else ""
+    if is_between_attempts(job, status, run.is_restarting):
+        return "its last recovery did not finish"
+    return status.reason if status.state is State.FAILED and status.settled else ""
 
 
 def attempts_used(run: Run) -> int:

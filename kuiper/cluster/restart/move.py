@@ -26,6 +26,7 @@ from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.run_files import agent_orders, setup_file, write_files
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.carry import TIMEOUT, Carrier
 from kuiper.cluster.restart.earlier_run import REMEDY, record_of
 from kuiper.cluster.restart.stored_spec import setup_of
@@ -135,6 +136,7 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
         KuiperError: a host is not usable, or state is gone. Every job is then either moved or as it was.
     """
     secret_values(moves[0].spec.secrets)
+    adopt([one.job for one in moves], progress, dead)
     end_old_processes([one.job for one in moves], but=dead)
     groups: dict[str, list[Move]] = {}
     for one in moves:
@@ -164,7 +166,7 @@ def _placed(config: dict[str, Any], move: Move) -> dict[str, Any]:
 def _move(
     move: Move, config: dict[str, Any], prepared: Mapping[str, PreparedHost], choose: Choice, dead: Collection[str]
 ) -> None:
-    job, suffix = move.job, f"+{move.job.moves + 1}"
+    job, suffix = move.job, f"+{move.job.branch}{move.job.moves + 1}"
     spec = replace(move.spec, runs_on=move.slots[0]) if job.mode == "simulate" else move.spec
     hosts = {slot.host: prepared[slot.host] for slot in move.slots}
     suffixes = {name: "" if name == LOCAL else suffix for name in hosts}

@@ -28,6 +28,7 @@ class Run:
         candidates: the hosts that it may use, including spares. Empty if it cannot be moved.
         cut_off: its hosts that a probe has found to be cut off from the others.
         disk_problem: why the submitter cannot write to its run directory, or "".
+        is_restarting: a recovery has begun to stop this attempt.
     """
 
     job: Job
@@ -36,6 +37,7 @@ class Run:
     candidates: Sequence[str] = ()
     cut_off: frozenset[str] = frozenset()
     disk_problem: str = ""
+    is_restarting: bool = False
 
     @property
     def hosts(self) -> set[str]:

@@ -20,6 +20,7 @@ from kuiper.cluster.restart.stored_spec import host_spec
 from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.active import FINAL_CAUSES
 from kuiper.cluster.runs.ledger import Job, is_alive
+from kuiper.cluster.runs.recovery_record import is_restarting
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import Seen
 from kuiper.files.early_end import is_held
@@ -93,8 +94,14 @@ class Observer:
     def _run(self, job: Job, status: JobStatus) -> Run:
         if job.stranded and job.paths.process(job.processes[0].name).metrics.exists():  # Its host cannot tell.
             status = replace(status, processes=(replace(status.processes[0], began=True), *status.processes[1:]))
-        problem = folder_problem(job.run_dir, len(job.processes))
-        return Run(job, status, is_alive(job.submitter), cut_off=self._cut_off(job, status), disk_problem=problem)
+        return Run(
+            job,
+            status,
+            is_starting=is_alive(job.submitter),
+            cut_off=self._cut_off(job, status),
+            disk_problem=folder_problem(job.run_dir, len(job.processes)),
+            is_restarting=is_restarting(job),
+        )
 
     def _cut_off(self, job: Job, status: JobStatus) -> frozenset[str]:
         """Probe the links of a running job that makes no steps, and return the hosts that are cut off."""

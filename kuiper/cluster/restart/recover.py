@@ -22,6 +22,7 @@ from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.files import names_locked, read_json
 from kuiper.cluster.hosts.connect import login_refusal
 from kuiper.cluster.progress import silent
+from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.carry import Carrier
 from kuiper.cluster.restart.changes import Changes
 from kuiper.cluster.restart.decide import after_try, decide, fault_of
@@ -34,7 +35,6 @@ from kuiper.cluster.restart.observation import (
     Memory,
     Refill,
     Restart,
-    Run,
     Suspicion,
     Wait,
 )
@@ -142,7 +142,12 @@ class Recovery:
     def _record(self, job: Job, action: Wait | Abandon | None) -> None:
         """Show the note on a job, and bring its recovery.json up to date."""
         suspicion = self._memory.suspicions.get(job.run_id)
-        record = RecoveryRecord(suspicion=asdict(suspicion) if suspicion else None, terminal=self._terminal)
+        stored = RecoveryRecord.of(job)
+        record = RecoveryRecord(
+            restarting_at=stored.restarting_at,
+            suspicion=asdict(suspicion) if suspicion else None,
+            terminal=self._terminal or stored.terminal,
+        )
         if isinstance(action, Abandon):
             self._abandoned.add((job.run_id, job.resumes))
             record = replace(record, note=action.note, abandoned_at=job.resumes)
@@ -151,8 +156,7 @@ class Recovery:
             record = replace(record, note=action.note, refused=refused)
         if record.note:
             self._warn(record.note)
-        stored = RecoveryRecord.of(job)
-        if (record := replace(record, terminal=record.terminal or stored.terminal)) != stored:
+        if record != stored:
             with suppress(KuiperError):  # The disk is full, which `status` finds by itself.
                 record.save(job)
 
@@ -215,6 +219,7 @@ class Recovery:
         for one in restarts:
             count = "it had not started" if one.is_free else f"{one.attempts} of {self._limits.attempts}"
             self._tell(f"recovering {one.run.job.job_name} ({count}): {one.reason.splitlines()[0]}")
+            replace(RecoveryRecord.of(one.run.job), restarting_at=one.run.job.resumes).save(one.run.job)
         ledger.update([one.run.job for one in restarts if not is_held(one.run.status.early_end)], final=None)
         stop_remaining([(one.run.job, one.run.status) for one in restarts])
         refused = {one.run.job.run_id for one in restarts if Cause.NO_CHECKPOINT in one.run.status.causes}
@@ -225,6 +230,7 @@ class Recovery:
             return steps[job.run_id], []
 
         for job in (one.run.job for one in restarts if not (one.targets or one.run.job.scheduled)):
+            adopt([job], silent)
             carrier = Carrier(job, job, config_of(job))
             carrier.carry(*choose(job, carrier))
             ledger.update([job], final=None)
@@ -251,7 +257,7 @@ def _still_due(restarts: Sequence[Restart]) -> list[Restart]:
     decided_on = [(one.run.job.resumes, one.run.job.moves, bool(fault_of(one.run))) for one in restarts]
     due = []
     for restart, before, status in zip(restarts, decided_on, watch.observe(jobs, detailed=True), strict=True):
-        job, run = restart.run.job, Run(restart.run.job, status)
+        job, run = restart.run.job, replace(restart.run, status=status)
         is_unchanged = (job.resumes, job.moves, bool(fault_of(run))) == before and not is_alive(job.submitter)
         if is_unchanged and status.reached and is_open(job, status):
             due.append(replace(restart, run=run))

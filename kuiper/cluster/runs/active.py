@@ -14,16 +14,22 @@ FINAL_CAUSES = {Cause.DURATION, Cause.DIVERGED, Cause.REPEATED}
 """The causes of failures that the spec asks for, or that would only happen again."""
 
 
-def as_watched(job: Job, status: JobStatus) -> JobStatus:
+def as_watched(job: Job, status: JobStatus, is_restarting: bool) -> JobStatus:
     """Add to the status of a run that has a watcher whether that watcher may start it again."""
     has_lost_nodes = any(one["back_at"] is None for one in status.degraded) and State.LOST in job.seen.values()
     is_interrupted = (
         status.state in (State.LOST, State.FAILED)
         or (status.state is State.SUCCEEDED and has_lost_nodes and not job.scheduled)
-        or (job.failure == INTERRUPTED and job.recoveries > 0)
+        or is_between_attempts(job, status, is_restarting)
     )
     awaits_recovery = is_interrupted and status.causes.isdisjoint(FINAL_CAUSES)
     return replace(status, awaits_recovery=awaits_recovery, awaits_search=is_paused(status.early_end))
+
+
+def is_between_attempts(job: Job, status: JobStatus, is_restarting: bool) -> bool:
+    """Return True if a run looks stopped only because its recovery has not finished."""
+    looks_stopped = status.state in (State.STOPPING, State.STOPPED) and not is_paused(status.early_end)
+    return looks_stopped and (is_restarting or (job.failure == INTERRUPTED and job.recoveries > 0))
 
 
 def is_active(job: Job, status: JobStatus) -> bool:

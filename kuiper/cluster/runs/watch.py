@@ -17,7 +17,7 @@ from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.active import as_watched
 from kuiper.cluster.runs.causes import named_cause
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, load, save
-from kuiper.cluster.runs.recovery_record import is_watched
+from kuiper.cluster.runs.recovery_record import is_restarting, is_watched
 from kuiper.cluster.runs.states import (
     JobStatus,
     ProcessStatus,
@@ -56,12 +56,12 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     """
     follow_moves(seen)
     looked_at = [job for job in seen if detailed or job.final is None]
-    asked = {job.run_id for job in looked_at}
+    asked = {job.run_dir for job in looked_at}
     folders = folders_by_address(looked_at)
     reports = dict(zip(folders, in_parallel(lambda address: look(address, [*folders[address]]), folders), strict=True))
-    before = {job.run_id: (job.seen, job.final) for job in seen}
-    statuses = [_with_faults(job, _reconcile(job, reports if job.run_id in asked else None)) for job in seen]
-    changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_id]], False
+    before = {job.run_dir: (job.seen, job.final) for job in seen}
+    statuses = [_with_faults(job, _reconcile(job, reports if job.run_dir in asked else None)) for job in seen]
+    changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_dir]], False
     if changed:
         with suppress(KuiperError), records_locked():  # a full disk: it is looked at again next time
             moved = follow_moves(changed)
@@ -69,7 +69,10 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     if moved:
         return observe(seen, detailed)
     pairs = zip(seen, statuses, strict=True)
-    return [as_watched(job, status) if status.state.final and is_watched(job) else status for job, status in pairs]
+    return [
+        as_watched(job, status, is_restarting(job)) if status.state.final and is_watched(job) else status
+        for job, status in pairs
+    ]
 
 
 def observe_unfinished(jobs: Sequence[Job]) -> list[Seen]:

@@ -91,7 +91,7 @@ def watcher_of(job: Job) -> WatcherStatus | None:
 
 def needs_new_watcher(job: Job) -> bool:
     """Return True if a job's watcher is gone, or cannot log in to a host to which this command can."""
-    watcher = watcher_of(job)
+    watcher = None if job.origin else watcher_of(job)  # A copy of a project must not recover the original's run.
     if watcher is None or watcher.state != RUNNING:
         return watcher is not None and watcher.state == GONE
     refused = [Address(**fields) for fields in RecoveryRecord.of(job).refused] if is_watched(job) else []
@@ -158,7 +158,7 @@ class BackgroundStep:
                 self._shown[log] += 1
                 tell(line)
         was_busy, self.busy = self.busy, any(watcher.state == RUNNING for _, watcher in found)
-        gone = [job for job, watcher in found if watcher.state == GONE]
+        gone = [job for job, watcher in found if watcher.state == GONE and not job.origin]
         why = "is gone" if gone else "cannot log in"
         if not gone:
             refused = next((one for job, one in found if job.run_id not in self._own and needs_new_watcher(job)), None)
