@@ -78,6 +78,7 @@ nav:
       - Commands: commands.md
       - Python API: api.md
       - record.md
+      - failure-options.md
       - speed.md
       - limits.md
   - Project:

@@ -35,7 +35,6 @@ MOVED = {
     "metrics.md": "training-step.md#your-own-metrics",
     "pytorch.md": "extending.md#name-objects-in-the-spec",
     "launchers.md": "slurm.md#other-schedulers",
-    "failure-options.md": "reliability.md#options-for-failures",
     "ssh.md": "cluster.md#logging-in",
     "setup.md": "cluster.md#environments",
     "memory.md": "gpus.md#memory",
