@@ -7,7 +7,7 @@ from kuiper.cluster.runs.ledger import Job
 
 MAX_SHOWN = 20
 """Different warnings of a job that are shown; `logs` has the others."""
-BUNYAN_WARNING = 40
+BUNYAN_WARNING, BUNYAN_FATAL = 40, 60
 PREPARING = "preparing data: "
 """Prefix of the messages of `kuiper.data.progress`."""
 SHOWN_ELSEWHERE = "diverged at ", "device: auto fell back"
@@ -22,6 +22,7 @@ class LogWarnings:
         self._sources = readers(job)
         self._shown: set[str] = set()
         self._inferred: set[str] = set()
+        self._errors: set[str] = set()
 
     def skip(self) -> LogWarnings:
         """Pass over what an earlier attempt has logged; returns itself."""
@@ -34,9 +35,11 @@ class LogWarnings:
         Args:
             whole: also an unfinished last line; for a job that has ended.
         """
-        lines: list[str] = []
-        progress = []
-        for line in (line for found in read_new(self._sources, whole) for line in found):
+        logged = [line for found in read_new(self._sources, whole) for line in found]
+        lines, progress = self._new_errors(logged), []
+        for line in logged:
+            if self._errors and (line.record or {}).get("peer_event"):  # a consequence of that error
+                continue
             if (message := str((line.record or {}).get("msg"))).startswith(PREPARING):
                 progress = [f"{line.process}: {message}"]
             text = _text(line)
@@ -52,6 +55,16 @@ class LogWarnings:
                 else f"more warnings: `kuiper logs {self._job.run_id} --grep WARN`"
             )
         return lines + progress
+
+    def _new_errors(self, logged: list[Line]) -> list[str]:
+        """Return the exceptions that have ended processes of a job with `recover`, which may go on for long."""
+        lines = []
+        for line in logged if self._job.paths.watcher.exists() else ():
+            record = line.record or {}
+            if record.get("level") == BUNYAN_FATAL and "err" in record and str(record.get("msg")) not in self._errors:
+                self._errors.add(str(record.get("msg")))
+                lines.append(f"error of {line.process}: {record.get('msg')}")
+        return lines
 
 
 def _text(line: Line) -> str:

@@ -26,7 +26,8 @@ class PeerEvents:
 
     def add(self, event: str, values: dict[str, Any]) -> None:
         named = ((self._unit if name == "step" else name, value) for name, value in values.items())
-        self._recorder.log.warning("%s: %s", event, ", ".join(f"{name} {value}" for name, value in named))
+        details = ", ".join(f"{name} {value}" for name, value in named)
+        self._recorder.log.warning("%s: %s", event, details, extra={"peer_event": True})
         if event == "joined":
             values = values | self.of_a_return
         with self._lock:

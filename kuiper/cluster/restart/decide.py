@@ -130,6 +130,8 @@ def _next_step(run: Run, seen: Observation, memory: Memory, limits: Limits, is_f
             return GiveUp(one.host, f"cannot end or hand over {one.name}", run)
 
     if not (reason := fault_of(run) or _reason_to_leave(run, seen, memory, leaving)):
+        if run.cut_off:
+            return Wait(run, f"{', '.join(sorted(run.cut_off))} is cut off; check the network, or {_add_spare(run)}")
         return Wait(run, _own_fault(run, memory)) if health.has_own_fault(run, memory) else None
     # The agents may have spent all attempts on a sick host before a watcher could replace it.
     is_spent_by_host = job.recoveries < limits.attempts and leaving & health.failing_hosts(run, memory)
@@ -138,7 +140,8 @@ def _next_step(run: Run, seen: Observation, memory: Memory, limits: Limits, is_f
         note = f"{job.job_name} is {run.status.state} after {used} recoveries: no attempt is left; {advice}"
         return Abandon(run, note) if run.status.state.final else Wait(run, note)
     if _is_pausing(run, seen, memory):
-        return None
+        note = f"{job.job_name} keeps failing on all hosts that answer; repair one, or {_add_spare(run)}"
+        return Wait(run, note) if answering and not healthy else None
 
     attempts = min(used if is_free else used + 1, limits.attempts)
     has_no_files = job.stranded or any(one.state is State.PLANNED for one in run.status.processes)
@@ -148,7 +151,7 @@ def _next_step(run: Run, seen: Observation, memory: Memory, limits: Limits, is_f
         note = f"no host can take the place of {', '.join(job.given_up or sorted(run.hosts))}; {_add_spare(run)}"
         return _refusal(run, seen, run.candidates) or Wait(run, note)
     health.suspect(run, memory, leaving)
-    targets = healthy or answering
+    targets = healthy or [min(answering, key=memory.failures.__getitem__)]
     return Restart(run, reason, attempts, is_free, targets, frozenset(job.given_up).difference(targets))
 
 

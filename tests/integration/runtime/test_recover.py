@@ -95,6 +95,7 @@ def test_any_loss_rolls_back_to_a_checkpoint_by_time(name: str, at: str, faults:
 def test_the_same_exception_at_the_same_step_ends_the_job(tmp_path: Path) -> None:
     done = manager("submit", str(spec_of(tmp_path, "d_psgd", RAISES.format(at="worker_2", error="ValueError"))), "--follow", "--json")
     assert done.returncode == wait_over("job") == 100 and "ValueError: of the test" in only(done)["reason"]
+    assert "tolerates" not in only(done)["reason"] and "error of worker_2: ValueError: of the test" in done.stderr
     found = ends(only(done)["run_dir"])
     assert found["worker_2"]["error_cause"] == "repeated" and {end["attempts"] for end in found.values()} == {2}
 

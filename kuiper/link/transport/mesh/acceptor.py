@@ -139,7 +139,7 @@ class Acceptor:
             self._greeting.pop(connection, None)
             self.refused += problem is not None and not self._closing
         if problem is not None:
-            left = isinstance(problem, ssl.SSLEOFError | ConnectionResetError)  # as a port scan does
+            left = isinstance(problem, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionResetError)  # a port probe
             level = logging.INFO if left else logging.WARNING
             self._unknown_peers.warning("refused a connection from %s: %s", host, problem, level=level)
             connection.close()

@@ -13,6 +13,7 @@ import pytest
 from kuiper.agent import fetch as agent
 from kuiper.analysis.runs import load_runs
 from kuiper.cli import wait
+from kuiper.cluster.files import names_locked
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records
 from kuiper.cluster.runs.ledger import Job
@@ -22,6 +23,7 @@ from kuiper.cluster.watch.watcher import Watcher
 from kuiper.display.notices import HostNotices, unreached
 from kuiper.errors import RecordError
 from tests.support.commands import called
+from tests.support.faults import wait_for
 from tests.support.folder_hosts import Reachable, end, folders_as_hosts, job_on  # noqa: F401
 
 
@@ -173,6 +175,20 @@ def test_only_a_checkpoint_that_all_processes_have_replaces_the_copy(tmp_path: P
     assert copies(job) == ["ps/20", "ps/evaluations", "worker_1/20"]
     assert (job.run_dir / "worker_1/checkpoint/20.checkpoint").read_bytes().endswith(b"1 20")
     assert not [*tmp_path.rglob(".held"), *tmp_path.rglob(".incoming")]
+
+
+def test_a_slow_checkpoint_does_not_hold_up_a_recovery(tmp_path: Path) -> None:
+    job = job_on(tmp_path, ["a"])
+    record(job, lines(range(1, 11)))
+    checkpoints(job, 0, 10)
+    watcher = Watcher([job], checkpoints=True)
+    watcher.fetcher.copy_timeout = 0.0
+    end(job)
+    with names_locked({".fetch_checkpoints"}):
+        watcher.refresh()
+        assert watcher.busy and copies(job) == []
+    wait_for(lambda: watcher.refresh() and not watcher.busy)
+    assert copies(job) == ["ps/10", "ps/evaluations"]
 
 
 def test_a_run_directory_that_the_host_shares_is_left_alone(tmp_path: Path) -> None:

@@ -1,0 +1,301 @@
+"""Hosts, agents and time as a model, under the real decision of recovery and the real rules of the commands.
+
+The model has only what happens on hosts and the effects of actions. tests/cluster/test_recovery_sequences.py shows on
+real SSH servers that each kind of fault is observed as it is modelled here.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from kuiper.cluster.restart import decide as decision
+from kuiper.cluster.restart.observation import Abandon, Access, GiveUp, Limits, Memory, Observation, Refill, Restart, Run, Wait
+from kuiper.cluster.runs import active
+from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, given_up, job_status
+from kuiper.errors import Cause, ConflictError
+from kuiper.files.early_end import HELD
+from kuiper.files.starting import WAITING
+from kuiper.spec.address import Address
+from kuiper.spec.placement import PlacedProcess
+
+HOSTS, SPARES = "abcde", "de"
+TICK, STEPS, FATAL_STEP = 100.0, 12, 3
+LIMITS = Limits(attempts=5, patience=2 * TICK)
+FAULTS = "off", "hidden", "refuses", "cut", "full", "bad card"
+"""A hidden host is partitioned from the submitter, and a cut one from the other hosts."""
+
+
+@dataclass(eq=False)
+class ModelRun:
+    """A run. Each step writes a checkpoint.
+
+    Attributes:
+        processes: the true state and cause of each process, by rank.
+        is_greedy: its last process is killed at FATAL_STEP on any host.
+        hosts_left: the number of healthy hosts that its failures have made it leave.
+    """
+
+    job: Job
+    is_greedy: bool
+    is_held: bool
+    processes: list[tuple[State, Cause]]
+    step: int = 0
+    blamed: list[list[str]] = field(default_factory=list)
+    is_stepping: bool = False
+    is_restarting: bool = False
+    is_stopped: bool = False
+    is_abandoned: bool = False
+    note: str = ""
+    hosts_left: int = 0
+    mishaps: int = 0
+
+    @property
+    def hosts(self) -> list[str]:
+        return [process.host for process in self.job.processes]
+
+    @property
+    def live_ranks(self) -> list[int]:
+        return [rank for rank, (state, _) in enumerate(self.processes) if state is State.RUNNING]
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.processes[0][0] is State.SUCCEEDED
+
+    @property
+    def is_wanted(self) -> bool:
+        """True if the user still expects its result."""
+        return not (self.has_succeeded or self.is_stopped or self.is_abandoned)
+
+    def end(self, ranks: list[int], state: State, cause: Cause = Cause.NONE) -> None:
+        for rank in ranks:
+            self.processes[rank], self.is_stepping = (state, cause), False
+
+
+class Cluster:
+    """Five hosts and a submitter. All runs have one name. Assertions name the invariant that they check."""
+
+    def __init__(self) -> None:
+        self.faults: dict[str, str] = {}
+        self.submitter = ""  # or offline, full, no agent, suspended, dead
+        self.runs: list[ModelRun] = []
+        self.newest: list[ModelRun] = []
+        self.memory, self.now, self.count = Memory(), 0.0, 0
+        self.is_stopped = False
+        self.ever_faulty: set[str] = set()
+
+    # Hosts
+
+    def set_fault(self, host: str, fault: str) -> None:
+        self.faults[host] = fault
+        self.ever_faulty.add(host)
+        for run in self.runs:
+            run.mishaps += 1
+            if fault == "off":
+                run.end([rank for rank in run.live_ranks if run.hosts[rank] == host], State.LOST, Cause.REBOOTED)
+
+    def access(self, host: str, of_watcher: bool = False) -> Access:
+        fault = self.faults.get(host)
+        if self.submitter == "offline" or fault in ("off", "hidden"):
+            return Access.SILENT
+        return Access.REFUSED if fault == "refuses" or (of_watcher and self.submitter == "no agent") else Access.ANSWERS
+
+    def cut_off(self, run: ModelRun) -> set[str]:
+        return {host for host in run.hosts if self.faults.get(host) == "cut" and len(set(run.hosts)) > 1}
+
+    def tick(self) -> None:
+        self.now += TICK
+        for run in self.runs:
+            self._train(run)
+        if self.submitter not in ("suspended", "dead"):
+            self._watch()
+
+    def _train(self, run: ModelRun) -> None:
+        run.is_stepping = False
+        if len(run.live_ranks) < len(run.hosts) or self.cut_off(run):
+            return
+        causes = {"bad card": Cause.DEVICE, "full": Cause.ERROR}
+        failures = [(rank, causes[self.faults[host]]) for rank, host in enumerate(run.hosts) if self.faults.get(host) in causes]
+        failures += [(len(run.hosts) - 1, Cause.KILLED)] if run.is_greedy and run.step + 1 == FATAL_STEP else []
+        if not failures:
+            run.step, run.blamed, run.is_stepping = run.step + 1, [], True
+            run.end(run.live_ranks if run.step >= STEPS else [], State.SUCCEEDED)
+            return
+        rank, cause = failures[0]
+        if len(run.blamed) < LIMITS.attempts and cause is not Cause.ERROR:  # Agents do not retry a failed write.
+            run.blamed.append([run.job.processes[rank].name])
+        else:
+            run.end(run.live_ranks, State.FAILED, Cause.QUORUM_LOST if rank else Cause.SERVER_GONE)
+            run.end([rank], State.FAILED, cause)
+
+    def status(self, run: ModelRun, of_watcher: bool = False) -> JobStatus:
+        job, processes = run.job, []
+        for process, (state, cause) in zip(job.processes, run.processes, strict=True):
+            last, is_alive = State(job.seen.get(process.name, State.RUNNING)), state is State.RUNNING
+            if process.host in job.given_up:
+                processes.append(given_up(process.name, process.host, last))
+            elif self.access(process.host, of_watcher) is not Access.ANSWERS:
+                processes.append(ProcessStatus(process.name, process.host, last, reached=False))
+            else:
+                processes.append(ProcessStatus(
+                    process.name, process.host, state, cause.value, is_alive, step=run.step or None, checkpoint=run.step or None,
+                    starting=WAITING if is_alive and not run.is_stepping else "", _cause=cause, began=state is not State.STAGED,
+                    blamed=run.blamed,
+                ))
+        job.seen = {process.name: process.state for process in processes}
+        status = JobStatus(State.STOPPED, "", tuple(processes), early_end=HELD) if run.is_held else job_status(processes, False)
+        return active.as_watched(job, status, run.is_restarting) if status.state.final and not (run.is_stopped or run.is_abandoned) else status
+
+    def _start(self, run: ModelRun, attempts: int) -> None:
+        assert not self.is_stopped, "1: a run starts after a stop"
+        assert not run.live_ranks, "2: a run has two live attempts"
+        run.processes = [(State.RUNNING, Cause.NONE)] * len(run.hosts)
+        run.blamed, run.is_held, run.is_stopped, run.is_abandoned = [[]] * attempts, False, False, False
+        run.job.recoveries, run.job.seen, run.is_restarting = attempts, {}, False
+
+    def _can_start(self, run: ModelRun, of_watcher: bool = False) -> bool:
+        answers = all(self.access(host, of_watcher) is Access.ANSWERS for host in run.hosts)
+        return answers and not run.job.stranded and self.submitter != "full"
+
+    # The watcher
+
+    def candidates(self, run: ModelRun) -> list[str]:
+        return list(dict.fromkeys([*SPARES, *run.hosts]))
+
+    def _watch(self) -> None:
+        watched = {
+            run.job.run_id: run for run in self.runs
+            if not (run.is_stopped or run.is_abandoned or run.job.seen.get("ps") is State.SUCCEEDED)
+        }
+        runs, problem = [], "the disk is full" * (self.submitter == "full")
+        for run in watched.values():
+            run.note, status = "", self.status(run, of_watcher=True)
+            cut_off = self.cut_off(run) if status.reached and status.state is State.RUNNING and not run.job.stranded else ()
+            runs.append(Run(run.job, status, False, self.candidates(run), frozenset(cut_off), problem, run.is_restarting))
+        access = {host: self.access(host, of_watcher=True) for host in HOSTS}
+        actions, self.memory = decision.decide(Observation(self.now, runs, access), self.memory, LIMITS)
+        for action in actions:
+            run = watched[action.run.job.run_id] if action.run else None
+            match action:
+                case Refill():
+                    run.job.recoveries = 0
+                case GiveUp():
+                    self._give_up(action.host, [run] if run else list(watched.values()))
+                case Restart():
+                    self.memory = decision.after_try(self.memory, [action], self._restart(run, action), self.now)
+                case Wait():
+                    run.note = action.note
+                case Abandon():
+                    run.note, run.is_abandoned = action.note, True
+                    run.end(run.live_ranks, State.STOPPED)
+        following = next((run for run in self.newest if not run.has_succeeded), None)  # A race starts one run at a time.
+        if following and following.is_held and not following.is_stopped and self._can_start(following, of_watcher=True):
+            self._start(following, 0)
+
+    def _give_up(self, host: str, runs: list[ModelRun]) -> None:
+        assert self.faults.get(host) in ("off", "hidden", "full", "cut"), "3: a live host is given up"
+        for run in (run for run in runs if host in run.hosts):
+            is_visible = any(self.access(one, True) is Access.ANSWERS and one not in run.job.given_up for one in run.hosts)
+            assert not (run.is_stepping and is_visible), "3: a host that takes part in steps is given up"
+            run.job.given_up = sorted({*run.job.given_up, host})
+
+    def _restart(self, run: ModelRun, action: Restart) -> set[str]:
+        """Carry out a restart, and return the hosts that prevent it."""
+        job, run.is_restarting = run.job, True
+        run.end([rank for rank in run.live_ranks if self.access(run.hosts[rank], True) is Access.ANSWERS], State.STOPPED)
+        hosts = run.hosts
+        for old in sorted(set(hosts) - set(action.targets)) if action.targets else ():
+            new = min(action.targets, key=Counter(hosts).__getitem__)
+            hosts = [new if host == old else host for host in hosts]
+        if full := {host for host in hosts if self.faults.get(host) == "full"}:
+            return full
+        if action.targets:
+            run.hosts_left += len(set(run.hosts) - set(hosts) - self.ever_faulty)
+            assert run.hosts_left <= run.is_greedy, "5: a job drops healthy hosts"
+            # Processes on hosts that were given up keep the old folders and certificates.
+            run.end([rank for rank, host in enumerate(run.hosts) if host in job.given_up], State.STAGED)
+            job.processes = [replace(one, host=host) for one, host in zip(job.processes, hosts, strict=True)]
+            job.given_up = [host for host in job.given_up if host not in hosts]
+        if not run.is_held:
+            self._start(run, action.attempts)
+        return set()
+
+    # Commands
+
+    def _seen(self) -> list[tuple[Job, JobStatus]]:
+        return [(run.job, self.status(run)) for run in self.runs]
+
+    def _is_refused(self, resumed: list[ModelRun]) -> bool:
+        try:
+            active.refuse_active(self._seen(), ["job"], [run.job.run_id for run in resumed])
+        except ConflictError:
+            return True
+        return False
+
+    def submit(self, kind: str, unchecked: bool = False) -> None:
+        """Submit a job, a greedy one, or a race. An `unchecked` one ignores LOST runs, as release 0.5.0 did."""
+        runs = []
+        for hosts in ["a", "b", "a"] if kind == "race" else ["abc"]:
+            self.count += 1
+            placed = [PlacedProcess(f"worker_{rank}" if rank else "ps", host, rank) for rank, host in enumerate(hosts)]
+            job = Job(Path(), "job", str(self.count), "cluster", self.now, 0.0, placed, [HostRun(Address("a"), "")])
+            runs.append(ModelRun(job, kind == "greedy", True, [(State.STAGED, Cause.NONE)] * len(hosts), mishaps=len(self.faults)))
+        is_refused = not all(status.over for _, status in self._seen()) if unchecked else self._is_refused([])
+        if is_refused or not all(map(self._can_start, runs)):
+            return
+        assert unchecked or not any(run.is_wanted for run in self.runs), "2: submit replaces an active run"
+        self.runs, self.newest, self.is_stopped = self.runs + runs, runs, False
+        self._start(runs[0], 0)
+        self._new_watcher()
+
+    def stop(self) -> None:
+        ids = {job.run_id for job in active.runs_to_stop([run.job for run in self.newest], self._seen())}
+        has_succeeded = True
+        for run in (run for run in self.runs if run.job.run_id in ids):
+            run.is_stopped = True
+            done = [host in run.job.given_up or self.access(host) is Access.ANSWERS for host in run.hosts]
+            run.end([rank for rank in run.live_ranks if done[rank]], State.STOPPED)
+            has_succeeded &= all(done)
+        self.is_stopped |= has_succeeded
+        assert not (has_succeeded and any(run.live_ranks for run in self.runs)), "1: a run trains after a stop"
+
+    def resume(self) -> None:
+        left = [run for run in self.newest if not run.has_succeeded]
+        if left and self._can_start(left[0]) and not self._is_refused(left):
+            self.is_stopped = False
+            for run in left:
+                run.is_stopped = False
+            self._start(left[0], 0)
+            self._new_watcher()
+
+    def clean(self) -> None:
+        for run in [run for run in self.runs if active.is_removable(run.job, self.status(run))]:
+            assert not run.is_wanted, "2: clean deletes an active run"
+            self.runs.remove(run)
+        self.newest = [run for run in self.newest if run in self.runs]
+
+    def wait(self) -> None:
+        if self.submitter in ("dead", "no agent"):
+            self._new_watcher()
+        self.submitter = "" if self.submitter == "suspended" else self.submitter
+
+    def _new_watcher(self) -> None:
+        self.memory, self.submitter = Memory(suspicions=self.memory.suspicions), ""
+
+    def settle(self) -> None:
+        """Let no new fault happen, and check that each run finishes or says why it does not."""
+        self.wait()
+        idle = 0
+        while idle * TICK < 4 * decision.BACKOFF[-1] and any(run.is_wanted for run in self.runs):
+            before = [(run.step, run.hosts) for run in self.runs]
+            self.tick()
+            idle = idle + 1 if before == [(run.step, run.hosts) for run in self.runs] else 0
+        for run in (run for run in self.runs if not (run.has_succeeded or run.is_stopped)):
+            if run.is_held and run is not next((one for one in self.newest if not one.has_succeeded), None):
+                continue
+            assert run.note, "4: a run neither finishes nor says why"
+            has_hosts = not any(host in self.faults for host in SPARES) and "refuses" not in map(self.faults.get, run.hosts)
+            has_spent_attempts = "no attempt is left" in run.note and (run.is_greedy or run.mishaps > 1)
+            assert self.submitter or not has_hosts or has_spent_attempts, f"4: healthy hosts remain, and {run.note}"

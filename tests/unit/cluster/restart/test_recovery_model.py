@@ -1,0 +1,117 @@
+"""Random sequences of faults and commands keep the five invariants of recovery (see docs/reliability.md)."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+
+from kuiper.cluster.restart import decide, health
+from kuiper.cluster.restart.observation import Access, Observation
+from kuiper.cluster.runs import active
+from tests.support.modelled_cluster import FAULTS, HOSTS, Cluster
+
+hosts, ticks = st.sampled_from(HOSTS), st.sampled_from([0, 1, 4])
+kinds = st.sampled_from(["job", "greedy", "race"])
+
+
+class Sequences(RuleBasedStateMachine):
+    """Each rule is one event, followed by some time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.cluster = Cluster()
+
+    def run(self, count: int) -> None:
+        for _ in range(count):
+            self.cluster.tick()
+
+    @initialize(kind=kinds, then=ticks)
+    def begin(self, kind: str, then: int) -> None:
+        self.cluster.submit(kind)
+        self.run(then)
+
+    @rule(host=hosts, fault=st.sampled_from(FAULTS), then=ticks)
+    def host_fails(self, host: str, fault: str, then: int) -> None:
+        self.cluster.set_fault(host, fault)
+        self.run(then)
+
+    @rule(host=hosts, then=ticks)
+    def host_is_repaired(self, host: str, then: int) -> None:
+        self.cluster.faults.pop(host, None)
+        self.run(then)
+
+    @rule(rebooted=st.sampled_from(["abc", "a", "b"]), then=ticks)
+    def reboot(self, rebooted: str, then: int) -> None:
+        for host in rebooted:
+            self.cluster.set_fault(host, "off")
+            del self.cluster.faults[host]
+        self.run(then)
+
+    @rule(fault=st.sampled_from(["", "offline", "full", "no agent", "suspended", "dead"]), then=ticks)
+    def submitter_changes(self, fault: str, then: int) -> None:
+        self.cluster.wait()
+        self.cluster.submitter = fault
+        self.run(then)
+
+    @rule(kind=kinds)
+    def submit(self, kind: str) -> None:
+        self.cluster.submit(kind)
+
+    @rule()
+    def submit_with_an_earlier_release_and_stop(self) -> None:
+        self.cluster.submit("job", unchecked=True)
+        self.cluster.stop()
+
+    @rule(name=st.sampled_from(["stop", "resume", "clean", "wait"]), then=ticks)
+    def command(self, name: str, then: int) -> None:
+        getattr(self.cluster, name)()
+        self.run(then)
+
+    def teardown(self) -> None:
+        if sys.exception() is None:
+            self.cluster.settle()
+
+
+def explore(sequences: int, shrink: bool = False) -> None:
+    chosen = settings(
+        max_examples=sequences, stateful_step_count=8, deadline=None, database=None, suppress_health_check=list(HealthCheck),
+        phases=[Phase.generate, *[Phase.shrink] * shrink], report_multiple_bugs=False,
+    )
+    run_state_machine_as_test(seed(0)(Sequences), settings=chosen)
+
+
+@pytest.mark.parametrize("sequences", [1000, pytest.param(20_000, marks=pytest.mark.exhaustive)])
+def test_the_invariants_hold(sequences: int) -> None:
+    explore(sequences)
+
+
+def refusal_as_silence(seen, memory, limits, real=decide.decide):
+    access = {host: Access.SILENT if one is Access.REFUSED else one for host, one in seen.access.items()}
+    return real(Observation(seen.time, seen.runs, access), memory, limits)
+
+
+def without_held_runs(seen, memory, limits, real=decide.decide):
+    return real(Observation(seen.time, [run for run in seen.runs if not run.status.early_end], seen.access), memory, limits)
+
+
+EARLIER_FAULTS = {
+    "stop ends only the newest run": (active, "runs_to_stop", lambda newest, of_name: newest, 1),
+    "clean takes a LOST run": (active, "is_removable", lambda job, status: status.over and status.reached and not status.early_end, 2),
+    "a refused login is silence": (decide, "decide", refusal_as_silence, 3),
+    "time offline counts as silence": (health, "is_online", lambda run, seen: True, 3),
+    "held runs are not moved": (decide, "decide", without_held_runs, 4),
+    "every failure is the host's": (health, "suspect", lambda run, memory, left: None, 5),
+}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("fault", EARLIER_FAULTS)
+def test_the_sequences_find_the_faults_of_release_0_5(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    module, name, faulty, invariant = EARLIER_FAULTS[fault]
+    monkeypatch.setattr(module, name, faulty)
+    with pytest.raises(AssertionError, match=f"^{invariant}: "):
+        explore(5000, shrink=False)
