@@ -117,8 +117,8 @@ class SearchState:
                 continue
             job, status = self.runs[cell]
             allowed = force or is_paused(status.early_end) or self.record.continued.get(job.run_id) == job.resumes
-            if is_held(status.early_end):  # `stop` may come between two runs of a race.
-                allowed = not job.paths.stopped.exists()
+            if job.paths.stopped.exists() and not force:  # `stop` may come between two rungs, or two runs of a race.
+                allowed = False
             if status.degraded:
                 reasons[cell] = "is degraded"
             elif status.state.final and not allowed:
