@@ -161,9 +161,9 @@ def test_a_refused_login_is_named_and_not_repeated(master_lab: Lab, scene: Scene
     scene.logs("is refused")
     assert f"the login to {host.address} is refused" in shown("status", "job") and "requires a second key" in scene.log
     sshd_log = Path(host.folder, "sshd.log")
-    before = sshd_log.read_text().count("[preauth]")
+    before = sshd_log.read_text().count("authenticating user")
     assert manager("wait", "job", "--recover", "--give-up-after", "0", "--timeout", "4").returncode == 101
-    assert 0 < sshd_log.read_text().count("[preauth]") - before <= 3, sshd_log.read_text()
+    assert 0 < sshd_log.read_text().count("authenticating user") - before <= 3, "one try with ssh and Paramiko"
     open_master(host, Path.home())
     assert scene.finish() == addresses(master_lab, 0, 1) and "recovering" not in scene.log
 

@@ -11,7 +11,18 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kuiper.cluster.restart import decide as decision
-from kuiper.cluster.restart.observation import Abandon, Access, GiveUp, Limits, Memory, Observation, Refill, Restart, Run, Wait
+from kuiper.cluster.restart.observation import (
+    Abandon,
+    Access,
+    GiveUp,
+    Limits,
+    Memory,
+    Observation,
+    Refill,
+    Restart,
+    Run,
+    Wait,
+)
 from kuiper.cluster.runs import active
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, given_up, job_status
@@ -171,11 +182,13 @@ class Cluster:
         }
         runs, problem = [], "the disk is full" * (self.submitter == "full")
         for run in watched.values():
-            run.note, status = "", self.status(run, of_watcher=True)
+            status = self.status(run, of_watcher=True)
             cut_off = self.cut_off(run) if status.reached and status.state is State.RUNNING and not run.job.stranded else ()
             runs.append(Run(run.job, status, False, self.candidates(run), frozenset(cut_off), problem, run.is_restarting))
         access = {host: self.access(host, of_watcher=True) for host in HOSTS}
         actions, self.memory = decision.decide(Observation(self.now, runs, access), self.memory, LIMITS)
+        for run_id in watched.keys() - {action.run.job.run_id for action in actions if action.run}:
+            watched[run_id].note = ""
         for action in actions:
             run = watched[action.run.job.run_id] if action.run else None
             match action:

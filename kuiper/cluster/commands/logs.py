@@ -26,7 +26,7 @@ BUNYAN_ERROR = 50
 TAIL = 256
 """Bytes before the offset that identify a log: its lines contain times, so no two logs share them."""
 TRIES = 3
-_CORE = frozenset({"name", "hostname", "pid", "level", "time", "msg", "v", "err", "non_finite"})
+_CORE = frozenset({"name", "hostname", "pid", "level", "time", "msg", "v", "err", "non_finite", "peer_event"})
 """Bunyan's own fields; other fields are data of a record, such as the scores of an evaluation."""
 _LEVELS = {10: "TRACE", 20: "DEBUG", 30: "INFO", 40: "WARN", 50: "ERROR", 60: "FATAL"}
 AROUND = 3

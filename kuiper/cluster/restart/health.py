@@ -79,8 +79,10 @@ def suspect(run: Run, memory: Memory, left: Collection[str]) -> None:
     moved = [one for one in run.job.processes if one.name in failed and one.host in set(left) - memory.broken]
     if moved and not has_own_fault(run, memory):
         step = max(first.step or 0, first.checkpoint or 0) + 1
-        hosts, names = sorted({one.host for one in moved}), [one.name for one in moved]
-        memory.suspicions[run.job.run_id] = Suspicion(hosts, names, step)
+        earlier = memory.suspicions.get(run.job.run_id, Suspicion([], [], step))
+        hosts = sorted({*earlier.hosts, *(one.host for one in moved)})
+        names = sorted({*earlier.processes, *(one.name for one in moved)})
+        memory.suspicions[run.job.run_id] = Suspicion(hosts, names, max(step, earlier.step))
 
 
 def has_own_fault(run: Run, memory: Memory) -> bool:

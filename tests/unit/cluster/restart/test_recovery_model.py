@@ -76,7 +76,7 @@ class Sequences(RuleBasedStateMachine):
             self.cluster.settle()
 
 
-def explore(sequences: int, shrink: bool = False) -> None:
+def explore(sequences: int, shrink: bool = True) -> None:
     chosen = settings(
         max_examples=sequences, stateful_step_count=8, deadline=None, database=None, suppress_health_check=list(HealthCheck),
         phases=[Phase.generate, *[Phase.shrink] * shrink], report_multiple_bugs=False,
