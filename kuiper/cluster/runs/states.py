@@ -90,6 +90,7 @@ class ProcessStatus:
         blamed: of rank 0 under `recover`: for each restart since the newest checkpoint, the names of the processes
             that caused it. Not part of the JSON.
         last_active: unix seconds of its end, or else of its last heartbeat or step. Not part of the JSON.
+        trackers_off: of rank 0: the reason why each tracker that failed gets no more metrics.
     """
 
     name: str
@@ -125,6 +126,7 @@ class ProcessStatus:
     caveats: Caveats = field(default_factory=dict)
     blamed: Sequence[Sequence[str]] = ()
     last_active: float = 0.0
+    trackers_off: dict[str, str] = field(default_factory=dict)
 
     @property
     def cause(self) -> Cause:
@@ -228,6 +230,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         reached=not elsewhere,
         checkpoint=facts.get("checkpoint"),
         wandb=facts.get("wandb") or {},
+        trackers_off=facts.get("trackers_off") or {},
         degraded=(facts.get("degraded") or {}).get("absences", []),
         caveats=(facts.get("caveats") or {}).get("caveats", {}),
         device=(facts.get("device") or {}).get("device"),
@@ -295,6 +298,8 @@ def _living(facts: ProcessFacts) -> tuple[State, str]:
     if proc is None:
         return State.STARTING, ""
     again = _restarts(proc.get("attempt"), proc)
+    if "last_failure" in proc:
+        again += f", last after {proc['last_failure']}"
     return State.RUNNING, again if facts["agent_alive"] else "its agent died: nothing supervises it"
 
 
@@ -426,6 +431,7 @@ def _explain_start(processes: Sequence[ProcessStatus]) -> list[str]:
         return []
     late = [
         f"{process.name} is {process.starting or 'running setup_commands or starting Python'}"
+        if process.reached else f"{process.name} is on {process.host}, which cannot be reached"
         for process in processes
         if process.state is State.RUNNING and not process.starting.startswith(WAITING)
         and (process.starting or process.step is None)
@@ -457,6 +463,8 @@ def _blamed(processes: Sequence[ProcessStatus]) -> list[ProcessStatus]:
         wrong = [one for one in wrong if one.cause is not Cause.SERVER_GONE]
     wrong.sort(key=lambda one: (one.cause is Cause.QUORUM_LOST, one.ended_ago is None, -(one.ended_ago or 0.0)))
     server = [process for process in wrong[1:] if process is processes[0]]
+    if server and server[0].cause is Cause.QUORUM_LOST and wrong[0].cause is Cause.REPEATED:
+        return wrong[:1]  # The user's exception says it all.
     return [*server, *wrong[:1]]
 
 

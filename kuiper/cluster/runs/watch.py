@@ -17,7 +17,7 @@ from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.active import as_watched
 from kuiper.cluster.runs.causes import named_cause
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, load, save
-from kuiper.cluster.runs.recovery_record import is_watched
+from kuiper.cluster.runs.recovery_record import is_restarting, is_watched
 from kuiper.cluster.runs.states import (
     JobStatus,
     ProcessStatus,
@@ -29,7 +29,7 @@ from kuiper.cluster.runs.states import (
     stopped_together,
 )
 from kuiper.errors import Cause, HostError, KuiperError, Unreachable
-from kuiper.files.blank_statistics import blank_statistics
+from kuiper.files.corrections import release_faults
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.phases import StepTime, step_time
 from kuiper.spec.address import Address
@@ -56,12 +56,12 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     """
     follow_moves(seen)
     looked_at = [job for job in seen if detailed or job.final is None]
-    asked = {job.run_id for job in looked_at}
+    asked = {job.run_dir for job in looked_at}
     folders = folders_by_address(looked_at)
     reports = dict(zip(folders, in_parallel(lambda address: look(address, [*folders[address]]), folders), strict=True))
-    before = {job.run_id: (job.seen, job.final) for job in seen}
-    statuses = [_with_faults(job, _reconcile(job, reports if job.run_id in asked else None)) for job in seen]
-    changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_id]], False
+    before = {job.run_dir: (job.seen, job.final) for job in seen}
+    statuses = [_with_faults(job, _reconcile(job, reports if job.run_dir in asked else None)) for job in seen]
+    changed, moved = [job for job in seen if (job.seen, job.final) != before[job.run_dir]], False
     if changed:
         with suppress(KuiperError), records_locked():  # a full disk: it is looked at again next time
             moved = follow_moves(changed)
@@ -69,7 +69,10 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     if moved:
         return observe(seen, detailed)
     pairs = zip(seen, statuses, strict=True)
-    return [as_watched(job, status) if status.state.final and is_watched(job) else status for job, status in pairs]
+    return [
+        as_watched(job, status, is_restarting(job)) if status.state.final and is_watched(job) else status
+        for job, status in pairs
+    ]
 
 
 def observe_unfinished(jobs: Sequence[Job]) -> list[Seen]:
@@ -88,7 +91,7 @@ def look(address: Address, folders: Sequence[str]) -> Observed | str:
 
 def _with_faults(job: Job, status: JobStatus) -> JobStatus:
     """Add the caveat of an earlier release's fault. It is not stored, because a collected model may settle it."""
-    return replace(status, caveats=status.caveats | blank_statistics(job.run_dir)) if status.evaluation else status
+    return replace(status, caveats=status.caveats | release_faults(job.run_dir)) if status.evaluation else status
 
 
 def _reconcile(job: Job, reports: dict[Address, Observed | str] | None) -> JobStatus:
