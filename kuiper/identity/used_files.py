@@ -10,7 +10,7 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -83,7 +83,7 @@ def _install_hook() -> None:
 
 @contextmanager
 def recording_used_files(
-    folder: Path, job: Mapping[str, Any], files: Mapping[str, Path] | None = None
+    folder: Path, job: Mapping[str, Any], files: Mapping[str, Path] | None = None, loaded: Collection[str] = ()
 ) -> Iterator[None]:
     """Record the user's files that the block uses. Nothing is recorded for a job without modules of its own.
 
@@ -91,6 +91,7 @@ def recording_used_files(
         folder: of the process.
         job: that section of the resolved configuration.
         files: where this process finds the user's files, by their names in the snapshot; by default in the snapshot.
+        loaded: top-level modules that count as used if they were imported before the block, as in a notebook.
     """
     if not job["allow"]:
         yield
@@ -103,8 +104,7 @@ def recording_used_files(
     recorder = _Recorder(folder / RECORD, names)
     with suppress(OSError):
         recorder.add("snapshot")
-        allowed = {prefix.partition(".")[0] for prefix in job["allow"]}
-        for name in [name for name in sys.modules if name.partition(".")[0] in allowed]:  # imported by a notebook
+        for name in [name for name in sys.modules if name.partition(".")[0] in loaded] if loaded else ():
             if path := getattr(sys.modules[name], "__file__", None):
                 recorder.note(path, is_executed=True)
     _install_hook()

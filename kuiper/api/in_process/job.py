@@ -23,6 +23,7 @@ from kuiper.agent.files import first_error
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.prepare.code import SPEC
+from kuiper.cluster.prepare.own_modules import imports_in
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.start import rollback_on_failure
@@ -121,7 +122,10 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
         if config["job"]["allow"]:
             code = files.read(str(job.paths.code))
             stack.enter_context(interpreter.fresh_modules(spec_folder, module_names(code)))
-            stack.enter_context(recording_used_files(folder, config["job"], _originals(code, spec_folder)))
+            own = _originals(code, spec_folder)
+            imports = [name for path in own.values() if path.suffix == ".py" for name, _, _ in imports_in(path)]
+            loaded = {name.partition(".")[0] for name in (*config["job"]["allow"], *imports)}
+            stack.enter_context(recording_used_files(folder, config["job"], own, loaded))
         process = simulation(config, job.run_dir)
         run_here(process, handlers)
 

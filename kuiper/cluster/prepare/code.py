@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -26,13 +26,13 @@ from typing import TYPE_CHECKING, Any
 import kuiper
 from kuiper.agent import copies, files
 from kuiper.agent.copies import FILE_TIME
-from kuiper.cluster.files import make_folder, read_json
+from kuiper.cluster.files import make_folder
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
-from kuiper.cluster.prepare.own_modules import GROUPS, own_files, path_module_files
+from kuiper.cluster.prepare.own_modules import own_files, path_module_files
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of, file_digest
@@ -276,24 +276,6 @@ def _project_state(spec: Path, snapshot: Snapshot) -> dict[str, Any] | None:
         modules = (name for name in untracked if name.endswith(".py") and f"{SPEC}/{name}" in snapshot.contents)
         found["modified"] = spec.name in untracked or any(modules)
     return found
-
-
-def used_by(run_dir: Path) -> Callable[[str], bool]:
-    """Return a test for the files that a run may have used: imported modules, and files that the user's modules read.
-
-    Processes record their imports when they finish. Until then, any module may be used.
-    """
-    imported = {name for path in run_dir.glob("*/code.json") for name in (read_json(path) or {}).get("files", ())}
-    has_own_modules = not all(module.startswith("kuiper/") for module in imported)
-
-    def used(name: str) -> bool:
-        if not imported:
-            return not name.startswith(NO_CODE)
-        if name.endswith(".py") or name.startswith(("kuiper/", f"{WEIGHTS}/", f"{SPEC}/{GROUPS}/")):
-            return name in imported
-        return has_own_modules
-
-    return used
 
 
 def state(folder: Path) -> dict[str, Any] | None:

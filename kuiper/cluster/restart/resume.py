@@ -139,7 +139,6 @@ def _move(jobs: Sequence[Job], changes: Changes, longer: Collection[str], progre
                 moves.append(move_to(job, host_spec(job, changes.hosts, changes.host_files), len(moves)))
         if moves:
             dead = silent_hosts({run.address for one in moves for run in one.job.host_runs})
-            adopt([one.job for one in moves], progress, dead)
             move(moves, lambda job, carrier: carrier.chosen_step(changes.accept_loss), dead, progress)
 
 

@@ -349,7 +349,7 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
     """
     found, missing = _find(key, project, destructive)
     if not found:
-        raise UnknownJob(f"all {len(missing)} runs of {key!r} are missing", "submit the study again")
+        raise UnknownJob(f"every run of {key!r} is missing ({len(missing)} in all)", "submit the study again")
     if missing and project is None:
         count = f"{len(missing)} of {len(found) + len(missing)} runs {'are' if missing[1:] else 'is'} missing"
         warn(key, f"{count} ({missing[0]}{', ...' if missing[1:] else ''}); submit the study again to complete it")

@@ -45,7 +45,7 @@ def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     (tmp_path / "table.txt").write_text("2")
     assert needs() == [("done", ""), ("again", "spec/table.txt (changed)")]
     (tmp_path / "table.txt").write_text("1")
-    (tmp_path / "mine.py").write_text(f"{RULE}# edited\n")  # only one of the jobs has used it
+    (tmp_path / "mine.py").write_text(f"{RULE}EDITED = True\n")  # only one of the jobs has used it
     text = manager("plan", path, "-q").stdout
     assert "2 jobs: 1 done, 1 again" in text and re.search(r"aggregator=mine\S* +again +spec/mine.py \(changed\)", text)
     assert re.search(r"to run: about .* and [\d.]+ kB between nodes", text)

@@ -12,12 +12,13 @@ import pytest
 
 import kuiper
 from kuiper.cluster import submit
+from kuiper.cluster.prepare.run_dirs import record_study
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.stop import stop_all
 from kuiper.config.load import load
-from kuiper.errors import ConflictError, HostError
+from kuiper.errors import ConflictError, HostError, UnknownJob
 from kuiper.record import load_perf
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, wait_over, write_spec
@@ -113,10 +114,11 @@ def test_a_name_means_what_was_last_submitted_under_it(tmp_path: Path) -> None:
     third = series(tmp_path, "true", 1)
     assert [job.run_id for job in ledger.find("job")] == [job.run_id for job in third]
     folder = third[0].paths.log_path / "job"
-    (folder / "study.json").touch()  # as a submit of it does that has nothing to run
+    record_study(studies.load(folder), folder.parent)  # as a submit of it does that has nothing to run
     assert [job.run_id for job in ledger.find("job")] == [job.run_id for job in second]
     studies.StudyRecord("job", cells=["seed=99"]).save(folder)  # whose run was removed
-    assert {job.run_id for job in ledger.find("job")} == {job.run_id for job in second}
+    with pytest.raises(UnknownJob, match="missing"):
+        ledger.find("job")
     wait_for(lambda: not any(status.alive for status in seen(third)))
 
 

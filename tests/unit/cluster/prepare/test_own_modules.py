@@ -89,4 +89,4 @@ def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
 
     (tmp_path / os.fsdecode(b"m\xe9in.py")).write_text("")
     snapshot = pack(tmp_path, ["mine."])
-    assert "spec/" + os.fsdecode(b"m\xe9in.py") in snapshot.record["files"] and snapshot.archive
+    assert "spec/" + os.fsdecode(b"m\xe9in.py") in snapshot.record["files"] and snapshot.archive(snapshot.contents)

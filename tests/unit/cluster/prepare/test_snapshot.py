@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import os
 import py_compile
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -53,6 +54,25 @@ def test_where_it_cannot_be(bring: Bring, tmp_path: Path) -> None:
     with pytest.raises((KuiperError, HostError), match="code"):
         bring(snapshot, tmp_path / "code" / snapshot.digest)
     assert [path.name for path in tmp_path.iterdir()] == ["code"]
+
+
+@pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
+@pytest.mark.slow
+def test_an_edit_shares_the_other_files_and_survives_their_snapshot(bring: Bring, tmp_path: Path) -> None:
+    package = pack()
+    old, new = (replace(package, contents={**package.contents, "spec/mine.py": text}) for text in (b"a = 1", b"a = 2"))
+    first, second = (tmp_path / "code" / one.digest for one in (old, new))
+    bring(old, first)
+    (first / ENTRY).chmod(0o644)
+    (first / ENTRY).write_bytes(b"damaged")
+    os.utime(first / ENTRY, (FILE_TIME, FILE_TIME))
+    sent = bring(new, second)
+    assert sent is None or sent < 100_000
+    assert [name for name in new.contents if not (second / name).samefile(first / name)] == [str(ENTRY), "spec/mine.py"]
+    added = [path for path in second.rglob("*") if path.is_dir() or path.stat().st_nlink == 1]
+    assert sum(path.lstat().st_blocks for path in added) * 512 < 1_000_000
+    shutil.rmtree(first)
+    assert is_whole(second, new.digest)
 
 
 def test_what_a_crash_left_is_made_again(tmp_path: Path) -> None:
