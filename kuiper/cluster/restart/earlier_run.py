@@ -114,7 +114,7 @@ def follow_project(jobs: Sequence[Job], progress: Progress) -> None:
         if recorded and (other := drift(recorded, environment())):
             progress(f"warning: results may not be bitwise identical here: {', '.join(other)}")
     elif jobs[0].paths.setup.exists() and setup_of(jobs[0])["spec"].get("data"):
-        for source in sources_of(submitter_spec(jobs[0]), [address.host for address in addresses]):
+        for source in sources_of(submitter_spec(jobs[0]), {address.host for address in addresses}):
             for address in addresses:
                 progress(f"{source.label}: {copy(connect(address), source, Session(progress))}", address.host)
 
