@@ -117,6 +117,7 @@ class UsedCode:
             path = relocation.path(recorded)
             return Path(path) if os.path.exists(path) else _on_path(name)
 
+        is_without_project = relocation.folders and not relocation.spec_text  # Only the runs were copied.
         is_known = self._is_complete or self._is_watched
         for name in self._files:
             if name.startswith(NOT_THE_USERS) or (is_known and not self._has_used(name)):
@@ -124,7 +125,7 @@ class UsedCode:
             top, _, below = name.partition("/")
             if top == SPEC:
                 beside = relocation.path(self._record.get("beside") or "")
-                if os.path.isdir(beside):
+                if os.path.isdir(beside) and (Path(beside, below).exists() or not is_without_project):
                     yield below, self._version(name), Path(beside, below)
             elif path := located(name, self._record.get("paths", {}).get(name, "")):
                 yield name, self._version(name), path

@@ -37,7 +37,7 @@ def adopt(jobs: Sequence[Job], progress: Progress, dead: Collection[str] = ()) -
         ConflictError: a scheduler on another machine ran a job.
         HostError: a folder cannot be copied.
     """
-    ledger.follow_moves(jobs)
+    ledger.follow_moves([job for job in jobs if job.origin])  # Another command may have been faster.
     relocated = [job for job in jobs if job.origin or not all(map(job.owns, job.host_runs))]
     for job in relocated:
         if job.scheduled and job.host_runs[0].address.host != LOCAL:

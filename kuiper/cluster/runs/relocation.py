@@ -36,11 +36,14 @@ class Relocation:
     def of(cls, run_dir: Path) -> Relocation:
         """Compare where a run is with where its records say that it is."""
         run = RunPaths(absolute(run_dir))
-        origin = origin_of(run.folder, read_json(run.job) or {})
+        try:
+            origin = origin_of(run.folder, read_json(run.job) or {})
+        except (KeyError, TypeError):  # The results of a run with a damaged job.json can still be read.
+            origin = None
         if origin is None:
             return cls()
         old, new = log_path_of(origin), run.log_path
-        spec = recorded_spec(run) or old
+        spec = absolute(recorded_spec(run) or old)
         root = Path(os.path.commonpath([old.parent, spec.parent]))
         below = old.relative_to(root).parts
         if new.parts[-len(below) :] == below:
@@ -99,7 +102,7 @@ def origin_of(run_dir: Path, record: Mapping[str, Any]) -> Path | None:
 def recorded_spec(run: RunPaths) -> Path | None:
     """Return the untranslated path of a run's spec. Before release 0.4.0, at most its folder was recorded."""
     if isinstance(path := (read_json(run.setup) or {}).get("path"), str):
-        return absolute(path)
+        return Path(path)
     beside = (read_json(run.code) or {}).get("beside")
     return Path(beside, run.spec.name) if beside else None
 

@@ -125,7 +125,9 @@ def search(
     hosts = {process["host"] for _, config in jobs for process in config["processes"]}
     own = [(job, status) for job, status in seen if partial and job.job_name in names and newest[job.job_name] is job]
     paused = {job.run_id: job for job, status in own if _is_partial(job, status, hosts)}
-    today = _hashes_today([*succeeded, *paused.values(), *(job for job in active if job.job_name in names)], jobs)
+    any_name = accept_code or jobs[0][0].allow  # Reading a configuration is slow, so only likely matches are read.
+    likely = [job for job in succeeded if any_name or job.job_name in names or job.origin or job.branch]
+    today = _hashes_today([*likely, *paused.values(), *(job for job in active if job.job_name in names)], jobs)
     running = {today.get(job.run_id, job.spec_hash): job for job in active}
     by_hash: dict[str, list[Job]] = {}
     for job in (*paused.values(), *succeeded):
