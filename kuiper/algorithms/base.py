@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import takewhile
 from typing import Any
@@ -46,6 +46,16 @@ WARM_UP_COLUMNS = 1 << 20
 """A mean of wider rows loads no other code, and only delays the first step."""
 
 
+@dataclass(frozen=True)
+class Gather:
+    """A typical gather, for the warm-up: `count` messages of a channel, and the aggregator that is applied with `f`."""
+
+    channel: Channel
+    count: int
+    rule: Rule | SplitRule | None
+    f: int
+
+
 class Algorithm(ABC):
     """Two roles, one for the servers or the observer and one for a block of workers.
 
@@ -58,6 +68,8 @@ class Algorithm(ABC):
     """
 
     several_quorums = False
+    trains_ahead = False
+    """True if workers train for later steps while the server evaluates or writes a checkpoint."""
     keeps_poison = False
     """True if nodes train their own models, so that a poisoned step also alters all their later messages."""
 
@@ -165,6 +177,18 @@ class Algorithm(ABC):
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
 
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        """Iterate over the kinds of gathers at the nodes of a process, see `kuiper.runtime.warm_up`."""
+        return iter(())
+
+    def load_kernels(self, nodes: np.ndarray) -> None:
+        """Load the kernels and libraries that the algorithm itself uses at the nodes of a process."""
+        if len(self.job.byzantine) and self.hosts_server(nodes):
+            self._mean(self.job.theta[None, :WARM_UP_COLUMNS], np.ones(1))  # for `under_attack`
+
+    def hosts_server(self, nodes: np.ndarray) -> bool:
+        return bool(among(self.job.servers, nodes).any())
+
     def _warm_up(self, rows: int, f: int) -> None:
         """Aggregate so many rows of zeros, which take no memory, with a copy of the rule."""
         assert self.job.rule is not None
@@ -262,7 +286,9 @@ class Algorithm(ABC):
         Raises:
             RecordError: the checkpoint is of another shape, or of other nodes.
         """
-        return self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        state = self._checkpointer.restore(role, link, fresh, self._saved_parts)
+        self.job.recorder.train_clock.lap(link.now())  # the first step begins here
+        return state
 
     def keep(self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None) -> bool:
         """Hand in a role's state after a step; it is written when a checkpoint is due.
@@ -330,8 +356,10 @@ class Algorithm(ABC):
         if self.records:
             self.record_step(step, link.now(), **link.traffic.take(), **values)
 
-    def record_step(self, step: int, clock: float, **values: Any) -> None:
+    def record_step(self, step: int, clock: float, *, trained_seconds: float | None = None, **values: Any) -> None:
         """Record a step. If it exceeded a budget, evaluate the step before it first."""
+        if (train_clock := self.job.recorder.train_clock.advance(clock, trained_seconds)) is not None:
+            values = {"train_clock": train_clock, **values}
         moved = values["bytes_out"] + (values["bytes_in"] if len(self.job.servers) else 0)
         if held := self.budgets.spend(clock, moved):
             self.evaluate_held(float(held["spent"][0]), step - 1, held)
@@ -352,7 +380,8 @@ class Algorithm(ABC):
     def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
         """Evaluate the model at the start of a run."""
         if not self.job.checkpoints.step:
-            self.evaluate(link, 0, theta)
+            with self.job.recorder.train_clock.paused():
+                self.evaluate(link, 0, theta)
 
     def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
         """Evaluate the model theta (d,) and record its scores."""

@@ -99,10 +99,12 @@ class ServerAlgorithm(Algorithm):
             measured |= self._honest_numbers(server.usable)
             if before is not None:
                 measured |= self._own_step(server, before)
+            self.job.recorder.train_clock.exclude_writes(server.answers.nodes)
             self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **measured)
             server.release()
             if self.evaluates(step):
-                await self._evaluate_step(server)
+                with self.job.recorder.train_clock.paused():
+                    await self._evaluate_step(server)
             await self._after_evaluation(link, step)
             self.keep("serve", link, step, {"theta": server.theta, **server.state}, self._changed_workers(server))
 

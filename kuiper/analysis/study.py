@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
 from kuiper.analysis.cells import CONDITIONS, cells, without_seed
+from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import (
     by_configuration,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 Cell = Mapping[str, str]
 """axis -> short value."""
 _SAME_SEEDS = "The reported seeds also made the choice."
-_NOT_SCORES = {"round", "clock", "wall", "phases", "bytes_in", "bytes_out"}
+_NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out"}
 
 
 class Untuned(dict[str, str]):
@@ -192,14 +193,16 @@ class Runs(Sequence[Run]):
         degraded (True or False), early_end (its cause, or None), caveats (their labels, as one text), steps;
         of the last evaluation every score by its name (top_1, loss, validation_top_1,
         ...), clock, wall (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of
-        another column, such as `loss`, is called `job_conf.loss`.
+        another column, such as `loss`, is called `job_conf.loss`. The last columns are train_clock (None if it is not
+        on record) and disturbed ("stalled" or "moved" if the times include that).
         """
         return _frame(self.rows())
 
     def evaluations(self) -> pandas.DataFrame:
         """Return a row for each evaluation: the axes, run_id, step, clock, wall, bytes, epoch, and scores by name.
 
-        An epoch is a pass of all nodes together over the training set; None where rounds are counted.
+        An epoch is a pass of all nodes together over the training set; None where rounds are counted. The last
+        columns are train_clock and disturbed, as in `summary`.
         """
         return _frame([self._axes_of(run, row) for run in self for row in _evaluations(run)])
 
@@ -227,6 +230,14 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         UnknownJob: a name is of no job.
         RecordError: a path leads to no run, the record of one is damaged, or a search has not ended.
     """
+    runs = load_reusing(names_or_paths, include_degraded, ())
+    for caveat in caveat_notes(runs):
+        warnings.warn(caveat, CaveatWarning, stacklevel=2)
+    return runs
+
+
+def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, at_hand: Sequence[Run]) -> Runs:
+    """Load runs as `load` does, without warnings. Those `at_hand` are not read again, and keep their metric."""
     if not names_or_paths:
         raise UsageError("there is nothing to load", "name a job, a study or a run directory")
     found: dict[Path, str | None] = {}
@@ -247,10 +258,13 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         if len(names_or_paths) == 1:
             study = _study(str(key), jobs)
     known = {path: state for path, state in found.items() if state}
-    runs = load_runs(list(found), known, without_evaluation=True, include_degraded=include_degraded)
-    runs = [replace(run, display_names=renamed.get(run.folder, run.display_names)) for run in runs]
-    for caveat in caveat_notes(runs):
-        warnings.warn(caveat, CaveatWarning, stacklevel=2)
+    by_folder = {run.folder: run for run in at_hand if run.is_primary or not study.get("tune")}
+    if unread := [path for path in found if path not in by_folder]:
+        read = load_runs(unread, known, without_evaluation=True, include_degraded=include_degraded)
+        by_folder |= {run.folder: run for run in read}
+    runs = [
+        replace(by_folder[path], display_names=renamed[path]) if path in renamed else by_folder[path] for path in found
+    ]
     if searches and study:
         return _at_chosen_values(runs, study, searches[0])
     loaded = compared(runs, study)
@@ -350,16 +364,18 @@ def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
 
 def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
     """Return the record of a study with these jobs, some or all of which may have run under other names; else {}."""
+    from kuiper.cluster.runs import studies
     from kuiper.cluster.runs.ledger import log_paths
 
     own = [job.paths.log_path for job in jobs if job.series == name]
     folders = own[:1] or [*(job.paths.log_path for job in jobs[:1]), *log_paths()]
-    return next(filter(None, (read_json(folder / name / "study.json") for folder in folders)), {})
+    return next(filter(None, (studies.read(folder / name) for folder in folders)), {})
 
 
 def _study_names(name: str, jobs: Sequence[Job]) -> dict[Path, DisplayNames]:
     """Return the `labels` of a study by run directory. They also hold for the runs that it reuses from other jobs."""
-    names = next(filter(None, (recorded_names(job.paths.log_path / name) for job in jobs)), None)
+    log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
+    names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
     return {job.run_dir: names for job in jobs if names}
 
 
@@ -426,6 +442,7 @@ def _summary(run: Run) -> dict[str, Any]:
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
         f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
+        "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
     }  # fmt: skip
 
 
@@ -435,6 +452,8 @@ def _evaluations(run: Run) -> Iterator[dict[str, Any]]:
             "run_id": run.config["job"].get("run_id", ""), "step": each["round"], "clock": each["clock"],
             "wall": each.get("wall"), "bytes": run.moved[index] if run.moved else None,
             "epoch": run.epochs[index] if run.epochs else None, **_scores(each),
+            "train_clock": run.train_clock[index] if run.train_clock else None,
+            "disturbed": ", ".join(time_marks(run, each["round"])),
         }  # fmt: skip
 
 

@@ -44,6 +44,7 @@ class TrainingPerf:
         degraded: absences of nodes, see `kuiper.files.degraded`; the key is left out without any.
         early_end: why the run ended before its last step, see `kuiper.files.early_end`; left out if it did not.
         caveats: those that rank 0 knows, see `kuiper.files.caveats`; left out without any.
+        disturbances: rollbacks, resumes, moves and stalls, see `kuiper.files.disturbances`; left out without any.
     """
 
     data_set: str
@@ -60,6 +61,7 @@ class TrainingPerf:
     degraded: list[dict[str, Any]] = field(default_factory=list)
     early_end: dict[str, Any] | None = None
     caveats: dict[str, str] = field(default_factory=dict)
+    disturbances: list[dict[str, Any]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.perf: dict[int, dict[str, Any]] = {}
@@ -83,7 +85,7 @@ class TrainingPerf:
     def as_dict(self) -> dict[str, Any]:
         """The whole file as one dict of builtins."""
         keys = {each.name: getattr(self, each.name) for each in fields(self)}
-        optional = ("degraded", "early_end", "caveats")
+        optional = ("degraded", "early_end", "caveats", "disturbances")
         keys = {name: value for name, value in keys.items() if value or name not in optional}
         return plain({**keys, "perf": self.perf, "format": FORMAT})
 
@@ -135,15 +137,19 @@ def load_perf(path: Path) -> dict[str, Any]:
 def _translated(content: dict[str, Any]) -> dict[str, Any]:
     """Return what Oort or FedScale wrote as if it were ours.
 
-    FedScale's accuracies are fractions, without the colon; Oort's round 0 was not evaluated and is all zeros.
+    FedScale's accuracies have no colon. They are fractions, or in older versions percent, which any value above 1
+    shows. Oort's round 0 was not evaluated and is all zeros.
     """
+    entries = [entry for entry in content["perf"].values() if isinstance(entry, dict)]
+    accuracies = [entry[name] for entry in entries for name in KEYS if isinstance(entry.get(name), int | float)]
+    factor = 1.0 if any(accuracy > 1 for accuracy in accuracies) else 100.0
     perf: dict[Any, Any] = {}
     for round, entry in content["perf"].items():
         if not isinstance(entry, dict):
             perf[round] = entry
         elif any(entry.values()):
-            fractions = {KEYS[name]: 100.0 * entry[name] for name in KEYS if isinstance(entry.get(name), int | float)}
-            perf[round] = {key: value for key, value in entry.items() if key not in KEYS} | fractions
+            percent = {KEYS[name]: factor * entry[name] for name in KEYS if isinstance(entry.get(name), int | float)}
+            perf[round] = {key: value for key, value in entry.items() if key not in KEYS} | percent
             if content.get("task") == "nlp" and isinstance(entry.get("loss"), int | float):
                 perf[round]["perplexity"] = perplexity(entry["loss"])
     score = {"score": PERPLEXITY.as_dict()} if content.get("task") == "nlp" else {}

@@ -6,6 +6,7 @@ A method is one function, `step`: the models of a block of nodes before a step -
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
@@ -13,8 +14,10 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import WORKER
-from kuiper.algorithms.gossip.block import Block
+from kuiper.algorithms.base import Gather
+from kuiper.algorithms.gossip.block import Block, mixes_in_one_pass
 from kuiper.algorithms.gossip.costs import COSTS
+from kuiper.algorithms.gossip.differences import load_kernel
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
 from kuiper.errors import JobFailed, QuorumLost
@@ -112,6 +115,17 @@ class GossipMethod(PeerAlgorithm):
     @property
     def channels(self) -> tuple[Channel, ...]:
         return (*self.exchanged.values(), self.report, self.snapshot)
+
+    def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
+        if self.exchanged:  # for attacks; their kernels suit any degree
+            yield Gather(next(iter(self.exchanged.values())), min(3, len(self.job.nodes)), None, self.job.f)
+
+    def load_kernels(self, nodes: np.ndarray) -> None:
+        if self.job.observer in nodes:
+            import kuiper.topology.spectrum  # noqa: F401 - for `introduce`
+        shape = len(self.job.nodes), self.job.learner.size
+        if nodes[0] != self.job.observer and self.job.theta.is_cpu and mixes_in_one_pass(self.job, *shape):
+            load_kernel()
 
     def exchanges(self, step: int) -> bool:
         """Return True if nodes exchange in a step."""

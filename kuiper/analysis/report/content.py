@@ -10,6 +10,7 @@ from kuiper.analysis.cells import SEED, axis_names
 from kuiper.analysis.curves import average
 from kuiper.analysis.groups import caveat_notes
 from kuiper.analysis.headline import SEPARATOR, headline
+from kuiper.analysis.identical import identical_notes
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
@@ -29,7 +30,7 @@ from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import target_of
 from kuiper.analysis.tuning import Choice, choose
-from kuiper.cluster.study.search.state import AT_EDGE
+from kuiper.cluster.study.search.state import is_advice
 
 
 def compose(
@@ -60,8 +61,8 @@ def compose(
     begun = runs.having([run for run in runs if run.rounds])
     has_target = target is not None or any(run.diverged is None and not run._excluded for run in begun)
     environments, warnings = environment_grid(whole)
-    warnings += fallback_warnings(whole) + caveat_notes(whole)
-    warnings += [note for note in runs.notes if "optimistic" in note or AT_EDGE in note]
+    warnings += fallback_warnings(whole) + caveat_notes(whole) + identical_notes(whole)
+    warnings += [note for note in runs.notes if "optimistic" in note or is_advice(note)]
     search = whole._search
     warnings += [line for line in (search.warnings() if search else ()) if line not in warnings]
     if degraded := [run for run in whole if run.degraded]:
