@@ -15,6 +15,7 @@ from kuiper.display.identical import identical_lines
 from kuiper.display.output import evaluation_text, marks_text, score_text, short
 from kuiper.display.search import search_lines
 from kuiper.files.caveats import caveat_lines
+from kuiper.files.disturbances import disturbance_lines
 
 REASON_LINES = 4
 JOBS_LISTED = 5
@@ -37,6 +38,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
     if status.evaluation:
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
     yield from (f"  {line}" for line in caveat_lines(status.caveats))
+    yield from (f"  {line}" for line in disturbance_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in tracker_lines([job], [status]))
     if first.training_perf.exists():
         yield f"  training_perf: {short(first.training_perf)}"
