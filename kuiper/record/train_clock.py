@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-
-import numpy as np
 
 
 class TrainClock:
@@ -24,7 +22,7 @@ class TrainClock:
         self._lock = threading.Lock()  # the mesh's threads report on workers
         self._lap_start = self._paused = self._changed = 0.0
         self._open_pauses, self._workers_train = 0, False
-        self._writes: list[tuple[np.ndarray, float]] = []
+        self._writes: list[tuple[set[int], float]] = []
 
     def resume(self, clock: float, seconds: float | None) -> None:
         """Continue from the two times of a recorded step."""
@@ -45,17 +43,16 @@ class TrainClock:
         self._update()
         self._workers_train = training
 
-    def add_write(self, nodes: np.ndarray, seconds: float) -> None:
+    def add_write(self, nodes: Iterable[int], seconds: float) -> None:
         """Note that the process of some workers has written a checkpoint."""
         with self._lock:
-            self._writes.append((nodes, seconds))
+            self._writes.append((set(nodes), seconds))
 
-    def exclude_writes(self, awaited: np.ndarray) -> None:
+    def exclude_writes(self, awaited: Iterable[int]) -> None:
         """Leave out the longest checkpoint among the workers that this step has waited for."""
         with self._lock:
-            self._paused += max(
-                (seconds for nodes, seconds in self._writes if np.isin(nodes, awaited).any()), default=0
-            )
+            waited = [seconds for nodes, seconds in self._writes if not nodes.isdisjoint(awaited)]
+            self._paused += max(waited, default=0.0)
             self._writes.clear()
 
     def lap(self, clock: float) -> float:
