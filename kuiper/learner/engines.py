@@ -212,10 +212,10 @@ class Batched:
             reason = "grad_accumulation splits its batches"
         elif hooked := [name for name, parameter in model.trainable.items() if has_gradient_hook(parameter)]:
             reason = f"{hooked[0]} has a gradient hook"
-        else:
+        elif len(nodes := self.batches.hosted[:1]):
             try:
                 with trial_calls():
-                    self.gradients(model.theta, np.arange(1), 1, model.theta.new_empty(1, model.size))
+                    self.gradients(model.theta, nodes, 1, model.theta.new_empty(1, model.size))
             except (RuntimeError, ValueError) as error:
                 reason = str(error)
         if reason:
