@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
+from functools import cached_property
 from itertools import combinations
+from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.runs import Run, read_json
-from kuiper.cluster.prepare.code import used_by
+from kuiper.cluster.prepare.used_code import UsedCode, Version, stale_notes
 from kuiper.compat.keys import with_defaults
+from kuiper.files.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.spec.job_conf import LENGTHS
 
@@ -22,10 +25,20 @@ class _Identity:
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
         self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
-        self.code, self.study = _used_code(run), job.get("series")
+        self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
+        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
+
+    @cached_property
+    def code(self) -> dict[str, Version]:
+        """The version of each file that the run used."""
+        return UsedCode(self.run.folder).versions()
+
+    def changes(self, other: _Identity) -> int:
+        """Return the number of files that both runs used, in different versions."""
+        return 0 if self.run.code_key == other.run.code_key else len(_changed([self.code, other.code]))
 
     def is_other_seed(self, other: _Identity) -> bool:
         """Return True if both runs belong in one mean."""
@@ -34,8 +47,10 @@ class _Identity:
         together = self.submitted_as and self.submitted_as == other.submitted_as
         if together and self.extended_to == other.extended_to:  # settings may refer to ${seed}
             return True
+        if self.is_outdated != other.is_outdated:
+            return False
         of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
-        return self.key == other.key and bool(of_one_study or not _changed([self.code, other.code]))
+        return self.key == other.key and bool(of_one_study or not self.changes(other))
 
 
 def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
@@ -45,8 +60,10 @@ def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
     for index in sorted(range(len(runs)), key=lambda index: bool(runs[index].degraded)):  # a repetition takes its place
         own = known[index]
         fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
-        if fitting:
-            min(fitting, key=lambda group: len(_changed([own.code, known[group[0]].code]))).append(index)
+        if len(fitting) == 1:
+            fitting[0].append(index)
+        elif fitting:
+            min(fitting, key=lambda group: own.changes(known[group[0]])).append(index)
         else:
             groups.append([index])
     return [[runs[index] for index in sorted(group)] for group in sorted(groups, key=min)]
@@ -62,9 +79,9 @@ def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> 
 
     if any(_origin(one[0]) != _origin(other[0]) for one, other in alike()):
         found = [{"fork": _origin(group[0])} for group in groups]
-    if any(_hosts(one[0]) != _hosts(other[0]) for one, other in alike()):
-        found = [{**axes, "hosts": _hosts(group[0])} for axes, group in zip(found, groups, strict=True)]
-    if any(_changed(map(_used_code, [*one, *other])) for one, other in alike()):
+    if any(_hosts(one) != _hosts(other) for one, other in alike()):
+        found = [{**axes, "hosts": _hosts(group)} for axes, group in zip(found, groups, strict=True)]
+    if any(_differing_files([*one, *other]) for one, other in alike()):
         digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
         found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]
     if any(alike()):
@@ -113,31 +130,32 @@ def compression_notes(runs: Iterable[Run]) -> list[str]:
 
 
 def caveat_notes(runs: Sequence[Run]) -> list[str]:
-    """Return a sentence for each kind of caveat, with the explanation of the first run that has it."""
+    """Return a sentence for each kind of caveat, explained by the first run that has it, and one on changed code."""
     notes = []
     for label in dict.fromkeys(label for run in runs for label in run.caveats):
         first, *others = (run for run in runs if label in run.caveats)
         which = first.config["job"]["job_name"] + (f" and {len(others)} more" if others else "")
         notes.append(f"{label.capitalize()} in {which}: {first.caveats[label].rstrip('.')}.")
-    return notes
+    return notes + stale_notes(run.folder for run in runs)
 
 
 def code_notes(runs: Iterable[Run]) -> list[str]:
     """Return a sentence that names the files that several runs used with different contents, if there are any."""
-    files = sorted(_changed(map(_used_code, runs)), key=lambda name: (name.startswith("kuiper/"), name))
+    files = sorted(_differing_files(list(runs)), key=lambda name: (name.startswith("kuiper/"), name))
     more = f" and {len(files) - MOST_FILES} more" if len(files) > MOST_FILES else ""
     return [f"The runs used different code: {', '.join(files[:MOST_FILES])}{more}."] if files else []
 
 
-def _used_code(run: Run) -> dict[str, str]:
-    """Return the digest of each file that a run used; {} without a record of its code."""
-    used = used_by(run.folder)
-    return {name: digest for name, digest in read_json(run.folder / "code.json").get("files", {}).items() if used(name)}
+def _differing_files(runs: Sequence[Run]) -> set[str]:
+    """Return the files that some runs used in different versions."""
+    if len({run.code_key for run in runs}) < 2:
+        return set()
+    return _changed(UsedCode(run.folder).versions() for run in runs)
 
 
-def _changed(codes: Iterable[Mapping[str, str]]) -> set[str]:
-    first: dict[str, str] = {}
-    return {name for code in codes for name, digest in code.items() if first.setdefault(name, digest) != digest}
+def _changed(codes: Iterable[Mapping[str, Version]]) -> set[str]:
+    first: dict[str, Version] = {}
+    return {name for code in codes for name, version in code.items() if first.setdefault(name, version) != version}
 
 
 def _origin(run: Run) -> str:
@@ -145,7 +163,14 @@ def _origin(run: Run) -> str:
     return f"{parent['job_name']}@{parent['step']}" if parent else "none"
 
 
-def _hosts(run: Run) -> str:
+def _hosts(group: Sequence[Run]) -> str:
+    """Return the hosts on which the seeds of a configuration began, and those that any moved to: `a+b → 2×a`."""
+    first = _counted_hosts(placement(group[0].config))
+    later = {_counted_hosts(run.config["processes"]) for run in group if placement(run.config)} - {first}
+    return f"{first} → {' or '.join(sorted(later))}" if later else first
+
+
+def _counted_hosts(processes: Iterable[Mapping[str, Any]]) -> str:
     """Return the hosts of real processes with their number on each, such as `a+2×b`."""
-    counts = Counter(process["host"] for process in placement(run.config))
+    counts = Counter(process["host"] for process in processes)
     return "+".join(host if count == 1 else f"{count}×{host}" for host, count in counts.items()) or "any"

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from kuiper.analysis.bands import BANDS, default_band
+from kuiper.analysis.clocks import time_text
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import differing_keys, is_other_data, show
 from kuiper.analysis.panels import WHOLE, View, marks_note, start_note
+from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.files.display_names import DisplayNames
 
 SEPARATOR = "  ·  "
@@ -48,18 +51,20 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         facts.append(f"{nodes} nodes")
     counts = sorted({len(curve.runs) for curve in curves})
     if counts[-1] > 1:
-        facts.append(f"mean of {' or '.join(map(str, counts))} seeds, band: its 95 % confidence interval")
+        facts.append(f"mean of {' or '.join(map(str, counts))} seeds{BANDS[view.band or default_band(curves)]}")
     elif "seed" in conf and "seed" not in different:
         facts.append(f"seed {conf['seed']}")
     if any(curve.worst for curve in curves):
         side = "up" if curves[0].score.lower_is_better else "down"
-        worst = "thin line: the worst" if counts[-1] > 1 else f"band: {side} to the worst"
+        worst = "thin line: the worst" if counts[-1] > 1 or view.band == "none" else f"band: {side} to the worst"
         facts.append(f"line: mean over honest peers, {worst}")
     runs = [run for curve in curves for run in curve.runs]
     if early := sum(run._ended_early for run in runs):
         facts.append(f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early")
     if view.target is not None:
         facts.append(f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip())
+    if view.time:
+        facts.append(time_text([curve.runs[0] for curve in curves], view.time))
     facts += [start_note(curves, view), marks_note(curves)]
     return title, SEPARATOR.join(fact for fact in facts if fact)
 
@@ -88,7 +93,10 @@ def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:
         said.append("some clocks are virtual and others wall clocks: their times do not compare")
     if of_bytes and "mode" in different:
         said.append("a simulation counts a message for each node, and a real run may count one for each process")
-    return said + code_notes(run for curve in curves for run in curve.runs)
+    runs = [run for curve in curves for run in curve.runs]
+    distinct = {(curve.label, run.code_key): run.folder for curve in curves for run in curve.runs}
+    stale = stale_notes(distinct.values()) and stale_notes(run.folder for run in runs)  # Seeds use the same files.
+    return said + code_notes(runs) + stale
 
 
 def _differing_data(different: set[str]) -> str:

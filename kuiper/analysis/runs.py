@@ -19,6 +19,7 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper.analysis.labels import labels
 from kuiper.analysis.measures import Series, mean_rejections, series, traffic
 from kuiper.analysis.privacy import privacy_by_round
+from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat import formats
 from kuiper.compat.names import keeps_old_names
@@ -26,9 +27,12 @@ from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import Caveats, caveats_in
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.display_names import FILE, DisplayNames
+from kuiper.files.disturbances import Disturbance, disturbances, train_clock_of
 from kuiper.files.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.files.yaml_text import parse
+from kuiper.identity.code_digest import file_digest
 from kuiper.identity.configuration import forked_at
+from kuiper.identity.used_files import RECORD
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 
@@ -36,7 +40,7 @@ if TYPE_CHECKING:
     from torch import nn
 
 NUMBERS = (-math.inf, math.inf)
-RANGES = {"round": (0, 2**53), "clock": (0, 1e12), "loss": NUMBERS}
+RANGES = {"round": (0, 2**53), "clock": (0, 1e12), "train_clock": (0, 1e12), "loss": NUMBERS}
 """What an evaluation may have under each key; a score in percent 0 to 100."""
 
 
@@ -49,6 +53,7 @@ class X(StrEnum):
     BYTES = "bytes"
     EPOCH = "epoch"
     EPSILON = "epsilon"
+    TRAIN = "train_clock"
 
 
 @keeps_old_names
@@ -77,12 +82,16 @@ class Run:
         moved: bytes moved so far.
         epochs: passes of all nodes together over the training set so far.
         evaluations: all that training_perf has of each evaluation, scores under their names.
-        next_clock, next_moved: `clock` and `moved` one step later; nan where that step is not on record.
+        next_clock, next_train_clock, next_moved: those values one step later; nan where that step is not on record.
         epsilons: privacy spent so far; empty where none is on record.
         degraded: absences of nodes that the spec did not ask for; empty for a complete run.
         early_end: cause, reason, step and steps of an end before the last step; None otherwise.
         caveats: reasons to doubt the result, by labels such as "attack missed". The run still counts in means.
         display_names: the `labels` of its spec.
+        train_clock: `clock` without the pauses for evaluations and checkpoints; empty if it is not on record.
+        disturbances: rollbacks, resumes, moves and stalls, each with its `kind` and the last `step` before it.
+        code_key: runs with equal keys cannot have used different versions of a file.
+        is_primary: False if `values` are of another metric than the primary one.
     """
 
     label: str
@@ -113,6 +122,11 @@ class Run:
     _rejections: dict[str, float] = field(default_factory=dict, repr=False, compare=False)
     caveats: Caveats = field(default_factory=dict)
     display_names: DisplayNames = field(default=DisplayNames(), repr=False, compare=False)
+    train_clock: tuple[float, ...] = ()
+    disturbances: tuple[Disturbance, ...] = ()
+    next_train_clock: tuple[float, ...] = field(default=(), compare=False)
+    code_key: str = field(default="", repr=False, compare=False)
+    is_primary: bool = field(default=True, repr=False)
 
     @property
     def _excluded(self) -> bool:
@@ -126,11 +140,10 @@ class Run:
 
     def along(self, x: X) -> tuple[float, ...]:
         """Return the positions on a horizontal axis; empty where they are not on record."""
-        if x is X.EPSILON:
-            return self.epsilons
-        return {X.TIME: self.clock, X.ROUND: self.rounds, X.WALL: self.wall, X.BYTES: self.moved, X.EPOCH: self.epochs}[
-            x
-        ]
+        return {
+            X.TIME: self.clock, X.TRAIN: self.train_clock, X.WALL: self.wall, X.ROUND: self.rounds,
+            X.BYTES: self.moved, X.EPOCH: self.epochs, X.EPSILON: self.epsilons,
+        }[x]  # fmt: skip
 
     @property
     def before_divergence(self) -> tuple[int, ...]:
@@ -208,14 +221,16 @@ def load_runs(
 def _load(folder: Path, state: str | None, measure: str | None, without_evaluation: bool) -> Run:
     if folder.is_file():
         return _load_file(folder, measure)
-    config, perf = _read_config(folder / "config.yaml"), folder / "ps" / "training_perf"
+    config, perf = relocated_config(folder, _read_config(folder / "config.yaml")), folder / "ps" / "training_perf"
     metrics = folder / "ps" / "metrics.jsonl"
     if job := incomplete_copy(folder):
         raise RecordError(
             f"the last evaluations of {job.job_name} {job.run_id} are on {job.processes[0].host}",
             f"copy them here first: `kuiper collect {job.series or job.run_id}`",
         )
-    score, evaluations = (ACCURACY, []) if without_evaluation and not perf.exists() else _evaluations(perf)
+    score, evaluations = (
+        (ACCURACY, []) if without_evaluation and not perf.exists() else _evaluations(perf, load_perf(perf))
+    )
     if not (evaluations or without_evaluation):
         raise RecordError(f"{folder} has no evaluation yet", "wait for the first one")
     conf, events = config["conf"], read_metrics(metrics) if evaluations or metrics.exists() else []
@@ -227,8 +242,17 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
     job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
     names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
-    run = replace(run, display_names=names)
+    run = replace(run, display_names=names, code_key=_code_key(folder))
     return replace(run, degraded=tuple(absences_in(folder)), early_end=early_end, caveats=caveats_in(folder))
+
+
+def _code_key(folder: Path) -> str:
+    """Return a digest of the run's snapshot of the code, and of the files outside it that the run used."""
+    snapshot = folder / "code.json"
+    outside = sorted(
+        {repr(entry) for path in folder.glob(f"*/{RECORD}") for entry in read_json(path).get("outside", ())}
+    )
+    return file_digest(repr(outside).encode() + (snapshot.read_bytes() if snapshot.is_file() else b""))
 
 
 def recorded_names(job_folder: Path) -> DisplayNames | None:
@@ -240,7 +264,7 @@ def recorded_names(job_folder: Path) -> DisplayNames | None:
 def _load_file(path: Path, measure: str | None) -> Run:
     """Load a training_perf alone, this version's or one of Oort's or FedScale's, whose clocks are virtual."""
     perf = load_perf(path)
-    score, evaluations = _evaluations(path)
+    score, evaluations = _evaluations(path, perf)
     if not evaluations:
         raise RecordError(f"{path} has no evaluation", "give one of a run that has been evaluated")
     groups = {"dataset": "data_set", "model": "model", "selector": "sample_mode", "algorithm": "gradient_policy"}
@@ -252,7 +276,7 @@ def _load_file(path: Path, measure: str | None) -> Run:
     run = _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
     beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key
     caveats = caveats_in(path.parent.parent) if path.parent.name == "ps" else {}
-    run = replace(run, caveats=caveats or perf.get("caveats", {}))
+    run = replace(run, caveats=caveats or perf.get("caveats", {}), disturbances=tuple(perf.get("disturbances", ())))
     return replace(run, degraded=tuple(beside or perf.get("degraded", ())), early_end=perf.get("early_end"))
 
 
@@ -271,6 +295,7 @@ def _run(
     moved = {0: 0, **steps} if events else _moved(evaluations, server)
     clock = {event["step"]: event["clock"] for event in events if event.get("event") == "step" and "clock" in event}
     clock |= {each["round"]: each["clock"] for each in evaluations}
+    train_clock = clock if virtual else _train_clock(evaluations, events)
     # DiLoCo records only the steps that synchronize.
     following = {step: step + 1 for step in found.rounds} | dict(pairwise([0, *steps]))
     begun = next((event for event in events if event.get("event") == "start"), {})
@@ -305,7 +330,19 @@ def _run(
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
+        train_clock=at(dict(sorted(train_clock.items()))),
+        next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),
+        disturbances=tuple(disturbances(events, virtual)),
+        is_primary=found.score == score,
     )
+
+
+def _train_clock(evaluations: Sequence[Mapping[str, Any]], events: Sequence[Mapping[str, Any]]) -> dict[int, float]:
+    """Return `train_clock` by step; {} unless every evaluation has it."""
+    if not all("train_clock" in each for each in evaluations):
+        return {}
+    steps = {event["step"]: time for event in events if (time := train_clock_of(event)) is not None}
+    return steps | {each["round"]: each["train_clock"] for each in evaluations}
 
 
 def _moved(evaluations: Sequence[Mapping[str, Any]], server: bool) -> dict[int, float]:
@@ -349,16 +386,15 @@ def read_json(path: Path) -> dict[str, Any]:
     return formats.read_json(path) or {}
 
 
-def _evaluations(path: Path) -> tuple[Score, list[dict[str, Any]]]:
+def _evaluations(path: Path, content: dict[str, Any]) -> tuple[Score, list[dict[str, Any]]]:
     """Return the leading score, and the evaluations of `perf` in the order of rounds, scores under their names."""
-    content = load_perf(path)
     score, perf = Score.of(content), scores_by_name(content)
     range_ = (0.0, 100.0) if score.unit == "%" else NUMBERS
-    optional = {"worst"} if score.name == "loss" or "format" not in content else {"worst", "loss"}
+    optional = {"worst", "train_clock", *(() if score.name == "loss" or "format" not in content else ["loss"])}
     for key_of_perf, each in perf.items():
         for key, (low, high) in (RANGES | {score.name: range_, "worst": range_}).items():
             value: Any = each.get(key, 0 if key in optional else None) if isinstance(each, dict) else None
-            is_nan = value != value and key not in ("round", "clock")  # of a run that diverged
+            is_nan = value != value and key not in ("round", "clock", "train_clock")  # of a run that diverged
             if type(value) not in (int, float) or not (low <= value <= high or is_nan):
                 raise RecordError(
                     f"{path}: perf[{reprlib.repr(key_of_perf)}] has {reprlib.repr(value)} as {key!r}, "

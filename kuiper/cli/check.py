@@ -57,6 +57,7 @@ def check(
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
     from kuiper.config.nccl import nccl_hint
+    from kuiper.config.unused import unused_values
     from kuiper.config.warnings import warnings
 
     notes: list[str] = []
@@ -70,7 +71,9 @@ def check(
             spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
             specs = spec.each()
-            configs = [config for _, config in composed(spec, simulate)]
+            jobs = composed(spec, simulate)
+        configs = [config for _, config in jobs]
+        notes += [f"warning: {line}" for line in unused_values(spec, jobs)]
         notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         notes += [f"warning: {line}" for line in unused_optimizer(specs[0], configs[0]["conf"])]
@@ -142,7 +145,7 @@ def _data(conf: dict[str, Any]) -> str:
 
 def summary(config: dict[str, Any]) -> list[str]:
     """A resolved configuration in a few lines for a person."""
-    from kuiper.config.bounds import privacy
+    from kuiper.config.bounds import privacy, schedule
     from kuiper.config.bounds.ending import conditions
     from kuiper.config.bounds.rows import arrival, expected
     from kuiper.spec.schema import LENGTHS
@@ -168,6 +171,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
+        *schedule.summary_rows(conf),
     ]
     momentum = conf.get("worker_momentum")
     if momentum and momentum["_name_"] != "none":

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -68,6 +67,14 @@ def report(
         bool,
         typer.Option("--table", help="Write only one table, by default to table.tex. FILE.tex has the label tab:FILE."),
     ] = False,
+    worst_over: Annotated[
+        str | None,
+        typer.Option(
+            metavar="AXIS",
+            help="With --table, take each seed's worst run over this setting, such as attack. If --columns names it "
+            "too, add the worst case as a column.",
+        ),
+    ] = None,
 ) -> None:
     """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
@@ -75,14 +82,13 @@ def report(
     are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals.
     """
     from kuiper.analysis.groups import caveat_notes
+    from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.report.content import compose
     from kuiper.analysis.report.write import FORMATS, write, write_data
     from kuiper.analysis.tables import table, write_table
     from kuiper.analysis.tuning import load_chosen
-    from kuiper.cli.plot import parse_target
     from kuiper.display.called import program
     from kuiper.display.output import note, print_json
-    from kuiper.files.caveats import CaveatWarning
 
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]
@@ -92,18 +98,19 @@ def report(
         raise UsageError(
             "--table writes no HTML and no figures", "write .tex, .md, .csv or .parquet, without --figures"
         )
+    if worst_over and not alone:
+        raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
     output = output or Path(f"{'table' if alone else 'report'}{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
-    with warnings.catch_warnings(action="ignore", category=CaveatWarning):
-        runs = load_chosen(jobs, include_degraded)
+    runs = load_chosen(jobs, include_degraded)
     for caveat in caveat_notes(runs):
         note(f"warning: {caveat}")
     goal = None if target is None else parse_target(target, runs.score)
     options: dict[str, Any] = {"target": goal, "baseline": _parse_baseline(baseline or ()), "std": std}
     files = [output]
     if alone:
-        made = table(runs, rows, columns, value, **options)
+        made = table(runs, rows, columns, value, worst_over, **options | {"target": target})
         write_table(made, output, form)
         if not (quiet or as_json):
             print(made)

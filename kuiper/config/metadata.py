@@ -153,6 +153,9 @@ METADATA: dict[str, Key] = {
     "_batch_norm_": Key("mapping", "{PARAMETER: value} with which a model has BatchNorm; {}: always"),
     "_draws_": Key("list", "parameters of a model that make it random (dropout) where they are not 0", items="text"),
     "_goes_with_": Key("mapping", "parameter: {other: [low, high]}, bounds of other parameters where the first is set"),
+    "_only_with_": Key(
+        "mapping", "parameter: {other: value}, the values of other parameters that it needs to have an effect"
+    ),
     "_copies_": Key(
         "mapping",
         "model-sized vectors at the peak, for the memory estimate; see `COPIES`. Other names are parameters, and count "
@@ -172,7 +175,7 @@ METADATA: dict[str, Key] = {
         "mapping", "name in another library: {parameter: value} that are that library's, {} for the defaults"
     ),
     "_bounds_": Key("mapping", "parameter: [low, high], null for an open end"),
-    "_choices_": Key("mapping", "parameter: list of its only values"),
+    "_choices_": Key("mapping", "parameter: list of its only values, or of the words that an int may also be"),
     "_types_": Key("mapping", "parameter: type, where it may be null"),
 }
 FOR_READERS = (
@@ -182,6 +185,7 @@ FOR_READERS = (
     "_refuses_",
     "_number_",
     "_raw_",
+    "_only_with_",
     "_copies_",
     "_no_sum_with_",
     "_size_",
@@ -276,6 +280,7 @@ def _inner(key: str, name: str, value: Any, conf: Mapping[str, Any]) -> str:
         "_batch_norm_": True,
         "_also_acts_on_": value in ("selection", "training", "updates"),
         "_goes_with_": isinstance(value, dict) and value.keys() <= conf.keys(),
+        "_only_with_": isinstance(value, dict) and value.keys() <= conf.keys(),
         "_bounds_": pair and not any(schema.check(end, one)[1] for one in value),
         "_choices_": isinstance(value, list),
         "_with_": isinstance(value, list),
@@ -305,6 +310,8 @@ def _key(name: str, default: Any, group: Mapping[str, Any]) -> Key:
     kind = _KINDS.get(stated) if stated else _kind(default)
     items = _kind(default[0]) if isinstance(default, list) and default else "int" if low is not None else "any"
     literals = (default,) if isinstance(default, str) and "${" in default else ()
+    if stated == "int" and choices and all(isinstance(each, str) for each in choices):
+        literals, choices = (*literals, *choices), ()
     null = default is None or (stated is not None and default != MISSING)
     return Key(kind or "any", low=low, high=high, choices=choices, literals=literals, null=null, items=items)
 
