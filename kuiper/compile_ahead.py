@@ -18,8 +18,8 @@ import torch
 
 from kuiper import aggregation
 from kuiper.aggregation.kernels import encoding
+from kuiper.aggregation.kernels.differences import add_differences
 from kuiper.aggregation.sums import partial_sum
-from kuiper.algorithms.gossip.differences import load_kernel
 from kuiper.attacks import optimal_alie
 from kuiper.cluster.prepare.code import PACKAGE, pack
 from kuiper.compression import QSGD, RandomK, SignNorm, TopK
@@ -37,8 +37,8 @@ def compile_kernels() -> None:
     aggregation.make("krum", F)(rows_nd[:, :N])  # narrow rows have kernels of their own
     optimal_alie(rows_nd[F:], F, rule=aggregation.make("median", F))
     partial_sum(rows_nd, [1.0] * N)
-    load_kernel()
-    flat = np.zeros(1, np.float32)
+    flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
+    add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
     encoding.subtract(flat.copy(), flat)
     encoding.mean(flat[None], flat.copy())
     node = np.arange(1)
