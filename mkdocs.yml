@@ -55,6 +55,7 @@ nav:
   - Results:
       - studies.md
       - results.md
+      - projects.md
       - python.md
   - Built-in methods:
       - families.md

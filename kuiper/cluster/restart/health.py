@@ -51,7 +51,7 @@ def note_progress(run: Run, memory: Memory) -> bool:
     run_id, newest = run.job.run_id, run.status.processes[0].checkpoint or 0
     if run_id in memory.suspicions and newest > memory.suspicions[run_id].step:
         del memory.suspicions[run_id]
-    if not run.status.reached or newest <= memory.checkpoints.setdefault(run_id, newest):
+    if not run.status.reached or run.disk_problem or newest <= memory.checkpoints.setdefault(run_id, newest):
         return False
     memory.checkpoints[run_id] = newest
     memory.tries.pop(run_id, None)
