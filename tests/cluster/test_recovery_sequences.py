@@ -201,7 +201,7 @@ def test_a_submitter_that_was_offline_gives_up_no_host(network: Lab, scene: Scen
     route = ["blackhole", f"{network.switch.address(0)}/25"]
     subprocess.run(["ip", "route", "add", *route], check=True)
     try:
-        scene.logs("no other host answers")
+        scene.logs("nor any other host answers")
         assert manager("wait", "job", "--timeout", "100").returncode == 101
     finally:
         subprocess.run(["ip", "route", "del", *route], check=True)

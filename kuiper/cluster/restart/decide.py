@@ -112,7 +112,7 @@ def _obstacle(run: Run, seen: Observation) -> Wait | None:
     if not run.candidates:
         return Wait(run, f"{run.job.lock} is from a release before 0.4.0 and cannot be moved: waiting for {hosts}")
     if not is_online:
-        return Wait(run, f"{hosts} is silent, and no other host answers; check the network, or {_add_spare(run)}")
+        return Wait(run, f"neither {hosts} nor any other host answers; check the network, or {_add_spare(run)}")
     return Wait(run, f"{hosts} is silent; it is replaced if that lasts and its processes take no part in steps")
 
 
