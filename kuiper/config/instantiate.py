@@ -50,7 +50,20 @@ def factory(
             return [built(each) for each in value]
         return os.path.expanduser(value) if isinstance(value, str) and value.startswith("~/") else value
 
-    return functools.partial(found, *built(group.get("_args_", [])), **built(registry.target_parameters(group)))
+    arguments = built(registry.target_parameters(group))
+    if target.startswith("torch."):
+        arguments = {name: each for name, each in arguments.items() if each is not None or _takes_none(found, name)}
+    return functools.partial(found, *built(group.get("_args_", [])), **arguments)
+
+
+def _takes_none(function: Callable[..., Any], name: str) -> bool:
+    """Return False for a numeric argument of PyTorch, such as SGD's `momentum`, for which null means the default."""
+    try:
+        parameter = inspect.signature(function).parameters[name]
+    except (KeyError, ValueError):
+        return True
+    is_optional = any(word in str(parameter.annotation) for word in ("None", "Optional"))
+    return is_optional or type(parameter.default) not in (int, float, tuple)
 
 
 def offer(function: Callable[..., Any], *args: Any, **offered: Any) -> Any:
