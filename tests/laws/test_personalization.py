@@ -288,6 +288,7 @@ def test_a_checkpoint_with_a_row_for_every_client_resumes(tmp_path: Path) -> Non
     ("fedavg", {}, {"client_holdout": 0, "fine_tune_steps": 5}, "client_holdout"),
     ("fedavg", {}, {"client_holdout": 1}, "client_holdout"),
     ("fedavg", {}, {"fine_tune_lr": 0.1}, "fine_tune_lr"),
+    ("fedavg", {}, {"fine_tune_lr": 0.1, "fine_tune_steps": 2, "client_holdout": 0.25, "optimizer": {"sgd": {"lr": 0.0}}}, "fine_tune_lr"),
     ("fedavg", {}, {"allow_different_data": True}, "allow_different_data"),
     ("fedavg", {}, {"scores": ["client_models"]}, "scores"),
     ("fedavg", {}, {"client_state_memory": "much"}, "client_state_memory"),

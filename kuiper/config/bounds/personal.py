@@ -31,6 +31,8 @@ def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
         report("allow_different_data", message, "give every process the same dataset")
     if conf["fine_tune_lr"] is not None and not conf["fine_tune_steps"]:
         report("fine_tune_lr", "is set, and fine_tune_steps is 0", "write `fine_tune_steps: 20`, or leave it out")
+    if conf["fine_tune_lr"] is not None and (conf.get("optimizer") or {}).get("lr") == 0:
+        report("fine_tune_lr", "is applied as a multiple of optimizer.lr, which is 0", "give a positive optimizer.lr")
 
 
 def own_models(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
