@@ -7,6 +7,7 @@ gather, as a step does. The user's own functions are left out, because they may 
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -43,7 +44,7 @@ def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary
     for gather in algorithm.typical_gathers(nodes):
         if not _is_built_in(*rules):
             gather = replace(gather, rule=aggregation.make("average"))
-        with suppress(KuiperError):  # only real updates may end the job
+        with suppress(KuiperError), warnings.catch_warnings(action="ignore"):  # only real updates may fail or warn
             _aggregate(gather, adversary.of(gather.channel.sender), job.theta.device)
     if len(adversary.estimating(nodes)) and _is_built_in(*rules):
         with suppress(KuiperError):

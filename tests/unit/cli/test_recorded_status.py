@@ -91,7 +91,7 @@ def test_the_result_of_a_run(tmp_path: Path) -> None:
     result = overview(folder, {}, config_of, status)["result"]
     assert result == {"state": "SUCCEEDED", "reason": "", "caveats": {}, "evaluations": 3, "step": 20, "top_1": 70.0,
                       "best_top_1": 80.0, "loss": 0.1, "clock": 4.0, "seconds": 60.0, "diverged": 20, "non_finite": {},
-                      "degraded": [], "early_end": None}
+                      "degraded": [], "early_end": None, "disturbances": [], "train_clock": None}
     (folder / "ps" / "training_perf").unlink()  # as before `collect`
     elsewhere = overview(folder, {}, config_of, status)["result"]
     assert elsewhere == {**result, "evaluations": None, "best_top_1": None}
