@@ -21,14 +21,15 @@ from evals.machine import measured_with
 from kuiper.record.perf import load_perf
 
 STEPS, TOLERANCE = 20, 0.1
-MODEL = {"_target_": "sleeping.Net", "batch": 0.06, "evaluation": 0.2, "write": 0.1}
+MODEL = {"_target_": "sleeping.Net", "batch": 0.18, "evaluation": 0.6, "write": 0.3}
+"""Seconds of sleep. They are long beside the 10 to 40 ms that a step itself takes, depending on the machine's load."""
 FAMILIES: dict[str, dict[str, Any]] = {
     "parameter_server": {"worker_momentum": 0.9},  # so that workers write checkpoints too
     "all_reduce": {},
     "diloco": {"algorithm": {"diloco": {"local_steps": 2, "delay": 1}}},
     "fedavg": {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1, "local_steps": 1}}},
     "d_psgd": {"algorithm": {"d_psgd": {"evaluated_peers": 1}}},
-    "byzsgd": {"num_servers": 2, "aggregator": "average", "model": MODEL | {"evaluation": 0.07}},  # 3 models each time
+    "byzsgd": {"num_servers": 2, "aggregator": "average", "model": MODEL | {"evaluation": 0.2}},  # 3 models each time
 }
 OTHERS: dict[str, dict[str, Any]] = {
     "fedbuff": {"algorithm": {"fedbuff": {"buffer": 1, "concurrency": 2, "local_steps": 2}}},

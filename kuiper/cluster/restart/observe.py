@@ -69,7 +69,7 @@ class Observer:
         self.addresses = {one.host: run.job.host_run(one).address for run, one in asked}
         unreached = {one.host for run, one in asked if not run.status.processes[one.rank].reached}
         if any(_is_in_trouble(run) or (has_broken_hosts and is_held(run.status.early_end)) for run in runs):
-            others = {}
+            others: dict[str, Address] = {}
             for index, run in enumerate(runs):
                 if not run.job.scheduled and run.job.paths.setup.exists():
                     spec = self.candidates(run.job)

@@ -11,7 +11,7 @@ from pathlib import Path
 from kuiper.cluster.hosts import agent
 
 
-class _Sources(MetaPathFinder, SourceLoader):
+class _Sources(MetaPathFinder, SourceLoader):  # type: ignore[misc]  # typeshed's two `source_to_code` disagree
     """Imports the modules of a package from a copy of their sources in memory."""
 
     def __init__(self, package: Path) -> None:
