@@ -62,7 +62,12 @@ def names_in(folder: Path) -> list[str]:
 
 def contents_of(folder: Path) -> dict[str, bytes]:
     """Return the files of a snapshot by their names; missing ones are left out."""
-    return {name: (folder / name).read_bytes() for name in names_in(folder) if (folder / name).is_file()}
+    contents = {}
+    for name in names_in(folder):
+        if os.path.isfile(path := os.path.join(folder, name)):  # Every process reads 1,000 files, and pathlib is slow.
+            with open(path, "rb", buffering=0) as file:
+                contents[name] = file.read()
+    return contents
 
 
 def changes(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, str]:

@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -222,6 +222,16 @@ def is_whole(folder: Path, digest: str) -> bool:
     return folder.name == digest and digest_of(contents_of(folder)) == digest
 
 
+def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:
+    """Yield the name in a snapshot and the path of each source file below a folder of the package."""
+    for entry in os.scandir(folder):
+        name = f"{prefix}/{entry.name}"
+        if name.endswith((".py", ".yaml")) and entry.is_file():
+            yield name, folder / entry.name
+        elif entry.is_dir(follow_symlinks=False) and entry.name != "__pycache__" and name != "kuiper/cli/templates":
+            yield from _package_files(folder / entry.name, name)
+
+
 def pack(
     beside: Path | None = None,
     allow: Sequence[str] = (),
@@ -238,11 +248,7 @@ def pack(
     Raises:
         SpecError: the user's modules are too large to be code.
     """
-    files = {
-        f"kuiper/{path.relative_to(PACKAGE).as_posix()}": path
-        for path in PACKAGE.rglob("*")
-        if path.suffix in (".py", ".yaml") and path.is_file() and not path.is_relative_to(PACKAGE / "cli/templates")
-    }
+    files = dict(_package_files(PACKAGE, "kuiper"))
     files |= weights or {}
     paths = path_module_files(beside, allow) if beside else {}
     files |= paths
