@@ -300,7 +300,7 @@ class Process:
         link, mesh = self.link(builder, job, algorithm, adversary)
         if self._timer:
             self._timer.attach(mesh, self.conf, algorithm)
-        if self.has_server and self.conf["clock"] == "wall":
+        if self.has_server and self.conf["clock"] == "wall" and isinstance(mesh, Mesh):  # custom transports have none
             self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
         if isinstance(side, Coordinator):
