@@ -36,7 +36,7 @@ from kuiper.compat.names import moved_names
 from kuiper.compression import ERROR
 from kuiper.errors import JobFailed, QuorumLost, SpecError
 from kuiper.learner import Learner
-from kuiper.learner._own_code import OwnCode
+from kuiper.learner.user_code.step import OwnCode
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.optim import State
 from kuiper.topology import Exchange

@@ -20,8 +20,8 @@ from kuiper.algorithms.rejection import rejected_percentages
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
-from kuiper.learner.messages import NodeMessages, Tensors
 from kuiper.learner.server_code import Client, ServerCode
+from kuiper.learner.user_code.messages import NodeMessages, Tensors
 from kuiper.link import Channel, Gathered
 from kuiper.link.channel import ATTACHED
 from kuiper.tasks.calling import is_number

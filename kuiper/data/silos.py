@@ -59,7 +59,7 @@ class Silos(Source):
 
     Attributes:
         weights: (N,) sampling weights, NaN where a client has none. Like `labels`, they are known for hosted clients.
-        ask: if set, it scores a model in the processes that host the clients; see `kuiper.learner.client_scores`.
+        ask: if set, it scores a model in the processes that host the clients; see `client_scores`.
     """
 
     def __init__(

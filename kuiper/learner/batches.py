@@ -79,7 +79,7 @@ class Batches:
 
     @cached_property
     def poisoning(self) -> Poisoning | None:
-        """The plan of an attack on samples. These batches stay clean: see `kuiper.learner.poisoned`."""
+        """The plan of an attack on samples. These batches stay clean: see `kuiper.learner.engines.poisoned`."""
         return self.adversary.poisoning(self.data)
 
     def owners(self, clients: np.ndarray) -> np.ndarray | None:

@@ -10,7 +10,7 @@ import torch
 
 from kuiper._base.score.undefined import has_diverged
 from kuiper.data.silos import ClientData
-from kuiper.learner.client_scores import Scores
+from kuiper.learner.evaluation.client_scores import Scores
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.personal import PersonalLearner
 

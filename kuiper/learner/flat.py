@@ -22,14 +22,11 @@ from kuiper.data.seeding import seed_globals
 from kuiper.data.source import to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner._own_code import LOCAL_UPDATE, OwnCode
-from kuiper.learner.frozen import FrozenGuard
-from kuiper.learner.messages import NodeMessages
-from kuiper.learner.own_trial import first_calls
-from kuiper.learner.probe import Behaviour, eager, probe, recording_calls
-from kuiper.learner.recurrent import keep_out_of_autocast, keep_weights_in_place
-from kuiper.learner.streaming import EarlyGradients
-from kuiper.learner.tensors import (
+from kuiper.learner.module.frozen import FrozenGuard
+from kuiper.learner.module.probe import Behaviour, eager, probe, recording_calls
+from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
+from kuiper.learner.module.streaming import EarlyGradients
+from kuiper.learner.module.tensors import (
     TrainingModes,
     batch_norm_buffers,
     batch_norm_layers,
@@ -39,6 +36,9 @@ from kuiper.learner.tensors import (
     require_separate_memory,
     running_tensors,
 )
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.step import LOCAL_UPDATE, OwnCode
+from kuiper.learner.user_code.trial import first_calls
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
@@ -63,7 +63,7 @@ class FlatModel:
             the user's function does.
         precision: of the forward and the backward pass, float32 or bfloat16 (torch.autocast); parameters,
             gradients, statistics and the loss are float32 in both.
-        example: inputs and targets of a batch, and the number of classes, for `kuiper.learner.probe`. Without it, only
+        example: inputs and targets of a batch, and the number of classes, for `probe`. Without it, only
             BatchNorm is assumed to update buffers, and a missing gradient counts as zero.
         channels_last: True to compute convolutions in that memory format, which is a third faster on CPUs. It breaks
             modules that call `view` on their activations, and changes dropout masks.

@@ -17,17 +17,17 @@ from kuiper.aggregation.sums import partial_sum
 from kuiper.compat.names import keeps_old_names
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
-from kuiper.learner._own_code import LOCAL_UPDATE
-from kuiper.learner._own_engines import StepEngine, UpdateEngine, plain_steps
 from kuiper.learner.batches import Batches
-from kuiper.learner.client_scores import mean_over_clients, scored_set
-from kuiper.learner.engines import ENGINES, Sequential
-from kuiper.learner.evaluate import evaluate, evaluate_nodes, put, trusted_batches
+from kuiper.learner.engines.builtin import ENGINES, Sequential
+from kuiper.learner.engines.poisoned import Poisoned
+from kuiper.learner.engines.stacked import Stacked, chunk_size_of
+from kuiper.learner.engines.training import Columns, LocalTraining
+from kuiper.learner.engines.user import StepEngine, UpdateEngine, plain_steps
+from kuiper.learner.evaluation.client_scores import mean_over_clients, scored_set
+from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, put, trusted_batches
+from kuiper.learner.evaluation.local_samples import local_samples
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.local_samples import local_samples
-from kuiper.learner.poisoned import Poisoned
-from kuiper.learner.stacked import Stacked, chunk_size_of
-from kuiper.learner.training import Columns, LocalTraining
+from kuiper.learner.user_code.step import LOCAL_UPDATE
 from kuiper.models.state_file import is_dense
 from kuiper.optim import SGD, Optimizer
 
@@ -43,7 +43,7 @@ class Learner:
 
     Args:
         engine: 'sequential' or 'batched'.
-        by_class: more scores of each evaluation, see `kuiper.learner.evaluate.evaluate`.
+        by_class: more scores of each evaluation, see `kuiper.learner.evaluation.evaluate.evaluate`.
     """
 
     private: tuple[str, ...] = ()

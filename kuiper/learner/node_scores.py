@@ -13,9 +13,9 @@ import torch
 from kuiper._base.score.undefined import has_diverged, warn_once
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
-from kuiper.learner.evaluate import evaluate, evaluate_nodes, trusted_batches
+from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, trusted_batches
+from kuiper.learner.evaluation.local_samples import NODES, local_samples, warn_of_unscored
 from kuiper.learner.learner import Learner
-from kuiper.learner.local_samples import NODES, local_samples, warn_of_unscored
 from kuiper.learner.personal import PersonalLearner
 from kuiper.optim import Optimizer
 

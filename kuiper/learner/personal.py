@@ -14,8 +14,8 @@ import torch
 from torch.nn import functional
 
 from kuiper.errors import SpecError
+from kuiper.learner.engines.training import Columns, LocalTraining
 from kuiper.learner.learner import Learner
-from kuiper.learner.training import Columns, LocalTraining
 from kuiper.optim import Optimizer, State
 
 PRIVATE, OPTIMIZER = "private tensors", "local optimizer "

@@ -26,9 +26,9 @@ from torch.nn import functional
 from kuiper.aggregation.sums import partial_sum
 from kuiper.data import Dataset
 from kuiper.errors import JobFailed
+from kuiper.learner.engines.training import Columns
 from kuiper.learner.learner import Learner
 from kuiper.learner.shared import Shared, next_offset
-from kuiper.learner.training import Columns
 from kuiper.optim import Optimizer
 
 _CHUNK = struct.Struct("<qq")  # first row, or column, and the one after the last

@@ -17,12 +17,12 @@ from kuiper import random
 from kuiper._base.user_code import call_user
 from kuiper.data.seeding import seeded
 from kuiper.errors import JobFailed
-from kuiper.learner._node_states import as_restored, deserialized, serialized
-from kuiper.learner._own_code import frozen_copy
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.frozen import FrozenGuard
-from kuiper.learner.messages import Tensors
-from kuiper.learner.tensors import is_persistent, named_tensors, owner, same_values
+from kuiper.learner.module.frozen import FrozenGuard
+from kuiper.learner.module.tensors import is_persistent, named_tensors, owner, same_values
+from kuiper.learner.user_code.messages import Tensors
+from kuiper.learner.user_code.node_states import as_restored, deserialized, serialized
+from kuiper.learner.user_code.step import frozen_copy
 from kuiper.optim.layout import shaped_views
 
 SERVER_MESSAGE, SERVER_UPDATE = "server_message", "server_update"

@@ -9,8 +9,8 @@ import torch
 from kuiper.attacks.adversary import Adversary
 from kuiper.learner import Learner
 from kuiper.learner.device import configure_kernels
+from kuiper.learner.module.tensors import frozen_digest
 from kuiper.learner.pool import PooledLearner
-from kuiper.learner.tensors import frozen_digest
 from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
 from kuiper.runtime.build import Builder

@@ -35,7 +35,7 @@ from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner.tensors import _stored_values
+from kuiper.learner.module.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder, inferred

@@ -29,7 +29,7 @@ from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
 from kuiper.learner import Batches, FlatModel, Learner
-from kuiper.learner.evaluate import evaluate
+from kuiper.learner.evaluation.evaluate import evaluate
 from kuiper.link import Gathered, Received
 from kuiper.optim import SGD
 from kuiper.record import Recorder, load_perf, recorder

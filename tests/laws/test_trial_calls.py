@@ -11,7 +11,7 @@ from kuiper.config.bounds.own_step import unused_optimizer
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner import own_trial
+from kuiper.learner.user_code import trial as own_trial
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, own, run, spec, weights
 from tests.support.jobs import events

@@ -17,7 +17,7 @@ from kuiper.aggregation.sums import ordered_sum
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
-from kuiper.learner.messages import NodeMessages
+from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
 from kuiper.optim import SGD, constant

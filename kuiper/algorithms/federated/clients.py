@@ -26,8 +26,8 @@ from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
+from kuiper.learner.engines.training import LocalTraining
 from kuiper.learner.personal import PRIVATE, PersonalLearner
-from kuiper.learner.training import LocalTraining
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State

@@ -14,8 +14,8 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
+from kuiper.learner.module.tensors import batch_norm_statistics, owner
 from kuiper.learner.personal import ALL
-from kuiper.learner.tensors import batch_norm_statistics, owner
 from kuiper.link import Gathered
 
 

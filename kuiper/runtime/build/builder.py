@@ -28,10 +28,10 @@ from kuiper.config.instantiate import factory
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
-from kuiper.learner._node_states import NodeStates
 from kuiper.learner.node_scores import NodeScoring
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter
+from kuiper.learner.user_code.node_states import NodeStates
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.optim.local_dp import _Forked
 from kuiper.optim.torch_schedule import Plateau

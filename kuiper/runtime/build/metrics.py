@@ -14,16 +14,16 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import BUILT_IN, is_minimized, label_of, named_metric
 from kuiper._base.user_code import call_user
 from kuiper.config.instantiate import factory, offer
-from kuiper.learner._own_code import OwnCode
-from kuiper.learner.messages import NodeMessages
-from kuiper.learner.user_metrics import FunctionMetric, UserMetrics
+from kuiper.learner.evaluation.user_metrics import FunctionMetric, UserMetrics
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.step import OwnCode
 from kuiper.tasks import Binary, Task
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
 
 def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], evaluate: OwnEvaluate | None) -> Task:
-    """Give a task the job's primary metric, and the attributes that `kuiper.learner.evaluate` looks for."""
+    """Give a task the job's primary metric, and the attributes that `kuiper.learner.evaluation.evaluate` looks for."""
     added: dict[str, Any] = {}
     group, binary = conf.get("task", {}), None
     if group.get("_losses_") and group["_target_"].startswith("kuiper.tasks."):  # `task` may wrap the built-in one

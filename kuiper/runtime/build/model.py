@@ -23,10 +23,10 @@ from kuiper.data.seeding import seed_globals
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
-from kuiper.learner.messages import NodeMessages
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.step import LOCAL_UPDATE, TRAIN_STEP, OwnCode
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.weights import load_weights
 from kuiper.optim import SGD, Optimizer, SplitOptimizer

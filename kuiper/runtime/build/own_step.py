@@ -17,7 +17,7 @@ from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
-from kuiper.learner._own_code import OwnCode
+from kuiper.learner.user_code.step import OwnCode
 from kuiper.spec.job_conf import JobConf
 
 log = logging.getLogger(__name__)

@@ -18,8 +18,8 @@ from kuiper._base.user_code import call_user
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner._own_code import LOCAL_UPDATE, TRAIN_STEP, OwnCode
-from kuiper.learner.messages import NodeMessages
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.step import LOCAL_UPDATE, TRAIN_STEP, OwnCode
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, ServerTorchOptimizer, TorchOptimizer, optimizers
 from kuiper.optim.torch_schedule import Plateau, scheduler_factors, stepper, torch_schedule

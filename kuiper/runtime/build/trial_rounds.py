@@ -19,12 +19,12 @@ from kuiper.algorithms.own_server import OwnServer
 from kuiper.data.source import cloned, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner._own_code import LOCAL_UPDATE
-from kuiper.learner.messages import MessageFormat, Tensors, described
+from kuiper.learner.module.probe import eager
+from kuiper.learner.module.tensors import same_values
 from kuiper.learner.personal import PersonalLearner
-from kuiper.learner.probe import eager
 from kuiper.learner.server_code import Client
-from kuiper.learner.tensors import same_values
+from kuiper.learner.user_code.messages import MessageFormat, Tensors, described
+from kuiper.learner.user_code.step import LOCAL_UPDATE
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.own_step import mixed_batch
 

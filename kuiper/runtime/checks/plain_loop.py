@@ -20,12 +20,12 @@ from kuiper.data.seeding import seed_globals
 from kuiper.data.source import Batch, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import Batches
-from kuiper.learner._own_code import LOCAL_UPDATE, OwnCode, RoundBatches, autocast, frozen_copy
-from kuiper.learner._own_engines import label_counts
+from kuiper.learner.engines.user import label_counts
 from kuiper.learner.flat import _micro_batches
-from kuiper.learner.probe import eager
-from kuiper.learner.recurrent import keep_out_of_autocast
-from kuiper.learner.tensors import TrainingModes, named_tensors
+from kuiper.learner.module.probe import eager
+from kuiper.learner.module.recurrent import keep_out_of_autocast
+from kuiper.learner.module.tensors import TrainingModes, named_tensors
+from kuiper.learner.user_code.step import LOCAL_UPDATE, OwnCode, RoundBatches, autocast, frozen_copy
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers

@@ -34,9 +34,9 @@ from kuiper.data.source import digest_of, tensors_in
 from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import running
 from kuiper.learner import Batches, Learner
+from kuiper.learner.engines.poisoned import PoisonedBatches
 from kuiper.learner.flat import _micro_batches
-from kuiper.learner.poisoned import PoisonedBatches
-from kuiper.learner.probe import eager
+from kuiper.learner.module.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
 from kuiper.models.state_file import load_state, restore
 from kuiper.optim import Optimizer

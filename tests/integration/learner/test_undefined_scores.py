@@ -13,7 +13,7 @@ from sklearn import metrics as sk
 
 from kuiper._base.score.undefined import mean_of_defined
 from kuiper.data import IGNORED
-from kuiper.learner.user_metrics import UserMetrics
+from kuiper.learner.evaluation.user_metrics import UserMetrics
 from kuiper.models._torchvision import import_torchvision
 from kuiper.tasks import Language, Tagging
 from kuiper.tasks.segmentation import Segmentation

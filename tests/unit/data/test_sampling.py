@@ -15,7 +15,7 @@ from kuiper.data import Dataset, hold_out
 from kuiper.data.datasets.synthetic import synthetic
 from kuiper.data.sampling import stratified_order
 from kuiper.learner import Batches, FlatModel, Learner
-from kuiper.learner.evaluate import trusted_batches
+from kuiper.learner.evaluation.evaluate import trusted_batches
 from kuiper.models.mlp import mlp
 from kuiper.optim import SGD
 from kuiper.tasks import Classification

@@ -16,7 +16,7 @@ from kuiper.config.compose import compose
 from kuiper.config.instantiate import call, factory
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.learner.probe import recording_calls
+from kuiper.learner.module.probe import recording_calls
 from kuiper.models.state_file import load_state, save_state
 from kuiper.models.weights import load_weights
 from tests.support.jobs import events, trajectory, write_spec

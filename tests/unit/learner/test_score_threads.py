@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from kuiper.errors import SpecError
-from kuiper.learner.score_threads import VARIABLE
+from kuiper.learner.evaluation.score_threads import VARIABLE
 from tests.support.learners import DATA, NODES, learner
 
 

@@ -13,9 +13,9 @@ from kuiper.attacks import label_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.data.datasets.synthetic import synthetic
 from kuiper.learner import Batches, FlatModel, Learner
-from kuiper.learner.engines import Sequential
-from kuiper.learner.stacked import Stacked
-from kuiper.learner.training import LocalTraining
+from kuiper.learner.engines.builtin import Sequential
+from kuiper.learner.engines.stacked import Stacked
+from kuiper.learner.engines.training import LocalTraining
 from kuiper.models.mlp import mlp
 from kuiper.optim import SGD, Adagrad, Adam, AdamW, RMSprop
 from kuiper.tasks import Classification

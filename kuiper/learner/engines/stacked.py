@@ -23,9 +23,9 @@ from kuiper._base.memory.buffers import aligned_like
 from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper.data.source import Batch, are_classes
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines import Sequential, _first_pass, _join
+from kuiper.learner.engines.builtin import Sequential, _first_pass, _join
+from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.training import Columns, LocalTraining, utilities
 from kuiper.optim.in_place import is_elementwise
 from kuiper.tasks.chain import Chain
 

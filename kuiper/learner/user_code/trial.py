@@ -9,7 +9,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from kuiper.data.source import cloned
-from kuiper.learner._own_code import TRAIN_STEP, OwnCode
+from kuiper.learner.user_code.step import TRAIN_STEP, OwnCode
 
 _WORK, _FEWEST = 1 << 28, 4
 """A round is shortened if its batches times the model's parameters exceed the first number, but not below the other."""

@@ -21,7 +21,14 @@ from kuiper import random
 from kuiper.data.seeding import seed_globals
 from kuiper.data.source import cloned, tensors_in
 from kuiper.errors import SpecError
-from kuiper.learner.tensors import batch_norm_buffers, is_persistent, named_tensors, owner, same_values, storage_of
+from kuiper.learner.module.tensors import (
+    batch_norm_buffers,
+    is_persistent,
+    named_tensors,
+    owner,
+    same_values,
+    storage_of,
+)
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from typing import Any
 from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from kuiper.learner.probe import eager
-from kuiper.learner.tensors import batch_norm_layers
+from kuiper.learner.module.probe import eager
+from kuiper.learner.module.tensors import batch_norm_layers
 
 
 def reestimate(module: nn.Module, layers: Sequence[_BatchNorm], passes: Iterable[Callable[[], Any]]) -> list[str]:

@@ -18,7 +18,7 @@ from kuiper._base.score.undefined import warn_once
 from kuiper.data.source import Batch, cloned, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
-from kuiper.learner.undefined_metrics import macro_averages, named_results, undefined_binary
+from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
 from kuiper.tasks import Binary
 
 _CERTAIN = 1e4  # a logit beyond those of any model

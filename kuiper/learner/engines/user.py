@@ -1,4 +1,4 @@
-"""The engines of jobs with the user's `train_step` or `local_update`. See `kuiper.learner.engines`."""
+"""The engines of jobs with the user's `train_step` or `local_update`. See `kuiper.learner.engines.builtin`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kuiper import random
 from kuiper.data.source import Batch
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner._own_code import OwnCode, RoundBatches, autocast
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines import Sequential, _first_pass, _join, _numbers
+from kuiper.learner.engines.builtin import Sequential, _first_pass, _join, _numbers
+from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.training import Columns, LocalTraining, utilities
+from kuiper.learner.user_code.step import OwnCode, RoundBatches, autocast
 from kuiper.optim._nested import innermost, load_snapshot, snapshot
 from kuiper.optim.layout import shaped_views
 from kuiper.tasks._own_step import StepTask

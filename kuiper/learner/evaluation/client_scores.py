@@ -12,7 +12,7 @@ from kuiper._base.score.undefined import mean_of_defined, warn_once
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
-from kuiper.learner.local_samples import local_samples, warn_of_unscored
+from kuiper.learner.evaluation.local_samples import local_samples, warn_of_unscored
 
 Scores = dict[str, Any]
 

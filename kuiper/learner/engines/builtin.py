@@ -25,8 +25,8 @@ from kuiper._base.user_code import trial_calls
 from kuiper.data.source import Batch
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
+from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.training import Columns, LocalTraining, utilities
 from kuiper.optim import SplitOptimizer
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise, step_in_place
 from kuiper.optim.layout import _copy_to_flat, to_flat

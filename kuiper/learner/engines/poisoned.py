@@ -17,8 +17,8 @@ from torch.utils._pytree import tree_map
 from kuiper.attacks.poisoning import Poisoning
 from kuiper.data.source import Batch
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines import Batched, Sequential
-from kuiper.learner.training import Columns, LocalTraining
+from kuiper.learner.engines.builtin import Batched, Sequential
+from kuiper.learner.engines.training import Columns, LocalTraining
 
 
 class PoisonedBatches(Batches):

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper.errors import JobFailed
-from kuiper.learner.tensors import is_persistent, owner, same_values
+from kuiper.learner.module.tensors import is_persistent, owner, same_values
 
 _SAMPLED = 16
 """Values of each frozen parameter that are compared at every check."""

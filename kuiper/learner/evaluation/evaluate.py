@@ -22,10 +22,10 @@ from kuiper.data.seeding import seeded
 from kuiper.data.source import Batch, TensorSource, cloned, tensors_in, to_device
 from kuiper.data.targets import class_of, kind_of
 from kuiper.errors import SpecError
-from kuiper.learner.batch_norm import reestimate
+from kuiper.learner.evaluation.score_threads import forward_all, operator_threads
+from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.score_threads import forward_all, operator_threads
-from kuiper.learner.user_metrics import EvaluationBatches, UserMetrics
+from kuiper.learner.module.batch_norm import reestimate
 from kuiper.tasks import Task
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.calling import predictions, select

@@ -1,0 +1,1 @@
+"""The engines, which compute gradients or train for a block of nodes."""

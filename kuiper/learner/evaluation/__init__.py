@@ -1,0 +1,1 @@
+"""Scores of a model on test, validation and clients' data."""
