@@ -74,7 +74,7 @@ def _observed(source: TorchSource, indices: np.ndarray, inner: list[Any]) -> lis
     with _recording(inner) as reads:
         for index in indices:
             reads.clear()
-            label = source.take(index[None])[1]
+            label = source.through_dataset(index[None])[1]
             for at, listed in reads[:1] if isinstance(label, Tensor) and label.numel() == 1 else ():
                 if (number := label.item()) in names[at] and np.array_equal(listed, number):
                     found[at][names[at][int(number)]] = int(number)

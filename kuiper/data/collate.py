@@ -45,17 +45,24 @@ class Collator:
     _pads_left: bool = False
 
     def __call__(self, samples: list[Any]) -> Batch:
-        given = samples[0] if self.collate_fn is None else self.collate_fn(samples)
-        if self._whole and not self._has_target(given):
-            batch = stack(samples, self.pad_value, self._pads_left) if self.collate_fn is None else given
-            return without_targets(dict(batch) if isinstance(batch, Mapping) else batch, len(samples))
         if self.collate_fn is not None:
-            inputs, targets = self._split(given)
-        else:
-            each_input, each_target = zip(*map(self._split, samples), strict=True)
-            inputs = stack(each_input, self.pad_value, self._pads_left)
-            targets = stack(each_target, None, self._pads_left)
-        if not tensors_in(targets):
+            return self.separate(self.collate_fn(samples), len(samples))
+        if self._whole and not self._has_target(samples[0]):
+            return without_targets(stack(samples, self.pad_value, self._pads_left), len(samples))
+        each_input, each_target = zip(*map(self._split, samples), strict=True)
+        inputs, targets = stack(each_input, self.pad_value, self._pads_left), stack(each_target, None, self._pads_left)
+        return self._finished(inputs, targets, samples[0], partial(self._item, samples))
+
+    def separate(self, batch: Any, count: int) -> Batch:
+        """Return the inputs and the targets of a batch of `count` samples that is collated already."""
+        if self._whole and not self._has_target(batch):
+            return without_targets(dict(batch) if isinstance(batch, Mapping) else batch, count)
+        return self._finished(*self._split(batch), batch, batch.__getitem__)
+
+    def _finished(self, inputs: Any, targets: Any, given: Any, item: Callable[[Any], Any]) -> Batch:
+        """Convert a split batch. `given` is the batch or one sample, and `item` returns the collated item of a key."""
+        is_tensor = isinstance(targets, Tensor)
+        if not (is_tensor or tensors_in(targets)):
             raise SpecError(
                 f"dataset: the targets are not numbers: {targets!r:.80}",
                 "return class numbers or tensors, as the last item of each sample",
@@ -65,9 +72,8 @@ class Collator:
         elif isinstance(inputs, Mapping):  # such as a tokenizer's BatchEncoding
             inputs = dict(inputs)
         if self._whole:
-            collate = partial(self._item, samples) if self.collate_fn is None else given.__getitem__
-            inputs = joinable(given, collate, inputs, targets, *self._keys(given))
-        return inputs, tree_map_only(Tensor, _for_losses, targets)
+            inputs = joinable(given, item, inputs, targets, *self._keys(given))
+        return inputs, _for_losses(targets) if is_tensor else tree_map_only(Tensor, _for_losses, targets)
 
     def _has_target(self, sample: Any) -> bool:
         if self.target is not None:
@@ -83,6 +89,8 @@ class Collator:
 
     def _split(self, sample: Any) -> Batch:
         """Return the inputs and the targets of a sample or of a collated batch."""
+        if type(sample) is tuple and len(sample) == 2 and self.inputs is None and self.target is None:
+            return sample
         inputs, target = self._keys(sample)
         return _pick(sample, inputs), _pick(sample, target)
 

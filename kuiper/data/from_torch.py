@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -15,6 +15,7 @@ from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
 from kuiper.data.progress import Progress
+from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.source import are_classes, tensors_in
 from kuiper.data.torch_source import TorchSource, per_sample
 from kuiper.errors import SpecError
@@ -71,6 +72,8 @@ def as_own_dataset(result: Any, lone: str, **defaults: Any) -> Dataset:
     sets = dict(result) if isinstance(result, Mapping) else {lone: result}
     if lone == "test" or sets.get("test") is None:
         sets |= {"train": sets.get(lone), "test": sets.get(lone), "train_clients": None, "test_clients": None}
+        if isinstance(sets.get("cache"), list | tuple):  # the other name would now declare this set
+            sets["cache"] = [name for name in sets["cache"] if name != ("test" if lone == "train" else "train")]
     return as_dataset(sets, **defaults)
 
 
@@ -91,8 +94,10 @@ def from_torch(
     tokens: int | None = None,
     train_clients: Any = None,
     test_clients: Any = None,
+    cache: Sequence[str] = (),
     _whole: bool = False,
     _pads_left: bool = False,
+    _budget: CacheBudget | None = None,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
 
@@ -102,11 +107,14 @@ def from_torch(
         classes: number of classes or outputs; None infers it from the targets.
         tokens: vocabulary size of inputs that are token ids; None infers it.
         train_clients, test_clients: the client id of each sample; None uses a `client_ids` attribute, if any.
+        cache: names of the sets that are free of randomness. They are read once; see `kuiper.data.sample_cache`.
 
     Raises:
-        SpecError: a set is empty or not map-style, or a sample cannot be read or collated.
+        SpecError: a set is empty or not map-style, a sample cannot be read or collated, or a cached set is random.
     """
     sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
+    if not isinstance(cache, list | tuple | set) or any(name not in list(sets) for name in cache):
+        raise SpecError(f"dataset: `cache` is {cache!r}", f"give a list of names among {list(sets)}")
     sources, clients = dict[str, TorchSource](), {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         is_train = given is train
@@ -121,6 +129,9 @@ def from_torch(
                 "give one client id per sample",
             )
         clients[name] = ids
+    cached, budget = {sources[name] for name in cache}, _budget or CacheBudget()
+    for source in reversed(dict.fromkeys(sources.values())):  # test samples are read most often, so they come first
+        source.choose_reading(budget if source in cached else None)
     counts = [_index(source, classes is None, tokens is None) for source in dict.fromkeys(sources.values())]
     found_classes, found_tokens = map(max, zip(*counts, strict=True))
     check_sources(list(dict.fromkeys(sources.values())))

@@ -18,6 +18,12 @@ def seed_globals(key: int) -> None:
     random.seed(key)
 
 
+def global_states() -> tuple[object, ...]:
+    """Return the states of the three global generators, for comparison."""
+    _, words, *position = np.random.get_state()
+    return torch.get_rng_state().numpy().tobytes(), np.asarray(words).tobytes(), position, random.getstate()
+
+
 @contextmanager
 def seeded(key: int) -> Iterator[None]:
     """Seed the global generators within a block and restore them afterwards, so that dropout is not affected."""

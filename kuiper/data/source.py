@@ -14,6 +14,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 
 from kuiper import random
 from kuiper._base.memory.transfer import upload
+from kuiper._base.reading_time import READING
 
 Batch = tuple[Any, Any]
 """Inputs and targets. Each is a tensor, or a tuple or dict of tensors, with the samples along the first axis."""
@@ -70,7 +71,7 @@ class Source(ABC):
         starts = np.arange(0, len(self), size)
         keys = random.keys(0, "pass", starts).tolist()
         plan = list(zip(np.split(np.arange(len(self)), starts[1:]), keys, strict=False))
-        return (self.take_planned(plan, position) for position in range(len(plan)))
+        return READING.timed(self.take_planned(plan, position) for position in range(len(plan)))
 
     def digest(self) -> str:
         """Return a digest of the length, the labels and the contents of 32 samples."""

@@ -5,22 +5,28 @@ from __future__ import annotations
 import logging
 from bisect import bisect_right
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import PurePath
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
+from kuiper.data.batch_reader import parts_of, read_batch
+from kuiper.data.batch_transforms import Unsupported
 from kuiper.data.collate import Collator
-from kuiper.data.seeding import seeded
-from kuiper.data.source import Batch, Source, digest_of, probe_indices
+from kuiper.data.layout import layout_of
+from kuiper.data.sample_cache import CacheBudget, copy_of, read_all, require_fixed
+from kuiper.data.seeding import global_states, seeded
+from kuiper.data.source import Batch, Source, digest_of, probe_indices, tensors_in
 from kuiper.errors import SpecError
 
 log = logging.getLogger(__name__)
 
 _PATH_LISTS = ("samples", "paths", "files", "filenames", "image_paths", "images", "_image_files", "_images")
 _ALWAYS_READ = 1000  # samples; reading that many costs little more than checking a `targets` attribute
+_COMPARED = 32  # samples of a batch on which two ways of reading are compared
 
 
 class TorchSource(Source):
@@ -30,18 +36,23 @@ class TorchSource(Source):
         dataset: has `__len__` and `__getitem__`.
         collate: turns a list of samples into (inputs, targets).
         name: of the set, for messages.
+
+    Attributes:
+        reading: how the samples are read, and why not faster; it continues the words "the train set".
     """
 
     def __init__(self, dataset: Any, collate: Callable[[list[Any]], Batch] | None = None, name: str = "train") -> None:
         self.dataset, self.collate, self.name = dataset, collate or Collator(), name
         self._unverified = False
+        self.reading = "is read one sample at a time"
+        self._in_whole_batches = self._has_getitems = False
+        self._cache: list[Any] | None = None
 
     def __len__(self) -> int:
         return len(self.dataset)
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
-        with seeded(key):
-            inputs, targets = self.collate([self._sample(index) for index in indices.tolist()])
+        inputs, targets = self._read(indices, key)
         if self._unverified and self.labels is not None and not _same_labels(targets, self.labels[indices]):
             self._unverified = False
             log.warning(
@@ -50,6 +61,101 @@ class TorchSource(Source):
                 self.name,
             )
         return inputs, targets
+
+    def choose_reading(self, budget: CacheBudget | None = None) -> None:
+        """Choose the fastest way of reading that gives the Dataset's own batches.
+
+        Args:
+            budget: for a cache, if the user declares the samples free of randomness.
+
+        Raises:
+            SpecError: they are not.
+        """
+        obstacle = self._obstacle()
+        self._in_whole_batches = not obstacle
+        self._has_getitems = bool(obstacle) and self._getitems_works()
+        way = "with __getitems__" if self._has_getitems else "one sample at a time"
+        self.reading = f"is read {way}, because {obstacle}" if obstacle else "is read in whole batches"
+        if budget is not None:
+            require_fixed(self._sample, probe_indices(len(self)), self.name)
+            if not obstacle:
+                self.reading += ", and needs no cache"
+            elif cache := read_all(self._sample, len(self), self.name, budget):
+                self._cache, self.reading = cache, "is read once and cached"
+
+    def through_dataset(self, indices: np.ndarray, key: int = 0) -> Batch:
+        """Return the batch of `take` from the Dataset's `__getitem__` or `__getitems__`."""
+        with seeded(key):
+            if not self._has_getitems:
+                return self.collate([self._sample(index) for index in indices.tolist()])
+            try:
+                samples = _getitems(self.dataset, indices.tolist())
+            except Exception as error:
+                for index in indices.tolist():  # raises the better error if one sample is at fault
+                    self._sample(index)
+                raise SpecError(
+                    f"dataset: __getitems__ of the {self.name} set raised {type(error).__name__}: {error}",
+                    "correct that method, or remove it",
+                ) from error
+            if isinstance(self.collate, Collator) and self.collate.collate_fn:  # `samples` may be collated already
+                return self.collate.separate(self.collate.collate_fn(samples), len(indices))
+            return self.collate(samples)
+
+    def _read(self, indices: np.ndarray, key: int) -> Batch:
+        if self._in_whole_batches:
+            with suppress(Unsupported):  # the user's code has changed the Dataset since the start
+                return cast(Collator, self.collate).separate(read_batch(self.dataset, indices, key)[0], len(indices))
+        if self._cache is None:
+            return self.through_dataset(indices, key)
+        samples = [self._cache[index] for index in indices.tolist()]
+        if self._only_stacks:
+            return self.collate(samples)
+        with seeded(key):
+            return self.collate(list(map(copy_of, samples)))
+
+    @property
+    def _only_stacks(self) -> bool:
+        """True if collating runs none of the user's code, which may draw random numbers or change the samples."""
+        return isinstance(self.collate, Collator) and self.collate.collate_fn is None
+
+    def _obstacle(self) -> str:
+        """Return the reason why whole batches cannot be read, or "" if some equal those of the Dataset."""
+        every, probes = np.arange(len(self)), probe_indices(len(self), _COMPARED)
+        try:
+            of_each_part = np.array([rows[0] for _, _, rows in parts_of(self.dataset, every, every)])
+            if not self._only_stacks:
+                return "it has a collate_fn"
+            batches = [probes[::-1], probes[:1], *np.array_split(of_each_part, -(-len(of_each_part) // _COMPARED))]
+            same = all(self._same_in_one_piece(indices, key) for key, indices in enumerate(batches))
+        except Unsupported as unknown:
+            return str(unknown)
+        except Exception as error:  # if the fault is the Dataset's, reading it by sample gives the proper error
+            return f"a trial batch raised {type(error).__name__}"
+        return "" if same else "a trial batch differs from the Dataset's own"
+
+    def _same_in_one_piece(self, indices: np.ndarray, key: int) -> bool:
+        """Compare both ways of reading in structure, bits, strides and the final state of the generators."""
+
+        def seen(batch: Batch) -> tuple[Any, ...]:
+            tensors = [(type(each), each.device, each.stride(), digest_of(each)) for each in tensors_in(batch)]
+            return layout_of(batch), tensors, global_states()
+
+        with seeded(key):
+            items, generator = read_batch(self.dataset, indices, key)
+            if generator is not None:
+                torch.set_rng_state(generator.get_state())
+            whole = seen(cast(Collator, self.collate).separate(items, len(indices)))
+        with seeded(key):
+            return whole == seen(self.collate([self.dataset[index] for index in indices.tolist()]))
+
+    def _getitems_works(self) -> bool:
+        """Return True if the Dataset has a `__getitems__` whose result can be collated."""
+        if not _has_getitems(self.dataset):
+            return False
+        with seeded(0), suppress(Exception):
+            samples = _getitems(self.dataset, [0] * 3)
+            return not self._only_stacks or (isinstance(samples, list) and len(samples) == 3)
+        return False
 
     def digest(self) -> str:
         digest = super().digest()
@@ -110,6 +216,23 @@ def per_sample(dataset: Any, read: Callable[[Any], Any]) -> np.ndarray | None:
         parts = [part for each in dataset.datasets if (part := per_sample(each, read)) is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     return None
+
+
+def _is_plain_subset(dataset: Any) -> bool:
+    return all(getattr(type(dataset), name, None) is getattr(Subset, name) for name in ("__getitem__", "__getitems__"))
+
+
+def _has_getitems(dataset: Any) -> bool:
+    """Return True if a Dataset has `__getitems__`, and no subclass has replaced only `__getitem__`."""
+    if _is_plain_subset(dataset):  # it passes the call on without this check
+        return _has_getitems(dataset.dataset)
+    owners = (vars(kind) for kind in type(dataset).__mro__ if {"__getitem__", "__getitems__"} & vars(kind).keys())
+    return bool(next(owners, {}).get("__getitems__"))
+
+
+def _getitems(dataset: Any, indices: list[int]) -> Any:
+    # The class is looked at again, because `kuiper.data.class_numbers` replaces it for a moment.
+    return dataset.__getitems__(indices) if _has_getitems(dataset) else [dataset[index] for index in indices]
 
 
 def _listed_labels(dataset: Any) -> np.ndarray | None:
