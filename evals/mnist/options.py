@@ -18,7 +18,7 @@ from run import HERE, last_evaluation, machine, simulate
 from kuiper.record.metrics import read_metrics
 
 DTYPES = ("float32", "bfloat16", "float16")
-PHASES = ("compute", "wait", "aggregate", "communicate")
+PHASES = ("read", "compute", "wait", "aggregate", "communicate")
 CNN = ["model=mnist_cnn", "epochs=1", "eval_interval=1000"]
 TWO_DIGITS = ["model.norm=batch", "partition=shards", "partition.shards_per_node=2"]
 FEDAVG = [*TWO_DIGITS, "rounds=30", "eval_interval=30"]

@@ -71,7 +71,7 @@ def measure(algorithm: str, nodes: int, folder: Path) -> dict[str, float]:
         "median": statistics.median(seconds),
         "least": min(seconds),
         "memory": memory,
-        "learner": statistics.median(step["compute"] for step in steps),
+        "learner": statistics.median(step["read"] + step["compute"] for step in steps),
     }
 
 

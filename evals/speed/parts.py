@@ -58,8 +58,8 @@ def parts(run_dir: Path) -> list[dict[str, float]]:
     found = []
     for number in range(WARM_UP, len(server)):
         step = server[number]
-        compute = span([each[number] for each in workers]) if workers else step["compute"]
-        moved = step["wait"] + step["communicate"] + step["compute"] - compute
+        compute = span([each[number] for each in workers]) if workers else computing(step)
+        moved = step["wait"] + step["communicate"] + computing(step) - compute
         whole = step["time"] - server[number - 1]["time"]
         split = {"compute": compute, "communicate": moved, "aggregate": step["aggregate"]}
         rest = max(whole - sum(split.values()), 0.0)  # they are taken at slightly different instants
@@ -67,10 +67,15 @@ def parts(run_dir: Path) -> list[dict[str, float]]:
     return found
 
 
+def computing(step: dict) -> float:
+    """Seconds of a step's gradients, with their batches."""
+    return step["read"] + step["compute"]
+
+
 def span(workers: list[dict]) -> float:
     """Seconds from the start of the first worker's gradient to the end of the last one's."""
     ends = [each["time"] - each["communicate"] for each in workers]
-    return max(ends) - min(end - each["compute"] for end, each in zip(ends, workers, strict=True))
+    return max(ends) - min(end - computing(each) for end, each in zip(ends, workers, strict=True))
 
 
 def main() -> None:

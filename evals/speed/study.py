@@ -19,7 +19,7 @@ from typing import NamedTuple
 from kuiper.agent.processes import usable_cores
 
 ROOT = Path(__file__).parents[2]
-PHASES = "compute", "wait", "aggregate", "communicate", "evaluate"
+PHASES = "read", "compute", "wait", "aggregate", "communicate", "evaluate"
 
 
 class Run(NamedTuple):
@@ -34,7 +34,7 @@ def read_run(folder: Path) -> Run:
     """Read the times of a simulation from the folder of its process."""
     events = [json.loads(line) for line in (folder / "metrics.jsonl").read_text().splitlines()]
     end = json.loads((folder / "exit.json").read_text())
-    training = sum(event[phase] for event in events if event["event"] == "step" for phase in PHASES)
+    training = sum(event.get(phase, 0) for event in events if event["event"] == "step" for phase in PHASES)
     return Run(end["started"], end["ended"], training)
 
 

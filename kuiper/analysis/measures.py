@@ -41,7 +41,7 @@ STEP_LABELS = {
     "epsilon": "epsilon (updates only; not losses, sample counts, utilities)",
 }
 CENTRAL_EPSILON = "epsilon (server's models only; not training losses, cohorts)"
-SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint")
+SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read")
 
 
 @dataclass(frozen=True)

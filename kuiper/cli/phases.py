@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from kuiper.cluster.runs.watch import ProcessTimes
     from kuiper.files.phases import StepTime
 
-ORDER = ("compute", "communicate", "wait", "aggregate", "evaluate", "checkpoint", OTHER)
+ORDER = ("read", "compute", "communicate", "wait", "aggregate", "evaluate", "checkpoint", OTHER)
 """Of the columns: the way of a row, then what is left."""
 MIN_SHARE = 0.005
 """Share below which a line of text leaves a phase out."""

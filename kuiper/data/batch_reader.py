@@ -117,7 +117,7 @@ def _load(dataset: Any, indices: np.ndarray) -> tuple[list[Tensor], Pipeline | N
     if type(labels) is not Tensor:
         raise Unsupported(f"the targets of {type(dataset).__name__} are not numbers")
     if kind != "CIFAR10":
-        labels = (labels[:, 0].contiguous() if kind == "QMNIST" else labels).long()
+        labels = (labels[:, 0] if kind == "QMNIST" else labels).long().clone(memory_format=torch.contiguous_format)
     images = copied(pixels[:, None] if pixels.ndim == 3 else pixels)
     return [images, labels], Pipeline(dataset.transform, pixels.shape[-2:])
 

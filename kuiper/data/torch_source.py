@@ -38,13 +38,13 @@ class TorchSource(Source):
         name: of the set, for messages.
 
     Attributes:
-        reading: how the samples are read, and why not faster; it continues the words "the train set".
+        reading: how the samples are read, and why not faster; it continues the words "samples are read".
     """
 
     def __init__(self, dataset: Any, collate: Callable[[list[Any]], Batch] | None = None, name: str = "train") -> None:
         self.dataset, self.collate, self.name = dataset, collate or Collator(), name
         self._unverified = False
-        self.reading = "is read one sample at a time"
+        self.reading = "one at a time"
         self._in_whole_batches = self._has_getitems = False
         self._cache: list[Any] | None = None
 
@@ -74,14 +74,14 @@ class TorchSource(Source):
         obstacle = self._obstacle()
         self._in_whole_batches = not obstacle
         self._has_getitems = bool(obstacle) and self._getitems_works()
-        way = "with __getitems__" if self._has_getitems else "one sample at a time"
-        self.reading = f"is read {way}, because {obstacle}" if obstacle else "is read in whole batches"
+        way = "with __getitems__" if self._has_getitems else "one at a time"
+        self.reading = f"{way}, because {obstacle}" if obstacle else "in whole batches"
         if budget is not None:
             require_fixed(self._sample, probe_indices(len(self)), self.name)
             if not obstacle:
-                self.reading += ", and needs no cache"
+                self.reading += ", which need no cache"
             elif cache := read_all(self._sample, len(self), self.name, budget):
-                self._cache, self.reading = cache, "is read once and cached"
+                self._cache, self.reading = cache, "once, and cached"
 
     def through_dataset(self, indices: np.ndarray, key: int = 0) -> Batch:
         """Return the batch of `take` from the Dataset's `__getitem__` or `__getitems__`."""
@@ -114,6 +114,11 @@ class TorchSource(Source):
             return self.collate(list(map(copy_of, samples)))
 
     @property
+    def is_fast(self) -> bool:
+        """True if samples are read in whole batches or from a cache."""
+        return self._in_whole_batches or self._cache is not None
+
+    @property
     def _only_stacks(self) -> bool:
         """True if collating runs none of the user's code, which may draw random numbers or change the samples."""
         return isinstance(self.collate, Collator) and self.collate.collate_fn is None
@@ -124,7 +129,7 @@ class TorchSource(Source):
         try:
             of_each_part = np.array([rows[0] for _, _, rows in parts_of(self.dataset, every, every)])
             if not self._only_stacks:
-                return "it has a collate_fn"
+                return "they have a collate_fn"
             batches = [probes[::-1], probes[:1], *np.array_split(of_each_part, -(-len(of_each_part) // _COMPARED))]
             same = all(self._same_in_one_piece(indices, key) for key, indices in enumerate(batches))
         except Unsupported as unknown:

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-PHASES = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint")
+PHASES = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read")
 """Phases whose seconds a process writes into each line of a step."""
+_ADDED = {"checkpoint", "read"}  # in 0.6
 OTHER = "other"
 """The rest of a step; of a worker it includes the time until a server asks for the next row."""
 
@@ -47,7 +48,7 @@ def step_time(events: Iterable[Mapping[str, Any]]) -> StepTime | None:
     for event in events:
         if event.get("event") in ("start", "resumed"):
             left_out, last = 2, None
-        if event.get("event") != "step" or not {"step", "time", *PHASES} - {"checkpoint"} <= event.keys():
+        if event.get("event") != "step" or not {"step", "time", *PHASES} - _ADDED <= event.keys():
             continue
         if last is None or event["step"] > last:
             counts = not left_out
@@ -57,7 +58,7 @@ def step_time(events: Iterable[Mapping[str, Any]]) -> StepTime | None:
         if counts:
             seconds += max(0.0, event["time"] - before)
             for name in PHASES:
-                totals[name] += event.get(name, 0.0)  # before 0.6, checkpoints had no phase
+                totals[name] += event.get(name, 0.0)
         before = event["time"]
     if not steps:
         return None

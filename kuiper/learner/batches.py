@@ -16,6 +16,7 @@ from torch.utils._pytree import tree_map, tree_map_only
 
 from kuiper import random
 from kuiper._base.memory.transfer import upload
+from kuiper._base.reading_time import READING
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import Poisoning
 from kuiper.data import IGNORED, Dataset
@@ -98,6 +99,10 @@ class Batches:
         Raises:
             SpecError: the batches differ in shape.
         """
+        with READING:
+            return self._stacked(nodes, number)
+
+    def _stacked(self, nodes: np.ndarray, number: int) -> Batch:
         source = self.data.train
         if source.independent and not source.lookahead and all(map(torch.is_tensor, self.data.example)):
             index = self.indices(nodes, number)
@@ -136,7 +141,7 @@ class Batches:
             index, labels = self._with_labels(nodes[first : first + at_once], numbers)
             for start in range(0, index.shape[0], count):
                 block = slice(start, start + count)
-                yield slice(first + start, first + start + count), walk(index[block], labels[block])
+                yield slice(first + start, first + start + count), READING.timed(walk(index[block], labels[block]))
 
     def walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """Iterate over nodes, and for each over its batches of consecutive numbers: inputs and targets (b, ...)."""
@@ -145,7 +150,7 @@ class Batches:
         for start in range(0, len(nodes), at_once):
             block = nodes[start : start + at_once]
             for node, walk in zip(block.tolist(), read(block, numbers), strict=True):
-                yield walk if plain else self._transformed(walk, node, numbers)
+                yield READING.timed(walk if plain else self._transformed(walk, node, numbers))
 
     def _with_labels(self, nodes: np.ndarray, numbers: range) -> tuple[torch.Tensor, torch.Tensor]:
         """Return `indices` into tensors in memory, and their labels as the nodes see them."""

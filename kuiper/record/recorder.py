@@ -9,6 +9,7 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Self
 
+from kuiper._base.reading_time import READING
 from kuiper._base.score import ACCURACY, Score
 from kuiper.errors import Cause, JobFailed
 from kuiper.files import caveats, degraded
@@ -19,11 +20,11 @@ from kuiper.record.atomic import write_json
 from kuiper.record.attack_totals import AttackTotals
 from kuiper.record.divergence import REMEDY, Divergence
 from kuiper.record.ending import Ending
-from kuiper.record.evaluation_share import EvaluationShare
 from kuiper.record.log import bunyan_logger
 from kuiper.record.metrics import MetricsLog, read_metrics
 from kuiper.record.perf import TrainingPerf
 from kuiper.record.perf_file import PerfFile
+from kuiper.record.time_share import SLOW_EVALUATION, SLOW_READING, TimeShare
 from kuiper.record.trackers import Trackers
 from kuiper.record.train_clock import TrainClock
 from kuiper.record.weight_changes import WeightChanges
@@ -46,6 +47,7 @@ class Recorder:
     Attributes:
         log: a logger whose JSON lines go to stderr, which the agent keeps as the process's log.
         metrics: for events that have no method here: `metrics.event("late", node=3)`.
+        reading_advice: the remedy in the warning about slow reading; without one, there is no warning.
 
     Raises:
         RecordError: from every method, when something cannot be written.
@@ -71,7 +73,9 @@ class Recorder:
         self._divergence = Divergence()
         self._ending = Ending()
         self.train_clock = TrainClock()
-        self._evaluation_share = EvaluationShare()
+        self._evaluation_share, self._reading_share = TimeShare(), TimeShare()
+        self._read, self._read_to_evaluate = READING.seconds, 0.0
+        self.reading_advice = ""
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
         self._unit = unit
@@ -188,11 +192,14 @@ class Recorder:
             self._active.remove(block)
 
     def _charge(self) -> None:
-        """Add the seconds since the last change of phase to the innermost active one."""
+        """Add the seconds since the last change of phase to the innermost active one, or to `read`."""
         now = time.perf_counter()
         if self._active:
-            self._seconds[self._active[-1][0]] += now - self._changed
-        self._changed = now
+            name, read = self._active[-1][0], min(READING.seconds - self._read, now - self._changed)
+            self._seconds[name] += now - self._changed - read
+            self._seconds["read"] += read
+            self._read_to_evaluate += read if name == "evaluate" else 0.0
+        self._changed, self._read = now, READING.seconds
         self._on_progress()
 
     def step(self, step: int, **values: Any) -> None:
@@ -214,10 +221,7 @@ class Recorder:
         self._ending.see_step(step, values | self._seconds)
         self._attack_totals.add(values)
         self._trackers.start()
-        if self._perf is not None and (
-            slow := self._evaluation_share.warning(self._seconds["evaluate"], self._changed)
-        ):
-            self.log.warning("%s", slow)
+        self._warn_if_slow()
         for name, seconds in self._seconds.items():
             self._totals["phases"][name] += seconds
         self._seconds = dict.fromkeys(PHASES, 0.0)
@@ -225,6 +229,13 @@ class Recorder:
             self._totals[name] += values.get(name, 0)
         if diverges:
             self._diverged(step, values.get("loss"))
+
+    def _warn_if_slow(self) -> None:
+        evaluation, self._read_to_evaluate = self._seconds["evaluate"] + self._read_to_evaluate, 0.0
+        if self._perf is not None and (share := self._evaluation_share.excess(evaluation, self._changed)):
+            self.log.warning(SLOW_EVALUATION, 100 * share)
+        if self.reading_advice and self._reading_share.excess(self._seconds["read"], self._changed):
+            self.log.warning(SLOW_READING, self.reading_advice)
 
     @contextmanager
     def _noting_absences(self) -> Iterator[None]:

@@ -329,7 +329,7 @@ def test_phases_share_out_the_seconds_of_a_step(tmp_path: Path, monkeypatch: pyt
     assert [[line[name] for name in phases] for line in (first, second, third)] == [
         [4, 3, 0, 0, 0], [0, 64, 16, 32, 0], [0, 0, 0, 0, 128]]
     perf = load_perf(tmp_path / "training_perf")["perf"][2]
-    assert perf["phases"] == {"compute": 4, "wait": 67, "aggregate": 16, "communicate": 32, "evaluate": 0, "checkpoint": 0}
+    assert perf["phases"] == {"compute": 4, "wait": 67, "aggregate": 16, "communicate": 32, "evaluate": 0, "checkpoint": 0, "read": 0}
     assert (perf["bytes_in"], perf["bytes_out"], perf["wall"], perf["clock"]) == (77, 33, 255, 9)
     assert (perf["top_1: "], perf["top_5: "], perf["loss"]) == (50, 60, 1.5)
 

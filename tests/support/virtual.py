@@ -45,5 +45,5 @@ QUORUMS = {
 
 def course(run_dir: str | Path) -> list[dict[str, Any]]:
     """All that is recorded of the steps, but for what the machine took for them."""
-    real = ("event", "time", "compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "cpu", "wall", "phases")
+    real = ("event", "time", "compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read", "cpu", "wall", "phases")
     return [{key: value for key, value in step.items() if key not in real} for step in events(run_dir, "step")]

@@ -24,6 +24,7 @@ from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.bounds.metrics import unknown_metric
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.bounds.privacy import mechanism
+from kuiper.files.phases import PHASES
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import nearest, shown
@@ -34,7 +35,8 @@ _OF_MODELS = ("worst", "best", "average_model", "consensus_distance")
 _OF_NODES = tuple(NODES + name for name in ("mean", "weighted_mean", "std", "worst", "worst_decile", "scored"))
 _OF_STEPS = (
     *"clock epsilon bytes_in bytes_out rows late participants offline staleness most_staleness".split(),  # noqa: SIM905
-    *("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "train_clock", TRAINING_LOSS, *REJECTED),
+    *PHASES,
+    *("train_clock", TRAINING_LOSS, *REJECTED),
 )
 _BESIDE_SCORES = (*_OF_ATTACKS, *_OF_MODELS, *_OF_NODES, *_OF_STEPS)
 

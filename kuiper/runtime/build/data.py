@@ -27,6 +27,7 @@ from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
+from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.seeding import seed_globals
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
@@ -37,6 +38,7 @@ from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.runtime.build.own_parts import checked_shards
+from kuiper.runtime.build.reading import announce_reading, reading_advice
 from kuiper.spec.job_conf import VALUES, JobConf
 
 log = logging.getLogger(__name__)
@@ -54,6 +56,7 @@ class DataBuilder:
         values: the plain values of `conf` as typed attributes.
         digests: of the data set that was loaded, by its parts; before any sample is held out.
         form: shape and classes of its samples, as a line.
+        reading_advice: what would make reading its batches faster.
     """
 
     def __init__(self, config: Mapping[str, Any]) -> None:
@@ -67,7 +70,8 @@ class DataBuilder:
         self.f = values.num_byzantine if values.f is None else values.f
         self.servers = np.arange(self.n, self.n + registry.servers(self.conf))
         self.digests: dict[str, str] = {}
-        self.form = ""
+        self.form = self.reading_advice = ""
+        self._cache_budget = CacheBudget()
         # With `client_dataset`, a process of several narrows these two, and exchanges its reports with the others.
         self.hosted: Iterable[int] = range(self.n)
         self.loads_test_set = True
@@ -172,10 +176,11 @@ class DataBuilder:
 
     def samples(self) -> Dataset:
         """The data set as it is read, with the clients of a client map."""
-        if self.values.client_dataset:
-            return self._client_data()
-        data, partition = self._loaded("dataset", as_dataset), self.conf["partition"]
-        file = partition.get("_client_map_")
+        data = self._client_data() if self.values.client_dataset else self._loaded("dataset", as_dataset)
+        announce_reading(data)
+        self.reading_advice = reading_advice(data, self.conf)
+        partition = self.conf["partition"]
+        file = not self.values.client_dataset and partition.get("_client_map_")
         return with_client_map(data, partition[file]) if file else data
 
     def _loaded(self, key: str, convert: Callable[..., Dataset], *client: int) -> Dataset:
@@ -199,7 +204,7 @@ class DataBuilder:
         extras["_saved"] = reusable(saved, group.get("_name_", ""))
         make = self.factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
-        data = convert(call(group, make, {"seed": self.seed}, **extras), **defaults)
+        data = convert(call(group, make, {"seed": self.seed}, **extras), **defaults, _budget=self._cache_budget)
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:

@@ -6,6 +6,7 @@ import shutil
 import sys
 
 import pytest
+import torch
 
 from kuiper.api.in_process import job as in_process
 from kuiper.cli.check import check
@@ -51,6 +52,20 @@ def test_a_build_reports_only_guesses(spec, conf, inferred, warning):
     assert not report["problems"]
     for lines, expected in ((report["job"].get("inferred", []), inferred), (report["warnings"], warning)):
         assert len(lines) == bool(expected) and expected in "".join(lines)
+
+
+def test_a_build_says_how_torch_datasets_are_read(tmp_path):
+    conf = {"algorithm": "parameter_server", "num_workers": 2, "steps": 1, "model": "softmax", "dataset": {"_target_": f"{__name__}.three_ways"}}
+    report = trial(compose(load(write_spec(tmp_path, "job", conf, 0, allow=[__name__]), simulate=True), True, "run"))
+    assert not report["problems"] and not report["warnings"]
+    train, test, validation = report["job"]["inferred"]
+    assert (train, test) == ("train samples are read in whole batches", "test samples are read once, and cached")
+    assert validation.startswith("validation samples are read one at a time, because list is not a known")
+
+
+def three_ways():
+    tensors = torch.utils.data.TensorDataset(torch.rand(8, 2), torch.arange(8) % 2)
+    return {"train": tensors, "test": list(tensors), "validation": list(tensors), "cache": ["test"]}
 
 
 def test_a_run_shows_and_logs_each_line_once(spec, capsys):

@@ -48,7 +48,7 @@ def simulate(folder: Path, conf: dict[str, Any], resume: bool = False, parent: P
 
 def result(run_dir: Path) -> dict[str, Any]:
     """Everything that a run leaves behind, apart from wall times."""
-    timed = {"time", "wall", "phases", "cpu", "compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint"}
+    timed = {"time", "wall", "phases", "cpu", "compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read"}
     found = {kind: events(run_dir, kind) for kind in ("start", "step", "evaluation", "end")}
     found["perf"] = list(load_perf(run_dir / "ps" / "training_perf")["perf"].values())
     found = {kind: [{key: one[key] for key in one.keys() - timed} for one in each] for kind, each in found.items()}

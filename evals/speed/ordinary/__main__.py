@@ -1,0 +1,74 @@
+"""The time of an ordinary project, with its own network and torchvision Dataset, against PyTorch loops.
+
+    python -m evals.speed.ordinary [--only TEXT]
+
+A full run writes results.json, the table in docs/speed.md and the first line of the README's table.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import statistics
+import tempfile
+from collections.abc import Mapping
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+from typing import Any
+
+from evals.machine import measured_with
+from evals.speed.large.contenders import ENVIRONMENT
+from evals.speed.ordinary.jobs import JOBS, measure
+
+ROOT, RESULTS = Path(__file__).parents[3], Path(__file__).with_name("results.json")
+TABLE = re.compile(r"(?<=<!-- table ordinary -->\n).*?(?=<!-- end -->)", re.DOTALL)
+README_CELL = re.compile(r"(#an-ordinary-project\)[^|\n]*\|[^|\n]*\| )[^|\n]*(?= \|)")
+HEADINGS = "Job", "Rounds", "Plain loop", "Tuned loop", "kuiper", "Ratio to plain loop", "To tuned loop (quartiles)"
+Seconds = Mapping[str, list[float]]
+
+
+def ratios(seconds: Seconds, kind: str) -> list[float]:
+    """Return the quartiles of kuiper's time relative to a loop's in the same turn."""
+    each = [ours / theirs for ours, theirs in zip(seconds["kuiper"], seconds[kind], strict=True)]
+    return statistics.quantiles(each, method="inclusive")
+
+
+def line(name: str, seconds: Seconds) -> str:
+    times = [f"{statistics.median(seconds[kind]):.3f}" for kind in ("plain", "tuned", "kuiper")]
+    low, median, high = ratios(seconds, "tuned")
+    compared = f"{ratios(seconds, 'plain')[1]:.2f}", f"{median:.2f} ({low:.2f}-{high:.2f})"
+    return f"| {' | '.join([name, str(len(seconds['kuiper'])), *times, *compared])} |"
+
+
+def publish(results: Mapping[str, Any]) -> None:
+    """Write the table in docs/speed.md and the speed-ups in the README."""
+    lines = [line(name, seconds) for name, seconds in results["jobs"].items()]
+    table = [results["measured_with"], "", f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|", *lines, ""]
+    page, readme = ROOT / "docs" / "speed.md", ROOT / "README.md"
+    page.write_text(TABLE.sub(lambda _: "\n".join(table), page.read_text()))
+    mlp, *cnns = (1 / ratios(seconds, "plain")[1] for seconds in results["jobs"].values())
+    cell = f"{mlp:.1f}x with an MLP, {min(cnns):.1f}-{max(cnns):.1f}x with CNNs"
+    readme.write_text(README_CELL.sub(lambda found: found[1] + cell, readme.read_text()))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", default="", help="measure the jobs whose name has this text, and write nothing")
+    only, jobs = parser.parse_args().only, {}
+    with tempfile.TemporaryDirectory() as state:
+        os.environ.update(ENVIRONMENT, XDG_STATE_HOME=state)
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:  # it starts with the allocator's settings
+            for name in filter(lambda name: only in name, JOBS):
+                jobs[name] = process.submit(measure, JOBS[name]).result()
+                print(line(name, jobs[name]), flush=True)
+    if not only:
+        results = {"measured_with": measured_with("torchvision"), "jobs": jobs}
+        RESULTS.write_text(json.dumps(results, indent=1) + "\n")
+        publish(results)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,94 @@
+"""The four jobs, and their CPU time per round. The loops take their turns between kuiper's rounds."""
+
+from __future__ import annotations
+
+import io
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import chdir, redirect_stderr, redirect_stdout, suppress
+from typing import Any, NamedTuple
+
+import kuiper
+from evals.speed.ordinary import loops
+from kuiper.models._torchvision import import_torchvision
+
+PROJECT = "evals.speed.ordinary.project"
+LEAST_TURNS = 3
+
+
+class Job(NamedTuple):
+    """Names of functions in project.py, and the CPU seconds that all turns may take together."""
+
+    model: str
+    dataset: str
+    seconds: float
+    train_step: str = ""
+
+
+JOBS = {
+    "MNIST, your own MLP": Job("Mlp", "mnist", 15),
+    "MNIST, your own CNN": Job("Cnn", "mnist", 32),
+    "The same with a `train_step`": Job("Cnn", "mnist", 32, "step"),
+    "CIFAR-10 with crops and flips, your own CNN": Job("cifar_cnn", "cifar", 45),
+}
+_before_round: Callable[[int], None]
+
+
+class _EnoughTurns(Exception):
+    """Ends a job."""
+
+
+def schedule(step: int, steps: int) -> float:
+    """Return a constant learning rate. As the job's schedule, this function runs in every round."""
+    _before_round(step)
+    return 1.0
+
+
+def job_conf(job: Job, rounds: int) -> dict[str, Any]:
+    own_step = {"train_step": {"_target_": f"{PROJECT}.{job.train_step}"}, "task": "classification"}
+    return {
+        "algorithm": {"fedavg": {"clients_per_round": loops.CLIENTS, "overcommit": 1, "local_steps": loops.STEPS}},
+        "num_workers": loops.CLIENTS,
+        "batch_size": loops.BATCH,
+        "model": {"_target_": f"{PROJECT}.{job.model}"},
+        "dataset": {"_target_": f"{PROJECT}.{job.dataset}"},
+        "optimizer": {"sgd": {"lr": loops.LR}},
+        "rounds": rounds,
+        "eval_interval": 1,
+        **(own_step if job.train_step else {}),
+    }
+
+
+def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned")) -> dict[str, list[float]]:
+    """Return the CPU seconds of each round of the loops and of kuiper, whose start-up and first round are left out."""
+    global _before_round
+    import_torchvision()
+    from evals.speed.ordinary import project
+
+    sets = getattr(project, job.dataset)()
+    rounds = {kind: loops.fedavg(getattr(project, job.model)(), *sets, getattr(loops, kind)) for kind in kinds}
+    seconds: dict[str, list[float]] = {kind: [] for kind in (*kinds, "kuiper")}
+    began, following = 0.0, 1
+
+    def take_turns(step: int) -> None:
+        nonlocal began, following
+        if step != following:
+            return
+        if turns := step - 1:
+            seconds["kuiper"].append(time.process_time() - began)
+        if turns >= LEAST_TURNS and sum(map(sum, seconds.values())) * (turns + 1) / turns > job.seconds:
+            raise _EnoughTurns
+        for kind, one_round in rounds.items():
+            began = time.process_time()
+            one_round()
+            seconds[kind].append(time.process_time() - began)
+        began, following = time.process_time(), step + 1
+
+    _before_round = take_turns
+    conf = job_conf(job, 10_000) | {"schedule": {"_target_": f"{__name__}.schedule"}}
+    spec = {"job_name": "ordinary", "log_path": "logs", "allow": [__package__], "job_conf": conf}
+    with tempfile.TemporaryDirectory() as folder, chdir(folder), suppress(_EnoughTurns):
+        with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
+            kuiper.simulate(spec, in_process=True)
+    return seconds
