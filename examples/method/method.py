@@ -1,6 +1,5 @@
-"""A federated method to start from: clients stay near the global model, and the server clips their updates."""
+"""A federated method to start from: clients stay near the global model, and the aggregator clips their updates."""
 
-import torch
 from torch.nn import functional as F
 
 
@@ -16,14 +15,13 @@ def client(model, batches, optimizer, global_model, mu=0.01):
     return loss
 
 
-@torch.no_grad()
-def server(model, clients, global_model):
-    """Set the weights of `model` for the next round: clip each update to the median norm, and add their mean."""
-    before = dict(global_model.named_parameters())
-    updates = [{name: each.weights[name] - before[name] for name in before} for each in clients]
-    norms = torch.stack([torch.cat([part.flatten() for part in update.values()]).norm() for update in updates])
-    scales = (norms.median() / norms.clamp(min=1e-12)).clamp(max=1)
-    for name, parameter in model.named_parameters():
-        total = sum(scale * update[name] for scale, update in zip(scales, updates, strict=True))
-        parameter.copy_(before[name] + total / len(clients))
-    return {"median_norm": norms.median()}
+def clipped_mean(updates, f):
+    """Combine the updates (n, d), of which up to f are malicious: clip each to the median norm, and take their mean.
+
+    Adaptive attacks see this function, and it is also applied to BatchNorm's statistics. A method that trains on the
+    server or sends messages of its own needs a `server_update`; `kuiper init --from feddf` writes an example.
+    """
+    norms = updates.norm(dim=1)
+    median = norms.sort().values[(len(norms) - 1) // 2]
+    scales = (median / norms.clamp(min=1e-12)).clamp(max=1)
+    return (scales[:, None] * updates).mean(0)

@@ -8,7 +8,7 @@ allow: [method]
 study:
   together:                          # null: the step of FedAvg
     - local_update: [null, {_target_: method.client}]
-      server_update: [null, {_target_: method.server}]
+      aggregator: [average, {_target_: method.clipped_mean}]
   grid:
     attack: [none, {gaussian: {scale: 3}}]
     seed: [1, 2]

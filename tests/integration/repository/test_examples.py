@@ -330,7 +330,7 @@ def test_zeno(tmp_path):
 
 
 def test_method(tmp_path):
-    functions = ["local_update={_target_: method.client, mu: 0.5}", "server_update={_target_: method.server}"]
+    functions = ["local_update={_target_: method.client, mu: 0.5}", "aggregator={_target_: method.clipped_mean}"]
     job = Job("method", tmp_path, [*FEDERATED, "~study", "~validation", "num_byzantine=0", "optimizer.lr=0.3", *functions])
     server = initial(mlp)
     for number, cohort in enumerate(COHORTS):
