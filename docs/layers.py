@@ -12,7 +12,7 @@ class Layer(NamedTuple):
     imports: str = ""
 
 
-BASE = ("_base", "compat", "errors", "random")
+BASE = ("_base", "boundary", "compat", "errors", "random")
 """Packages that every other one may import, except the agent."""
 AGENT = "agent"
 """The program that is sent to hosts. It has no base, and its files import each other relatively."""
@@ -75,6 +75,7 @@ TABLE = {
     "identity": Layer("Digests of code and configurations; certificates", "spec"),
     "registry": Layer("The table of choices", "files.yaml_text"),
     "agent files": Layer("The program on each host; readers of users' files"),
+    "boundary": Layer("Calls of the user's code: arguments, seeding, state and undoing trials"),
     "compat": Layer("Old names, keys and formats", "registry spec.job_conf spec.reserved"),
     "_base errors random": Layer("Small private helpers; errors and exit codes; keyed random numbers"),
 }

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
+
+_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 
 
 class Cause(StrEnum):
@@ -36,8 +39,10 @@ class KuiperError(Exception):
     Args:
         message: what is wrong, naming the key or thing, its value and the bound it breaks.
         remedy: what the user can do about it.
+        key: the spec key that is at fault. It may also stand before a colon at the start of the message.
 
     Attributes:
+        key, reason: that key, or "", and the message without it.
         cause: what a process records if this error ends it.
         peers, hosts: the names of the other processes and of the hosts that it concerns.
     """
@@ -47,9 +52,11 @@ class KuiperError(Exception):
     peers: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()
 
-    def __init__(self, message: str, remedy: str = "") -> None:
-        super().__init__(message)
-        self.message = message
+    def __init__(self, message: str, remedy: str = "", *, key: str = "") -> None:
+        self.message = f"{key}: {message}" if key else message
+        super().__init__(self.message)
+        found = None if key else _KEY.fullmatch(str(message))
+        self.key, self.reason = found.groups() if found else (key, message)
         self.remedy = remedy
 
     def because(self, cause: Cause, peers: Iterable[str] = ()) -> Self:

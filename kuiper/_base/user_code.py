@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 REMEDY = "check that the spec and your code agree; `kuiper run SPEC --pdb` opens a debugger at the exception"
-_CALLED = "kuiper called "
+_CALLED, _KEY = "kuiper called ", "kuiper_key"
 _LIBRARIES = Path(__file__).parents[1], Path(sysconfig.get_path("stdlib"))
 _FRAMES, _ITEMS, _WIDTH = 5, 6, 500
 """Limits of a report: frames, items of a container, and characters of a line."""
@@ -30,6 +30,7 @@ def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any
     except (Exception, SystemExit) as error:
         with suppress(Exception):  # An argument that cannot be described must not hide the user's error.
             if not failed_call(error):
+                vars(error)[_KEY] = key
                 call = _describe_call(function, args, kwargs)[:_WIDTH]
                 error.add_note(_CALLED + (f"{key}: {call}" if key else call))
         raise
@@ -49,6 +50,11 @@ def failed_call(error: BaseException) -> str:
     """Return the innermost `call_user` that an exception passed through, as "key: name(arguments)", or ""."""
     notes = getattr(error, "__notes__", ())
     return next((note.removeprefix(_CALLED) for note in notes if note.startswith(_CALLED)), "")
+
+
+def failed_key(error: BaseException) -> str:
+    """Return the spec key of that call, or ""."""
+    return getattr(error, _KEY, "")
 
 
 def is_own(path: Path) -> bool:

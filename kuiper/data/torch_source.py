@@ -12,8 +12,8 @@ import numpy as np
 import torch
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
+from kuiper.boundary.seeding import seeded
 from kuiper.data.collate import Collator
-from kuiper.data.seeding import seeded
 from kuiper.data.source import Batch, Source, digest_of, probe_indices
 from kuiper.errors import SpecError
 

@@ -16,13 +16,14 @@ from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.pieces import Sink, is_aligned
+from kuiper._base.tensors import named_tensors, owner
 from kuiper._base.user_code import trial_calls
+from kuiper.boundary.guard import FrozenGuard
+from kuiper.boundary.seeding import seed_globals
 from kuiper.compat.names import keeps_old_names
-from kuiper.data.seeding import seed_globals
 from kuiper.data.source import to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner.module.frozen import FrozenGuard
 from kuiper.learner.module.probe import Behaviour, eager, probe, recording_calls
 from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
 from kuiper.learner.module.streaming import EarlyGradients
@@ -31,8 +32,6 @@ from kuiper.learner.module.tensors import (
     batch_norm_buffers,
     batch_norm_layers,
     batch_norm_statistics,
-    named_tensors,
-    owner,
     require_separate_memory,
     running_tensors,
 )

@@ -14,14 +14,14 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
 from kuiper import random
+from kuiper._base.tensors import is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import call_user
-from kuiper.data.seeding import seeded
+from kuiper.boundary.guard import FrozenGuard
+from kuiper.boundary.seeding import seeded
+from kuiper.boundary.state import copied, decode, encode
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.module.frozen import FrozenGuard
-from kuiper.learner.module.tensors import is_persistent, named_tensors, owner, same_values
 from kuiper.learner.user_code.messages import Tensors
-from kuiper.learner.user_code.node_states import as_restored, deserialized, serialized
 from kuiper.learner.user_code.step import frozen_copy
 from kuiper.optim.layout import shaped_views
 
@@ -106,11 +106,11 @@ class ServerCode:
     @property
     def state(self) -> dict[str, Tensor]:
         """The `values` for a checkpoint."""
-        return {"state": torch.frombuffer(bytearray(serialized(self.values)), dtype=torch.uint8)}
+        return {"state": torch.frombuffer(encode(self.values), dtype=torch.uint8)}
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
-        self.values = deserialized(stored["state"].cpu().numpy().tobytes(), self._device) if stored else {}
+        self.values = decode(bytearray(stored["state"].cpu().numpy().data), self._device) if stored else {}
 
     def messages(self, step: int, theta: Tensor, clients: Iterable[int]) -> Iterator[Any]:
         """Iterate over the messages for some clients, from the server's model theta (d,).
@@ -154,10 +154,7 @@ class ServerCode:
         earlier = self._load(self._global_model, before, trains=False) if "global_model" in function.takes else None
         with self._guarding_frozen_parameters():
             result = function(module, clients, step=step, state=self.values, global_model=earlier, aggregate=aggregate)
-        try:
-            self.values = as_restored(self.values, self._device)
-        except JobFailed as error:
-            raise JobFailed(f"server_update: in `state`, {error.message}", error.remedy) from None
+        self.values = copied(self.values, self._device, key=SERVER_UPDATE)
         return self._read_back(theta), result
 
     @cached_property
@@ -230,10 +227,10 @@ def _is_dense(tensor: Tensor) -> bool:
 
 
 def _trainable_copy(module: nn.Module) -> nn.Module:
-    copied = frozen_copy(module)
-    for parameter, original in zip(copied.parameters(), module.parameters(), strict=True):
+    made = frozen_copy(module)
+    for parameter, original in zip(made.parameters(), module.parameters(), strict=True):
         parameter.requires_grad_(original.requires_grad)
-    return copied
+    return made
 
 
 def _fingerprint(state: Mapping[str, Any]) -> tuple[Any, list[Any]]:

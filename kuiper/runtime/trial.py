@@ -10,7 +10,6 @@ import json
 import logging
 import math
 import os
-import re
 import sys
 import tempfile
 from collections.abc import Callable, Mapping
@@ -26,6 +25,7 @@ from torch.nn.parameter import is_lazy
 from kuiper import registry
 from kuiper._base import user_code
 from kuiper._base.score import undefined
+from kuiper._base.tensors import stored_values
 from kuiper.algorithms.base import Algorithm
 from kuiper.compression import Compressor
 from kuiper.config.bounds.own_server import shares_no_weights
@@ -35,7 +35,6 @@ from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner.module.tensors import _stored_values
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.runtime.build import Builder, inferred
@@ -50,7 +49,6 @@ SCORED = 1000  # test samples
 BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS, COSTS = "model", "steps", "costs"
 VALUES = 1 << 22  # of noise for a rule or an attack
-_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 _VERBS = ("is ", "needs ", "fails: ")  # of messages that continue a sentence which begins with their key
 Problem = dict[str, str]
 
@@ -183,7 +181,7 @@ class _Trial:
 
     def sizes(self, learner: Learner, data: Dataset) -> dict[str, int]:
         """Return the fields of `kuiper.config.memory.sizes.Sizes` that were measured."""
-        frozen = sum(_stored_values(each).nbytes for each in learner.model.frozen.values())
+        frozen = sum(stored_values(each).nbytes for each in learner.model.frozen.values())
         found = {"parameters": learner.size, "frozen": frozen, **self.meter.peaks}
         found["data"] = data.train_x.nbytes + data.test_x.nbytes if data.in_memory else 0
         if resident := self.meter.resident():
@@ -195,14 +193,11 @@ class _Trial:
         try:
             return make()
         except KuiperError as error:
-            found = _KEY.fullmatch(error.message)
-            message = error.message
-            if found and found[1].split(".")[0] in self.conf:
-                key, message = found[1], found[2]
+            key, message = (error.key, error.reason) if error.key.split(".")[0] in self.conf else (key, error.message)
             message += user_code.details(error.__cause__) if error.__cause__ else ""
             self.note(key, message if message.startswith(_VERBS) else f"fails: {message}", error.remedy)
         except (Exception, SystemExit) as error:
-            called = user_code.failed_call(error).partition(": ")[0]
+            called = user_code.failed_key(error)
             key = called if called in self.conf else key
             group = self.conf.get(key)
             target = group.get("_target_", key) if isinstance(group, Mapping) else key

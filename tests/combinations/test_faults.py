@@ -6,9 +6,9 @@ import pytest
 
 from kuiper.algorithms.checkpointing import Checkpointer
 from kuiper.algorithms.evaluation import Evaluator
-from kuiper.learner.evaluation import evaluate
-from kuiper.learner.engines.user import UpdateEngine
 from kuiper.learner.engines.builtin import Batched
+from kuiper.learner.engines.user import UpdateEngine
+from kuiper.learner.evaluation import evaluate
 from kuiper.optim.torch_optimizer import TorchOptimizer
 from kuiper.runtime.checks import self_check
 from kuiper.tasks._own_step import StepTask

@@ -9,9 +9,9 @@ from safetensors.torch import load_file
 from torch.utils.data import default_collate
 
 from kuiper import random
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.data.seeding import seed_globals
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from tests.laws import own_steps as mine

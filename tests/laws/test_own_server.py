@@ -10,11 +10,11 @@ from safetensors.torch import load_file
 
 from kuiper import random
 from kuiper._base.score import REJECTED
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.memory.peaks import peaks, together
 from kuiper.config.memory.sizes import Sizes
-from kuiper.data.seeding import seed_globals
 from kuiper.errors import KuiperError
 from kuiper.runtime.build.builder import Builder
 from kuiper.runtime.trial import trial
@@ -215,7 +215,7 @@ def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, e
     ({"server_update": fn("faulty_server", fault="weights")}, "it returns weights"),
     ({"server_update": fn("faulty_server", fault="few"), "aggregator": "median", "f": 1}, "`aggregate` got 2 tensors in round 1"),
     ({"server_update": fn("faulty_server", fault="dicts")}, "and got dict"),
-    ({"server_update": fn("faulty_server", fault="object")}, "server_update: in `state`, head is a Linear"),
+    ({"server_update": fn("faulty_server", fault="object")}, "server_update: state['head'] is a Linear"),
     ({"server_message": fn("counting_message")}, "it changed `state`"),
     (METHOD | {"aggregator": "centered_clipping", "f": 1}, "keeps state"),
     (METHOD | {"aggregator": "rlr", "f": 1}, "only to changes"),

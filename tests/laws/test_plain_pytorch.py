@@ -14,10 +14,10 @@ from torch.utils.data import default_collate
 
 from kuiper import random
 from kuiper.analysis.saved_model import load as load_model
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
-from kuiper.data.seeding import seed_globals
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import FlatModel
 from kuiper.runtime.build import Builder

@@ -12,7 +12,7 @@ from torch.nn import functional as F
 from torch.utils.data import DataLoader, default_collate
 
 from kuiper import random
-from kuiper.data.seeding import seed_globals
+from kuiper.boundary.seeding import seed_globals
 from kuiper.runtime.trial import trial
 from tests.pretrained.jobs import builder, simulate
 from tests.support.jobs import events

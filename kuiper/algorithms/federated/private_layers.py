@@ -11,10 +11,11 @@ import torch
 from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
+from kuiper._base.tensors import owner
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
-from kuiper.learner.module.tensors import batch_norm_statistics, owner
+from kuiper.learner.module.tensors import batch_norm_statistics
 from kuiper.learner.personal import ALL
 from kuiper.link import Gathered
 

@@ -15,10 +15,10 @@ from torch import nn
 from kuiper import random
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.attacks.poisoning import Poisoning
+from kuiper.boundary.seeding import seeded
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
-from kuiper.data.seeding import seeded
 from kuiper.data.source import Batch, TensorSource, cloned, tensors_in, to_device
 from kuiper.data.targets import class_of, kind_of
 from kuiper.errors import SpecError

@@ -18,17 +18,11 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
 from kuiper import random
-from kuiper.data.seeding import seed_globals
+from kuiper._base.tensors import is_persistent, named_tensors, owner, same_values, storage_of
+from kuiper.boundary.seeding import seed_globals
 from kuiper.data.source import cloned, tensors_in
 from kuiper.errors import SpecError
-from kuiper.learner.module.tensors import (
-    batch_norm_buffers,
-    is_persistent,
-    named_tensors,
-    owner,
-    same_values,
-    storage_of,
-)
+from kuiper.learner.module.tensors import batch_norm_buffers
 
 log = logging.getLogger(__name__)
 

@@ -7,12 +7,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Any
 
 import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
+from kuiper._base.tensors import is_persistent, owner, storage_of, stored_values
 from kuiper.errors import SpecError
 
 _STANDARD_BATCH_NORM = (_BatchNorm.forward, nn.SyncBatchNorm.forward)
@@ -52,23 +52,6 @@ def fixed_modes(module: nn.Module) -> Iterator[None]:
 
 def _unchanged(layer: nn.Module, mode: bool = True) -> nn.Module:
     return layer
-
-
-def named_tensors(module: nn.Module) -> dict[str, Tensor]:
-    """Return all parameters, then all buffers, by name. A tied tensor appears once."""
-    return {**dict(module.named_parameters()), **dict(module.named_buffers())}
-
-
-def owner(module: nn.Module, name: str) -> tuple[Any, str]:
-    """Return the layer that holds a tensor, and the tensor's attribute name in that layer."""
-    path, _, attribute = name.rpartition(".")
-    return module.get_submodule(path), attribute
-
-
-def is_persistent(module: nn.Module, name: str) -> bool:
-    """Return True if a tensor is part of the module's state dict."""
-    layer, attribute = owner(module, name)
-    return attribute not in layer._non_persistent_buffers_set
 
 
 def batch_norm_layers(module: nn.Module) -> dict[str, _BatchNorm]:
@@ -113,20 +96,12 @@ def running_tensors(tensors: Mapping[str, Tensor], names: Sequence[str], pattern
         selected |= matches
     running = {name: each for name, each in tensors.items() if name in selected}
     for name, tensor in running.items():
-        if not _stored_values(tensor).isfinite().all():
+        if not stored_values(tensor).isfinite().all():
             raise SpecError(
                 f"model: forward updates {name}, which starts with values that are not finite and cannot be averaged",
                 "start it from finite values",
             )
     return running
-
-
-def storage_of(tensor: Tensor) -> int:
-    """Return the address of a tensor's storage; 0 for sparse tensors and those inside vmap, which have none."""
-    try:
-        return tensor.untyped_storage().data_ptr()
-    except RuntimeError:
-        return 0
 
 
 def require_separate_memory(tensors: Mapping[str, Tensor], changing: Collection[str]) -> None:
@@ -148,14 +123,6 @@ def require_separate_memory(tensors: Mapping[str, Tensor], changing: Collection[
             place.fill_(index)
 
 
-def same_values(first: Tensor, second: Tensor) -> bool:
-    """Return True if two tensors have the same shape, dtype and values. NaN equals NaN."""
-    if (first.shape, first.dtype) != (second.shape, second.dtype):
-        return False
-    first, second = _stored_values(first), _stored_values(second)
-    return first.shape == second.shape and bool(((first == second) | (first.isnan() & second.isnan())).all())
-
-
 def frozen_digest(module: nn.Module, frozen: Mapping[str, Tensor]) -> str:
     """Return 32 hexadecimal digits for the frozen tensors in a module's state dict, or "" if there are none."""
     tensors = {name: each for name, each in frozen.items() if is_persistent(module, name)}
@@ -164,10 +131,6 @@ def frozen_digest(module: nn.Module, frozen: Mapping[str, Tensor]) -> str:
     digest = hashlib.sha256()
     for name, tensor in tensors.items():
         digest.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
-        values = _stored_values(tensor.detach()).cpu().flatten().clone(memory_format=torch.contiguous_format)
+        values = stored_values(tensor.detach()).cpu().flatten().clone(memory_format=torch.contiguous_format)
         digest.update(values.view(torch.uint8).numpy().data)
     return digest.hexdigest()[:32]
-
-
-def _stored_values(tensor: Tensor) -> Tensor:
-    return tensor if tensor.layout is torch.strided else tensor.to_sparse_coo().coalesce().values()

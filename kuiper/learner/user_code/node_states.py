@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import math
 import tempfile
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-import numpy as np
 import torch
-from safetensors.torch import load, save
 
-from kuiper.errors import JobFailed, RecordError
+from kuiper.boundary.state import decode, encode
+from kuiper.errors import RecordError
 from kuiper.record.atomic import REMEDY
 from kuiper.record.checkpoint import TensorRows, byte_view
-
-_STRUCTURE = "structure"
-_CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict}
 
 
 class NodeStates:
@@ -31,17 +26,18 @@ class NodeStates:
     Args:
         limit: bytes that are kept in memory. Further states go to a temporary file.
         folder: of that file; None for the system's temporary folder.
+        key: of the user's function, for errors.
     """
 
-    def __init__(self, limit: float = math.inf, folder: Path | None = None) -> None:
-        self._free, self._folder = limit, folder
-        self._in_memory: dict[int, bytes] = {}
+    def __init__(self, limit: float = math.inf, folder: Path | None = None, key: str = "") -> None:
+        self._free, self._folder, self._key = limit, folder, key
+        self._in_memory: dict[int, bytearray] = {}
         self._on_disk: dict[int, tuple[int, int]] = {}  # offset and length
         self._file: IO[bytes] | None = None
 
     def get(self, node: int, device: torch.device) -> dict[str, Any]:
         """Return a copy of a node's state; {} if it has none."""
-        return deserialized(data, device) if (data := self._read(node)) else {}
+        return decode(data, device) if (data := self._read(node)) else {}
 
     def put(self, node: int, state: dict[str, Any]) -> None:
         """Store a copy of a node's state.
@@ -50,14 +46,14 @@ class NodeStates:
             JobFailed: it holds a value that cannot be stored.
             RecordError: the disk is full.
         """
-        self._write(node, serialized(state))
+        self._write(node, encode(state, "", self._key))
 
     @property
     def state(self) -> dict[str, Any]:
         """All states for a checkpoint, which reads one node at a time."""
 
         def rows(node: int) -> Iterator[torch.Tensor]:
-            yield _as_tensor(self._read(node))
+            yield torch.frombuffer(self._read(node), dtype=torch.uint8)
 
         sizes = {node: len(data) for node, data in self._in_memory.items()}
         sizes |= {node: size for node, (_, size) in self._on_disk.items()}
@@ -66,16 +62,16 @@ class NodeStates:
     @state.setter
     def state(self, stored: dict[str, Any]) -> None:
         for node, data in stored.items():
-            self._write(int(node), bytes(byte_view(data)))
+            self._write(int(node), bytearray(byte_view(data)))
 
-    def _read(self, node: int) -> bytes:
+    def _read(self, node: int) -> bytearray:
         if self._file is None or node not in self._on_disk:
-            return self._in_memory.get(node, b"")
+            return self._in_memory.get(node) or bytearray()
         offset, size = self._on_disk[node]
         self._file.seek(offset)
-        return self._file.read(size)
+        return bytearray(self._file.read(size))
 
-    def _write(self, node: int, data: bytes) -> None:
+    def _write(self, node: int, data: bytearray) -> None:
         self._free += len(self._in_memory.pop(node, b""))
         offset, size = self._on_disk.pop(node, (0, 0))
         if len(data) <= self._free:
@@ -94,76 +90,3 @@ class NodeStates:
             message = f"cannot write the state of nodes to {self._folder}: {error.strerror or error}"
             raise RecordError(message, f"{REMEDY}; or raise client_state_memory") from error
         self._on_disk[node] = (offset, len(data))
-
-
-def serialized(state: dict[str, Any]) -> bytes:
-    """Return a nested state in the safetensors format."""
-    tensors: dict[str, torch.Tensor] = {}
-    structure = json.dumps(_encoded(state, tensors, "")).encode()
-    return save(tensors | {_STRUCTURE: _as_tensor(structure)})
-
-
-def deserialized(data: bytes, device: torch.device) -> dict[str, Any]:
-    """Return the state that `serialized` has stored."""
-    tensors = load(data)
-    state: dict[str, Any] = _decoded(json.loads(bytes(byte_view(tensors[_STRUCTURE]))), tensors, device)
-    return state
-
-
-def as_restored(state: dict[str, Any], device: torch.device) -> dict[str, Any]:
-    """Return a copy of a nested state that equals the one which a checkpoint would give back."""
-    tensors: dict[str, torch.Tensor] = {}
-    copied: dict[str, Any] = _decoded(_encoded(state, tensors, ""), tensors, device)
-    return copied
-
-
-def unshare(state: Any, storages: Collection[int]) -> Any:
-    """Replace the tensors of a nested state that live in these storages, or are part of a graph, by copies."""
-    if isinstance(state, torch.Tensor):
-        shared = state.grad_fn is not None or state.untyped_storage().data_ptr() in storages
-        return state.detach().clone() if shared else state
-    if isinstance(state, dict | list):
-        for key, value in state.items() if isinstance(state, dict) else enumerate(state):
-            state[key] = unshare(value, storages)
-    return tuple(unshare(each, storages) for each in state) if isinstance(state, tuple) else state
-
-
-def _encoded(value: Any, tensors: dict[str, torch.Tensor], path: str) -> Any:
-    """Return the structure of a value as JSON data, and add its tensors to a dict."""
-    if isinstance(value, np.generic):
-        value = value.item()
-    if value is None or isinstance(value, bool | int | float | str):
-        return value
-    if isinstance(value, np.ndarray) and value.dtype.kind in "biuf":
-        return ["array", _encoded(torch.from_numpy(value.copy()), tensors, path)]
-    if isinstance(value, torch.Tensor) and value.layout is torch.strided:
-        name = str(len(tensors))
-        tensors[name] = value.detach().to("cpu", memory_format=torch.contiguous_format, copy=True)
-        return ["tensor", [name, value.is_cpu, value.requires_grad and value.is_leaf]]
-    if isinstance(value, dict):
-        pairs = [[_encoded(one, tensors, f"{path}[{item[0]!r}]") for one in item] for item in value.items()]
-        return ["dict", [["list", pair] for pair in pairs]]
-    if isinstance(value, list | tuple):
-        items = [_encoded(each, tensors, f"{path}[{index}]") for index, each in enumerate(value)]
-        return ["list" if isinstance(value, list) else "tuple", items]
-    name, _, rest = path[2:].partition("']")
-    raise JobFailed(
-        f"{name}{rest} is a {type(value).__name__}, which cannot be stored",
-        "keep dense tensors, numbers and nested dicts or lists; of a module or an optimizer, keep its state_dict()",
-    )
-
-
-def _decoded(value: Any, tensors: dict[str, torch.Tensor], device: torch.device) -> Any:
-    if not isinstance(value, list):
-        return value
-    kind, content = value
-    if kind == "array":
-        return _decoded(content, tensors, device).numpy()
-    if kind == "tensor":
-        name, on_cpu, requires_grad = content
-        return tensors[name].to("cpu" if on_cpu else device).requires_grad_(requires_grad)
-    return _CONTAINERS[kind](_decoded(each, tensors, device) for each in content)
-
-
-def _as_tensor(data: bytes) -> torch.Tensor:
-    return torch.frombuffer(bytearray(data), dtype=torch.uint8)

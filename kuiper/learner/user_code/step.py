@@ -15,12 +15,14 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from kuiper._base.tensors import named_tensors, storage_of
 from kuiper._base.user_code import call_user, trial_calls
+from kuiper.boundary.state import unshare
 from kuiper.errors import SpecError
 from kuiper.learner.module.batch_norm import watch_eval_mode
-from kuiper.learner.module.tensors import fixed_modes, named_tensors, storage_of
+from kuiper.learner.module.tensors import fixed_modes
 from kuiper.learner.user_code.messages import NodeMessages
-from kuiper.learner.user_code.node_states import NodeStates, unshare
+from kuiper.learner.user_code.node_states import NodeStates
 from kuiper.tasks.calling import is_number
 
 log = logging.getLogger(__name__)

@@ -16,6 +16,7 @@ import torch
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
+from kuiper.boundary.seeding import seed_globals
 from kuiper.compat.keys import as_stored, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
@@ -27,7 +28,6 @@ from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
-from kuiper.data.seeding import seed_globals
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
 from kuiper.data.source import SMALL_BYTES, tensors_in
 from kuiper.data.targets import are_soft_labels, kind_of

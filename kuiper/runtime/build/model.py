@@ -12,6 +12,7 @@ import torch
 
 from kuiper import random, registry
 from kuiper._base.score import Score
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
@@ -19,7 +20,6 @@ from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
-from kuiper.data.seeding import seed_globals
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner

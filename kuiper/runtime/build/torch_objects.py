@@ -15,6 +15,7 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 from kuiper import registry
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
+from kuiper.boundary.calling import is_callable_class
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
@@ -126,8 +127,9 @@ def _groups(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> list[
 def own_function(key: str, conf: Conf, allow: Sequence[str]) -> partial[Any]:
     """Return the function that a key names, with the spec's keyword arguments."""
     function = factory(conf[key], allow)
-    if function.args or inspect.isclass(function.func):
-        raise SpecError(f"{key}: its target is a class or has `_args_`", "name a function, with keyword arguments")
+    if function.args or (inspect.isclass(function.func) and not is_callable_class(function.func)):
+        message = "its target has `_args_`, or is a class without `__call__`"
+        raise SpecError(message, "name a function or a callable class, with keyword arguments", key=key)
     return function
 
 

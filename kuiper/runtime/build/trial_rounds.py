@@ -14,13 +14,13 @@ from torch.utils._pytree import keystr, tree_flatten_with_path
 
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
+from kuiper._base.tensors import same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.data.source import cloned, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.module.probe import eager
-from kuiper.learner.module.tensors import same_values
 from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.server_code import Client
 from kuiper.learner.user_code.messages import MessageFormat, Tensors, described

@@ -16,7 +16,8 @@ from torch.utils._pytree import tree_map_only
 
 from kuiper import random, registry
 from kuiper._base.kernel_settings import exact_kernels
-from kuiper.data.seeding import seed_globals
+from kuiper._base.tensors import named_tensors
+from kuiper.boundary.seeding import seed_globals
 from kuiper.data.source import Batch, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import Batches
@@ -24,7 +25,7 @@ from kuiper.learner.engines.user import label_counts
 from kuiper.learner.flat import _micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
-from kuiper.learner.module.tensors import TrainingModes, named_tensors
+from kuiper.learner.module.tensors import TrainingModes
 from kuiper.learner.user_code.step import LOCAL_UPDATE, OwnCode, RoundBatches, autocast, frozen_copy
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered

@@ -15,14 +15,14 @@ from torch import Tensor, nn
 
 from kuiper import random
 from kuiper._base.score.names import is_from
+from kuiper._base.tensors import named_tensors
+from kuiper.boundary.seeding import seed_globals, seeded
 from kuiper.data import Dataset, Source
-from kuiper.data.seeding import seed_globals, seeded
 from kuiper.data.source import Batch, cloned
 from kuiper.learner import FlatModel
 from kuiper.learner.evaluation.evaluate import EVALUATION_KEY, evaluate, scoring_passes
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches
 from kuiper.learner.module.batch_norm import reestimate
-from kuiper.learner.module.tensors import named_tensors
 from kuiper.runtime.build import Builder
 from kuiper.tasks._own_step import StepTask
 

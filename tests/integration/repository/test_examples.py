@@ -21,9 +21,9 @@ from torch import nn, optim
 from torch.nn import functional as F
 
 from kuiper import random
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.data.seeding import seed_globals
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from tests.support.jobs import ROOT, events

@@ -98,7 +98,7 @@ def test_sparse_buffers_extra_state_and_tied_weights_are_saved_and_loaded(layout
     import code_base
 
     from kuiper import random
-    from kuiper.data.seeding import seed_globals
+    from kuiper.boundary.seeding import seed_globals
 
     model = {"_target_": "code_base.Graph", "layout": layout}
     spec = write(model=model, checkpoint_interval=3)

@@ -1,4 +1,4 @@
-"""Seeding of the global generators that users' loaders and transforms draw from: torch, NumPy and `random`."""
+"""Seeding of the global generators that the user's code draws from: torch, NumPy and `random`."""
 
 from __future__ import annotations
 
@@ -18,14 +18,30 @@ def seed_globals(key: int) -> None:
     random.seed(key)
 
 
+def global_states() -> tuple[object, ...]:
+    """Return the states of the three global generators, for comparison."""
+    _, words, *position = np.random.get_state()
+    return torch.get_rng_state().numpy().tobytes(), np.asarray(words).tobytes(), position, random.getstate()
+
+
 @contextmanager
-def seeded(key: int) -> Iterator[None]:
+def seeded(key: int, gpu: bool = False) -> Iterator[None]:
     """Seed the global generators within a block and restore them afterwards, so that dropout is not affected."""
     states = torch.get_rng_state(), np.random.get_state(), random.getstate()
-    seed_globals(key)
+    of_gpu = torch.cuda.get_rng_state() if gpu and torch.cuda.is_initialized() else None
+    seed_with_gpu(key) if gpu else seed_globals(key)
     try:
         yield
     finally:
         torch.set_rng_state(states[0])
         np.random.set_state(states[1])
         random.setstate(states[2])
+        if of_gpu is not None:
+            torch.cuda.set_rng_state(of_gpu)
+
+
+def seed_with_gpu(key: int) -> None:
+    """Seed the three global CPU generators, and that of the GPU in use."""
+    seed_globals(key)
+    if torch.cuda.is_initialized():
+        torch.cuda.manual_seed(key & 0x7FFFFFFFFFFFFFFF)

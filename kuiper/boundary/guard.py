@@ -1,4 +1,4 @@
-"""Checks during training that the tensors which the trial step took for frozen or constant stay so."""
+"""Checks during training that real calls behave as the trial calls did."""
 
 from __future__ import annotations
 
@@ -8,15 +8,22 @@ from functools import partial
 import torch
 from torch import Tensor, nn
 
+from kuiper._base.tensors import is_persistent, owner, same_values
 from kuiper.errors import JobFailed
-from kuiper.learner.module.tensors import is_persistent, owner, same_values
 
 _SAMPLED = 16
 """Values of each frozen parameter that are compared at every check."""
 _THOROUGH_EVERY = 64
 """Checks between two that read all values."""
+_SAMPLE_EVERY = 13
+"""A prime, so that the sampled calls are not always those of the same node."""
 _UNFREEZE = "construct the model with `requires_grad` on for it, and turn that off in steps where it must not train"
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+
+
+def is_sampled(call: int) -> bool:
+    """Return True for the calls, counted from 1, after which a check runs that is too slow for every call."""
+    return call <= _SAMPLE_EVERY or call % _SAMPLE_EVERY == 1
 
 
 class FrozenGuard:

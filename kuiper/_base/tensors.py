@@ -1,0 +1,46 @@
+"""The tensors of a module by name, and their memory and values."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+
+def named_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """Return all parameters, then all buffers, by name. A tied tensor appears once."""
+    return {**dict(module.named_parameters()), **dict(module.named_buffers())}
+
+
+def owner(module: nn.Module, name: str) -> tuple[Any, str]:
+    """Return the layer that holds a tensor, and the tensor's attribute name in that layer."""
+    path, _, attribute = name.rpartition(".")
+    return module.get_submodule(path), attribute
+
+
+def is_persistent(module: nn.Module, name: str) -> bool:
+    """Return True if a tensor is part of the module's state dict."""
+    layer, attribute = owner(module, name)
+    return attribute not in layer._non_persistent_buffers_set
+
+
+def storage_of(tensor: Tensor) -> int:
+    """Return the address of a tensor's storage; 0 for sparse tensors and those inside vmap, which have none."""
+    try:
+        return tensor.untyped_storage().data_ptr()
+    except RuntimeError:
+        return 0
+
+
+def same_values(first: Tensor, second: Tensor) -> bool:
+    """Return True if two tensors have the same shape, dtype and values. NaN equals NaN."""
+    if (first.shape, first.dtype) != (second.shape, second.dtype):
+        return False
+    first, second = stored_values(first), stored_values(second)
+    return first.shape == second.shape and bool(((first == second) | (first.isnan() & second.isnan())).all())
+
+
+def stored_values(tensor: Tensor) -> Tensor:
+    """Return a dense tensor itself, and the stored values of a sparse one."""
+    return tensor if tensor.layout is torch.strided else tensor.to_sparse_coo().coalesce().values()

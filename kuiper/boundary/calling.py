@@ -1,0 +1,187 @@
+"""Calls of the user's functions and classes, with the arguments that their signatures name."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import logging
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from kuiper import random
+from kuiper._base.tensors import storage_of
+from kuiper._base.user_code import call_user
+from kuiper.boundary.attributes import Attributes
+from kuiper.boundary.guard import is_sampled
+from kuiper.boundary.seeding import seeded
+from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
+from kuiper.errors import JobFailed
+
+log = logging.getLogger(__name__)
+
+_SELF = "(self)"
+"""The name under which a checkpoint holds the state of an instance."""
+_COUNTERS = ("node", "step", "client", "min_rows", "n")
+"""Arguments that are integers, for which a default of -1, 0 or 1 is only a placeholder."""
+
+
+class UserFunction:
+    """A function of the user's, or an instance of a callable class.
+
+    Args:
+        key: the spec key that names it.
+        target: with the spec's keyword arguments. Those of a class go to its constructor.
+        offered: names of the arguments that it gets if its signature has them and the spec does not set them.
+        seed: of the job.
+        if_required: more such names, which it only gets if they have no default.
+        shared: the remedy for an instance that changes, if several nodes call this one; "" if it has one owner.
+        overrides: True if kuiper's arguments replace those of the spec, as released for aggregators and attacks.
+
+    Attributes:
+        takes: the names of the arguments that it gets.
+        function: the function with the spec's arguments, or the instance.
+        values: its `state` in `call_with_state`.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        target: partial[Any],
+        offered: Collection[str] = (),
+        seed: int = 0,
+        *,
+        if_required: Collection[str] = (),
+        shared: str = "",
+        overrides: bool = False,
+    ) -> None:
+        self.key, self._shared, self._calls = key, shared, 0
+        self.__name__ = getattr(target.func, "__name__", key)
+        self.values: dict[Any, Any] = {}
+        self._attributes: Attributes | None = None
+        if is_callable_class(target.func):
+            with seeded(int(random.keys(seed, f"instance of {key}")), gpu=True):
+                self.function: Callable[..., Any] = call_user(key, target)
+            self._attributes, self._args, given = Attributes(self.function), (), {}
+        else:
+            self.function, self._args, given = partial(target.func, **target.keywords), target.args, target.keywords
+        called = self.function.forward if isinstance(self.function, nn.Module) else self.function
+        named = dict(inspect.signature(called).parameters) if offered or if_required else {}
+        required = [name for name in if_required if name in named and named[name].default is inspect.Parameter.empty]
+        self.takes = frozenset(
+            name for name in (*offered, *required) if name in named and (overrides or name not in given)
+        )
+        self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
+
+    def __call__(self, *args: Any, **offered: Any) -> Any:
+        """Call it with those of the offered values that it takes. The caller has seeded the global generators.
+
+        Raises:
+            JobFailed: an instance that nodes share has changed.
+        """
+        given = {name: offered[name] for name in self.takes if name in offered}
+        for name in self._overwritten.keys() & given.keys() if self._overwritten else ():
+            message = "%s: kuiper passes its own `%s`, so %s=%r has no effect; rename the parameter if it is a setting"
+            log.warning(message, self.key, name, name, self._overwritten.pop(name))
+        result = call_user(self.key, self.function, *args, *self._args, **given)
+        if self._shared and self._attributes is not None:
+            self._calls += 1
+            if is_sampled(self._calls) and (names := self._attributes.changed(self.function)):
+                message = f"it changed self.{names[0]}, which would carry over to unrelated calls of this one instance"
+                raise JobFailed(message, f"set attributes only in __init__; {self._shared}", key=self.key)
+        return result
+
+    def call_seeded(self, draws: int, /, *args: Any, **offered: Any) -> Any:
+        """Call it with the global generators seeded by a key of `kuiper.random.keys`, and restore them afterwards."""
+        with seeded(draws, gpu=True):
+            return self(*args, **offered)
+
+    def call_with_state(self, draws: int, /, *args: Any, **offered: Any) -> Any:
+        """Do `call_seeded` with `values` as its `state`. That shares no memory with the arguments or the result."""
+        result = self.call_seeded(draws, *args, **offered, state=self.values)
+        if not (self.values or self._attributes):
+            return result
+        lent = {storage_of(each) for each in (*args, *offered.values()) if isinstance(each, Tensor)}
+        unshare(self._kept(), lent)
+        return replace_tensors(result, lambda each: each.detach().clone())
+
+    def _kept(self) -> list[Any]:
+        return [self.values, getattr(self.function, "__dict__", {}) if self._attributes else {}]
+
+    def copy(self, convert: Callable[[Tensor], Tensor] | None = None) -> UserFunction:
+        """Return a function that continues from the same state on its own. `convert` replaces the tensors in it."""
+        other = copy.copy(self)
+        other.values = copy.deepcopy(self.values)
+        if self._attributes is not None:
+            other.function = copy.deepcopy(self.function)
+        if convert is not None:
+            replace_tensors(other._kept(), lambda each: each if isinstance(each, nn.Parameter) else convert(each))
+        return other
+
+    def kept_in(self, holder: dict[str, Any], prefix: str = "", others: tuple[str, ...] = ()) -> UserFunction:
+        """Return the copy that belongs to the owner of a dict, and lives there under the name `prefix`.
+
+        The first call makes it, from any tensors that a checkpoint has left under that prefix. See `stored`.
+
+        Args:
+            others: longer prefixes that belong to other functions.
+        """
+        if prefix not in holder:
+            own, names = (
+                self.copy(),
+                [name for name in holder if name.startswith(prefix) and not name.startswith(others)],
+            )
+            own.state = {name.removeprefix(prefix): holder.pop(name) for name in names}
+            holder[prefix] = own
+        found: UserFunction = holder[prefix]
+        return found
+
+    @property
+    def state(self) -> dict[str, Tensor]:
+        """The `values` and the state of an instance, for a checkpoint.
+
+        Raises:
+            JobFailed: an entry or an attribute cannot be stored.
+        """
+        tensors = to_tensors(self.values, self.key)
+        if self._attributes is None or not (saved := self._attributes.saved(self.function)):
+            return tensors
+        try:
+            return tensors | {_SELF: torch.frombuffer(encode(saved, "self", self.key, strict=True), dtype=torch.uint8)}
+        except JobFailed as error:
+            error.remedy = "make modules and optimizers in __init__, or define state_dict() and load_state_dict()"
+            raise
+
+    @state.setter
+    def state(self, tensors: Mapping[str, Tensor]) -> None:
+        self.values = from_tensors({name: each for name, each in tensors.items() if name != _SELF})
+        if self._attributes is not None and (data := tensors.get(_SELF)) is not None:
+            self._attributes.load(self.function, decode(bytearray(data.cpu().numpy().data), data.device))
+
+
+def stored(holder: Mapping[str, Any]) -> dict[str, Tensor]:
+    """Return named tensors for a checkpoint, with the state of each function that is `kept_in` a dict in its place."""
+    tensors: dict[str, Tensor] = {}
+    for prefix, each in holder.items():
+        own = each.state if isinstance(each, UserFunction) else {"": each}
+        tensors |= {f"{prefix}{name}": tensor for name, tensor in own.items()}
+    return tensors
+
+
+def is_users(conf: Mapping[str, Any]) -> bool:
+    """Return True if the target of a choice is not one of kuiper's."""
+    return not conf.get("_target_", "kuiper.").startswith("kuiper.")
+
+
+def is_callable_class(target: Any) -> bool:
+    """Return True for a class whose instances can be called."""
+    return inspect.isclass(target) and any("__call__" in vars(each) for each in target.__mro__)
+
+
+def _is_setting(name: str, default: Any) -> bool:
+    """Return True for a default that shows that the parameter means something else than kuiper's argument."""
+    is_placeholder = name in _COUNTERS and type(default) is int and abs(default) <= 1
+    return isinstance(default, int | float | str) and not is_placeholder

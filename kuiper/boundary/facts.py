@@ -1,0 +1,40 @@
+"""The findings of the trial calls of a training step. Imports no torch."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+TRAIN_STEP, LOCAL_UPDATE = "train_step", "local_update"
+
+
+@dataclass(frozen=True)
+class StepFacts:
+    """The behaviour of a training step. The defaults describe the task's own step.
+
+    Attributes:
+        key: TRAIN_STEP or LOCAL_UPDATE if the step is the user's.
+        takes: the optional arguments that the function names.
+        numbers: the names under which the numbers that it returned are recorded.
+        returns_loss: False if it returned no loss.
+        reads_statistics: a BatchNorm layer without running statistics that it called in eval mode, or "".
+        trial_batches: the number of batches that a `local_update` gets in a trial call.
+        can_fine_tune: False if it does not train on as few batches as fine-tuning has.
+    """
+
+    key: str = ""
+    takes: frozenset[str] = frozenset()
+    numbers: tuple[str, ...] = ()
+    returns_loss: bool = True
+    reads_statistics: str = ""
+    trial_batches: int = 1
+    can_fine_tune: bool = True
+
+    @property
+    def gives_update(self) -> bool:
+        """True if the step changes the weights itself, and False if it gives a gradient."""
+        return self.key == LOCAL_UPDATE
+
+    @property
+    def may_branch(self) -> bool:
+        """True if a later call can know that it is not the trial call, and so may train other parameters."""
+        return not self.takes.isdisjoint({"node", "step", "state", "received"})

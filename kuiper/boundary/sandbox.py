@@ -1,0 +1,134 @@
+"""The one way to undo a trial, an evaluation or any other call that must leave no trace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from kuiper._base.tensors import is_persistent, named_tensors, same_values
+from kuiper.boundary.seeding import seeded
+
+
+class Flags:
+    """The train or eval mode of a module's layers, and `requires_grad` of its parameters."""
+
+    def __init__(self, module: nn.Module) -> None:
+        self._modes = [(layer, layer.training) for layer in module.modules()]
+        self._parameters = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
+
+    def restore(self) -> None:
+        for layer, training in self._modes:
+            if layer.training != training:
+                layer.training = training
+        for parameter, requires_grad in self._parameters:
+            if parameter.requires_grad != requires_grad:
+                parameter.requires_grad = requires_grad
+
+
+class Snapshot:
+    """The layers and tensors of a module: which objects they are, the memory that they use, and their values.
+
+    Frozen parameters may be most of the memory, so their values are only copied by `keep`. `FrozenGuard` watches them.
+
+    Args:
+        caches: True to include the buffers outside the state dict, unless they get another shape.
+        device: of the copies; None for that of each tensor.
+
+    Attributes:
+        tensors, values: the module's tensors, and copies of them, by name.
+    """
+
+    def __init__(self, module: nn.Module, caches: bool = False, device: str | None = None) -> None:
+        self._module, self._device = module, device
+        tensors = named_tensors(module)
+        self._caches = {name for name in tensors if not is_persistent(module, name)}
+        self.tensors = {name: each for name, each in tensors.items() if caches or name not in self._caches}
+        self._memory = {name: each.data for name, each in self.tensors.items()}  # Writes to these raise no version.
+        self._slots = [
+            (slots, name, each)
+            for layer in module.modules()
+            for slots in (layer._modules, layer._parameters, layer._buffers)
+            for name, each in slots.items()
+            if each is not None
+        ]
+        self.values: dict[str, Tensor] = {}
+        for name, each in self.tensors.items():
+            if each.requires_grad or not isinstance(each, nn.Parameter):
+                self.keep(name)
+
+    def keep(self, name: str) -> None:
+        """Copy the values of a tensor, unless that is done."""
+        if name not in self.values:
+            self.values[name] = self._memory[name].to(self._device or self._memory[name].device, copy=True)
+
+    def changed(self) -> str:
+        """Return the name of a copied tensor that has other values now, or ""."""
+        now = named_tensors(self._module)
+        return next((name for name, old in self.values.items() if name not in now or _differs(now[name], old)), "")
+
+    def restore(self) -> None:
+        """Undo assignments of layers and tensors, assignments to `.data`, and changes in place."""
+        now = named_tensors(self._module) if self._caches else {}
+        resized = {
+            name for name in self._caches & self.values.keys() if now.get(name, _NONE).shape != self.values[name].shape
+        }
+        tensors = {name: each for name, each in self.tensors.items() if name not in resized}
+        restored = set(map(id, tensors.values()))
+        for slots, name, each in self._slots:
+            if (isinstance(each, nn.Module) or id(each) in restored) and (name not in slots or slots[name] is not each):
+                slots[name] = each
+        for name, tensor in tensors.items():
+            memory, values = self._memory[name], self.values.get(name)
+            if memory.layout is not torch.strided:
+                tensor.data = memory if values is None else values.to(memory.device)
+                continue
+            if (tensor.data_ptr(), tensor.shape, tensor.stride()) != (memory.data_ptr(), memory.shape, memory.stride()):
+                tensor.data = memory
+            if values is not None and _differs(memory, values):
+                memory.copy_(values)
+
+
+_NONE = torch.empty(0)
+
+
+def _differs(tensor: Tensor, values: Tensor) -> bool:
+    return not same_values(tensor.detach().to(values.device), values)
+
+
+@contextmanager
+def sandbox(
+    module: nn.Module | None = None,
+    draws: int = 0,
+    *,
+    state: dict[Any, Any] | None = None,
+    caches: bool = False,
+    device: str | None = None,
+) -> Iterator[None]:
+    """Undo what a `with` block does to a module, to the global generators and to the entries of a dict.
+
+    Args:
+        module: its tensors, modes, `requires_grad` and `.grad` are restored. The block begins without gradients.
+        draws: a key of `kuiper.random.keys` that seeds the generators within the block.
+        state: gets its earlier entries back. They are not copied, so the block must replace them.
+        caches, device: see `Snapshot`.
+    """
+    with ExitStack() as stack:
+        stack.enter_context(seeded(draws, gpu=True))
+        if state is not None:
+            stack.callback(state.update, dict(state))
+            stack.callback(state.clear)
+        if module is not None:
+            stack.callback(_set_gradients, [(each, each.grad) for each in module.parameters()])
+            stack.callback(Flags(module).restore)
+            stack.callback(Snapshot(module, caches, device).restore)
+            module.zero_grad()
+        yield
+
+
+def _set_gradients(gradients: list[tuple[nn.Parameter, Tensor | None]]) -> None:
+    for parameter, gradient in gradients:
+        parameter.grad = gradient
