@@ -13,8 +13,8 @@ from typing import Any
 import numpy as np
 from torch import Tensor
 
+from kuiper.boundary.seeding import global_states, seeded
 from kuiper.data.progress import Progress
-from kuiper.data.seeding import global_states, seeded
 from kuiper.data.source import digest_of, probe_indices
 from kuiper.errors import SpecError
 

@@ -13,12 +13,12 @@ import numpy as np
 import torch
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
+from kuiper.boundary.seeding import global_states, seeded
 from kuiper.data.batch_reader import parts_of, read_batch
 from kuiper.data.batch_transforms import Unsupported
 from kuiper.data.collate import Collator
 from kuiper.data.layout import layout_of
 from kuiper.data.sample_cache import CacheBudget, copy_of, read_all, require_fixed
-from kuiper.data.seeding import global_states, seeded
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, tensors_in
 from kuiper.errors import SpecError
 

@@ -88,7 +88,12 @@ def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned")) -> dict[str, 
     _before_round = take_turns
     conf = job_conf(job, 10_000) | {"schedule": {"_target_": f"{__name__}.schedule"}}
     spec = {"job_name": "ordinary", "log_path": "logs", "allow": [__package__], "job_conf": conf}
-    with tempfile.TemporaryDirectory() as folder, chdir(folder), suppress(_EnoughTurns):
-        with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
-            kuiper.simulate(spec, in_process=True)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        chdir(folder),
+        redirect_stdout(io.StringIO()),
+        redirect_stderr(io.StringIO()),
+        suppress(_EnoughTurns),
+    ):
+        kuiper.simulate(spec, in_process=True)
     return seconds

@@ -21,9 +21,9 @@ from torch import nn, optim
 from torch.nn import functional as F
 
 from kuiper import random
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.data.seeding import seed_globals
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from tests.support.jobs import ROOT, events
@@ -330,7 +330,7 @@ def test_zeno(tmp_path):
 
 
 def test_method(tmp_path):
-    functions = ["local_update={_target_: method.client, mu: 0.5}", "server_update={_target_: method.server}"]
+    functions = ["local_update={_target_: method.client, mu: 0.5}", "aggregator={_target_: method.clipped_mean}"]
     job = Job("method", tmp_path, [*FEDERATED, "~study", "~validation", "num_byzantine=0", "optimizer.lr=0.3", *functions])
     server = initial(mlp)
     for number, cohort in enumerate(COHORTS):
