@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import io
+import shutil
 import tempfile
 import time
 from collections.abc import Callable
 from contextlib import chdir, redirect_stderr, redirect_stdout, suppress
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import kuiper
 from evals.speed.ordinary import loops
 from kuiper.models._torchvision import import_torchvision
 
-PROJECT = "evals.speed.ordinary.project"
 LEAST_TURNS = 3
 
 
@@ -32,27 +33,21 @@ JOBS = {
     "The same with a `train_step`": Job("Cnn", "mnist", 32, "step"),
     "CIFAR-10 with crops and flips, your own CNN": Job("cifar_cnn", "cifar", 45),
 }
-_before_round: Callable[[int], None]
+before_round: Callable[[int], None]
 
 
 class _EnoughTurns(Exception):
     """Ends a job."""
 
 
-def schedule(step: int, steps: int) -> float:
-    """Return a constant learning rate. As the job's schedule, this function runs in every round."""
-    _before_round(step)
-    return 1.0
-
-
 def job_conf(job: Job, rounds: int) -> dict[str, Any]:
-    own_step = {"train_step": {"_target_": f"{PROJECT}.{job.train_step}"}, "task": "classification"}
+    own_step = {"train_step": {"_target_": f"project.{job.train_step}"}, "task": "classification"}
     return {
         "algorithm": {"fedavg": {"clients_per_round": loops.CLIENTS, "overcommit": 1, "local_steps": loops.STEPS}},
         "num_workers": loops.CLIENTS,
         "batch_size": loops.BATCH,
-        "model": {"_target_": f"{PROJECT}.{job.model}"},
-        "dataset": {"_target_": f"{PROJECT}.{job.dataset}"},
+        "model": {"_target_": f"project.{job.model}"},
+        "dataset": {"_target_": f"project.{job.dataset}"},
         "optimizer": {"sgd": {"lr": loops.LR}},
         "rounds": rounds,
         "eval_interval": 1,
@@ -62,7 +57,7 @@ def job_conf(job: Job, rounds: int) -> dict[str, Any]:
 
 def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned")) -> dict[str, list[float]]:
     """Return the CPU seconds of each round of the loops and of kuiper, whose start-up and first round are left out."""
-    global _before_round
+    global before_round
     import_torchvision()
     from evals.speed.ordinary import project
 
@@ -85,9 +80,9 @@ def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned")) -> dict[str, 
             seconds[kind].append(time.process_time() - began)
         began, following = time.process_time(), step + 1
 
-    _before_round = take_turns
-    conf = job_conf(job, 10_000) | {"schedule": {"_target_": f"{__name__}.schedule"}}
-    spec = {"job_name": "ordinary", "log_path": "logs", "allow": [__package__], "job_conf": conf}
+    before_round = take_turns
+    conf = job_conf(job, 10_000) | {"schedule": {"_target_": "turns.schedule"}}
+    spec = {"job_name": "ordinary", "log_path": "logs", "allow": ["project", "turns"], "job_conf": conf}
     with (
         tempfile.TemporaryDirectory() as folder,
         chdir(folder),
@@ -95,5 +90,7 @@ def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned")) -> dict[str, 
         redirect_stderr(io.StringIO()),
         suppress(_EnoughTurns),
     ):
+        for name in spec["allow"]:
+            shutil.copy(Path(__file__).with_name(f"{name}.py"), folder)
         kuiper.simulate(spec, in_process=True)
     return seconds
