@@ -16,12 +16,14 @@ from kuiper import random, registry
 from kuiper.aggregation.arguments import as_count, as_mixed, as_returned, as_rows
 from kuiper.aggregation.context import Context
 from kuiper.aggregation.gram import GramView, RuleFunction, apply, unwrapped
+from kuiper.boundary.calling import UserFunction, copies, is_callable_class, is_users
 from kuiper.errors import SpecError
 from kuiper.registry import Conf
 
 Build = Callable[[Conf], Callable[..., Any]]
 """The function of a choice, with its parameters filled in."""
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
+_OFFERED = ("generator", "state", "min_rows", "reference", "weights")
 _FROM_CONTEXT = object()
 """Placeholder of an argument that each call takes from its context."""
 
@@ -41,7 +43,8 @@ class Rule:
             ids, and a pre-aggregator mixes rows; f is no whole number of 0 or more, or is not given and needed.
 
     Attributes:
-        state: what is kept between calls, named tensors; replaced, never changed in place.
+        state: what is kept between calls, named tensors; replaced, never changed in place. A part that the user
+            wrote is an entry itself, with its own state; see `kuiper.boundary.calling.stored`.
         weights: (n,) float64, what each row counted in the last result; None for a rule without weights.
         takes: names of the values of a `Context` that the parts declare in `_context_`.
         context: of the next calls, and of attacks that search against the rule. An algorithm replaces it each step.
@@ -62,13 +65,13 @@ class Rule:
         self.conf, self.pre_confs, self.seed = rule, list(pre), seed
         self.f = 0 if f is None else as_count(f, "f")
         build = build or registry.function
-        self._rule = _built(rule, build)
-        self._pres = [_built(one, build) for one in pre]
+        self._rule = _built(rule, build, "aggregator", seed)
+        self._pres = [_built(one, build, "pre_aggregator", seed) for one in pre]
         self._knows_senders = all(  # An inline pre-aggregator may mix or reorder its inputs.
             conf.get("_keeps_senders_") or not conf.get("_inline_") or hasattr(made.func, "weigh")
             for conf, made in zip(pre, self._pres, strict=True)
         )
-        self.state: dict[str, Tensor] = {}
+        self.state: dict[str, Any] = {}
         self.weights: np.ndarray | None = None
         self.takes = tuple(registry.context(pre, rule))
         self.context = Context()
@@ -158,7 +161,7 @@ class Rule:
     @property
     def _takes_weights(self) -> bool:
         """True if the rule goes by the weights of the graph in gossip."""
-        return "weights" in _parameters(self._rule.func)
+        return "weights" in _taken(self._rule.func)
 
     def on_groups(
         self, rows_bnd: Tensor, f: int, step: int, own_b: np.ndarray, weights_bn: np.ndarray
@@ -215,7 +218,7 @@ class Rule:
             step: what draws of its next call are keyed by; None for the number of that call.
         """
         other = object.__new__(Rule)
-        other.__dict__ = self.__dict__ | {"state": dict(self.state)}
+        other.__dict__ = self.__dict__ | {"state": copies(self.state)}
         other.f = self.f if f is None else f
         other._calls = self._calls if step is None else step - 1
         return other
@@ -239,7 +242,7 @@ class Rule:
 
         They are a generator, the state, the rows that the next part needs, what a gossip node knows, and the context.
         """
-        taken = _parameters(part.func)
+        taken = _taken(part.func)
         given: dict[str, Any] = {name: value for name, value in at_node.items() if name in taken}
         for name, value in part.keywords.items():
             if isinstance(value, partial):
@@ -248,11 +251,19 @@ class Rule:
                 given[name] = context[name]
         if "generator" in taken:
             given["generator"] = random.numpy_generator(self.seed, f"{role} {part.func.__name__}", 0, step)
-        if "state" in taken:
-            given["state"] = _PartState(self, role)
         if "min_rows" in taken:
             given["min_rows"] = following
+        if isinstance(part.func, UserFunction):
+            inner = tuple(f"{role}.{name}." for name, value in part.keywords.items() if isinstance(value, partial))
+            own = part.func.kept_in(self.state, f"{role}.", inner)
+            return partial(own.call_with_state, int(random.keys(self.seed, f"{role} globals", 0, step)), **given)
+        if "state" in taken:
+            given["state"] = _PartState(self, role)
         return partial(part, **given) if given else part
+
+
+def _taken(function: Callable[..., Any]) -> frozenset[str]:
+    return function.takes if isinstance(function, UserFunction) else _parameters(function)
 
 
 @lru_cache(maxsize=256)
@@ -262,7 +273,7 @@ def _parameters(function: Callable[..., Any]) -> frozenset[str]:
 
 
 class _PartState(dict):
-    """The state of one part of a rule, kept under its role in the rule's."""
+    """The state of one built-in part of a rule, kept under its role in the rule's."""
 
     def __init__(self, rule: Rule, role: str) -> None:
         super().__init__(
@@ -306,8 +317,25 @@ def pre_names() -> list[str]:
     return list(registry.table("pre_aggregator"))
 
 
-def _built(conf: Conf, build: Build) -> partial:
+def _built(conf: Conf, build: Build, key: str, seed: int) -> partial:
     """Return a choice's function as a partial; rules among its parameters are built too."""
-    inner = {name: _built(conf[name], build) for name in conf.get("_rules_") or ()}
-    made = build({key: value for key, value in conf.items() if key not in inner})
-    return partial(made, **inner, **dict.fromkeys(conf.get("_context_") or (), _FROM_CONTEXT))
+    inner = {name: _built(conf[name], build, key, seed) for name in conf.get("_rules_") or ()}
+    made = partial(build({name: value for name, value in conf.items() if name not in inner}))
+    per_call = inner | dict.fromkeys(conf.get("_context_") or (), _FROM_CONTEXT)
+    is_kuipers = not is_users(conf) or hasattr(made.func, "weigh") or hasattr(made.func, "on_view")
+    return partial(made, **per_call) if is_kuipers else _users_part(made, per_call, key, seed)
+
+
+def _users_part(made: partial, per_call: Mapping[str, Any], key: str, seed: int) -> partial:
+    """Return the user's function as a partial whose keywords are the arguments that depend on the call."""
+    if not is_callable_class(made.func):
+        inner = {name: each for name, each in made.keywords.items() if isinstance(each, partial)}
+        for name, each in inner.items():
+            if (
+                inspect.isfunction(each.func)
+                and "state" in _parameters(each.func)
+                and not hasattr(each.func, "on_view")
+            ):
+                inner[name] = _users_part(each, {}, key, seed)
+        per_call = {**inner, **per_call}
+    return partial(UserFunction(key, made, _OFFERED, seed, always=per_call, overrides=True), **per_call)

@@ -36,7 +36,7 @@ from kuiper.compat.names import moved_names
 from kuiper.compression import ERROR
 from kuiper.errors import JobFailed, QuorumLost, SpecError
 from kuiper.learner import Learner
-from kuiper.learner.user_code.step import OwnCode
+from kuiper.learner.step import Step
 from kuiper.link import EDGE, Channel, Gathered, Link, Received
 from kuiper.optim import State
 from kuiper.topology import Exchange
@@ -130,16 +130,16 @@ class Algorithm(ABC):
 
     def warm_up_rows(self) -> None:
         """Compute a row before the clock starts, in every process that trains: the first one is slow."""
-        self.job.learner._rehearse(self.job.theta, self.job.learner.batches.hosted[:1])
+        self.job.learner.rehearse(self.job.theta, self.job.learner.batches.hosted[:1])
 
     @property
-    def _own(self) -> OwnCode | None:
-        return self.job.learner.model._own
+    def _training_step(self) -> Step:
+        return self.job.learner.model.step
 
     @property
     def _keeps_own_state(self) -> bool:
         """True if the user's `train_step` or `local_update` keeps state for each node."""
-        return self._own is not None and self._own.stateful
+        return self._training_step.states is not None
 
     def _own_state_refusal(self) -> str:
         """Return the reason why this algorithm cannot keep such state; '' if it can."""
@@ -149,20 +149,20 @@ class Algorithm(ABC):
 
     def _check_own_code(self) -> None:
         """Raise SpecError if the user's function keeps state that this algorithm cannot keep."""
-        if self._own is not None and self._own.stateful and (reason := self._own_state_refusal()):
+        if self._keeps_own_state and (reason := self._own_state_refusal()):
             raise SpecError(
-                f"{self._own.key}: it needs a state for each node, and {reason}",
+                f"{self._training_step.facts.key}: it needs a state for each node, and {reason}",
                 "choose another algorithm or aggregator, or a function that takes no `state`",
             )
 
     @property
     def _number_columns(self) -> tuple[str, ...]:
         """Columns for the numbers that the user's function returns besides the loss."""
-        return () if self._own is None else self._own.names
+        return self._training_step.facts.numbers
 
     def _numbers(self, nodes: np.ndarray) -> dict[str, np.ndarray]:
         """Return these columns (k,) for nodes of this process, since they were last asked for."""
-        return {} if self._own is None else self._own.take_numbers(nodes)
+        return self._training_step.take_numbers(nodes)
 
     def _honest_numbers(self, gathered: Gathered) -> dict[str, float]:
         """Return the mean of each of these columns over the honest nodes that have a value."""
@@ -172,7 +172,7 @@ class Algorithm(ABC):
 
     def _known_loss(self, loss: Any) -> Any:
         """Return a training loss for the record; None if the user's function returns none."""
-        return loss if self._own is None or self._own.returns_loss else None
+        return loss if self._training_step.facts.returns_loss else None
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up
         """Use the rule once before the clock starts: its first call imports and compiles."""
@@ -245,7 +245,7 @@ class Algorithm(ABC):
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)
         if role != "serve":
-            return {**parts, NODES: self._own.states} if self._own and self._own.stateful else parts
+            return parts if (states := self._training_step.states) is None else {**parts, NODES: states}
         return {**parts, BUDGETS: self.budgets, **({} if self._root is None else {ROOT: self._root})}
 
     def steps(self) -> Iterator[int]:

@@ -10,8 +10,10 @@ import torch
 
 from kuiper.algorithms.inheritance import Inheritance
 from kuiper.algorithms.parts import AttackState, Nodes, Recording
+from kuiper.boundary import calling
 from kuiper.compat.configs import NEW_STATE
 from kuiper.errors import RecordError
+from kuiper.learner.node_states import NodeStates
 from kuiper.link import Link
 from kuiper.optim import State
 from kuiper.record.checkpoint import TensorRows
@@ -119,17 +121,30 @@ class Checkpointer:
         """Take the parts and times of a role from another run, and name the state that was not `taken`."""
         parts = parts_of(role, link.nodes)
         attacks = dict(self._attack_states(link.nodes)) if role == "serve" else {}
-        state = source.parts(role, link.nodes, [*parts, *attacks])
+        state, dropped = source.parts(role, link.nodes, [*parts, *attacks]), list[str]()
         for prefix, part in parts.items():
             if own := self._with_prefix(state, prefix):
                 part.state = own
+                if isinstance(part, NodeStates):
+                    dropped += self._fit_to_fork(part, source)
         for prefix, attack_state in attacks.items():
             attack_state.update(self._with_prefix(state, prefix))
         link.set_times(source.times(role, link.nodes, len(link.times())))
-        if names := source.left_out(role, link.nodes, fresh, [*taken, *state]):
+        if names := source.left_out(role, link.nodes, fresh, [*taken, *state]) + dropped:
             whose = "server" if role == "serve" else "nodes"
             self._recording.recorder.log.warning("state of the %s that is not inherited: %s", whose, ", ".join(names))
             self._recording.recorder.metrics.event("not_inherited", of=whose, state=names)
+
+    def _fit_to_fork(self, states: NodeStates, source: Inheritance) -> list[str]:
+        """Drop the state of the spec's optimizer if that has changed, and return its name. `state` itself stays."""
+        changed = source.changes("optimizer*", "schedule*", "train_step.*", "local_update.*")
+        if changed and states.hold_optimizer():
+            self._recording.recorder.log.warning(
+                "the nodes keep an optimizer in `state`, whose load_state_dict() restores the parent's learning rate "
+                "although this fork changes %s; set the rate again after loading",
+                ", ".join(changed),
+            )
+        return ["optimizer of node"] if source.changes("optimizer*") and states.drop("optimizer", self._device) else []
 
     def save_sparse(self, link: Link, step: int, states: SparseState, parts_of: PartsOf) -> None:
         """Hand in the state of the block's nodes that have trained, if a checkpoint is due."""
@@ -167,11 +182,11 @@ class Checkpointer:
             return False
         with self._recording.recorder.phase("checkpoint"):
             for prefix, part in parts_of(role, link.nodes).items():
-                copies = part.state if prefix == NODES else {name: each.clone() for name, each in part.state.items()}
+                copies = part.state if prefix == NODES else _copied(part.state)
                 state = state | {f"{prefix}{name}": each for name, each in copies.items()}
             if role == "serve":
                 for prefix, attack_state in self._attack_states(link.nodes):
-                    state = state | {f"{prefix}{name}": each for name, each in attack_state.items()}
+                    state = state | {f"{prefix}{name}": each for name, each in _copied(attack_state).items()}
             values |= {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
             if nodes is not None:
                 values |= {
@@ -196,3 +211,7 @@ class Checkpointer:
         """Return the part of a checkpoint's state under a prefix, without the prefix; some parts live on the CPU."""
         device = "cpu" if prefix in (SELECTOR, NODES) else self._device
         return {name.removeprefix(prefix): each.to(device) for name, each in state.items() if name.startswith(prefix)}
+
+
+def _copied(state: Mapping[str, Any]) -> State:
+    return {name: each.clone() for name, each in calling.stored(state).items()}

@@ -34,7 +34,7 @@ _PARTS = {
     "selector": ("selector*",),
     "budgets": ("eval_at_*",),
     "server_update": ("server_update*",),
-    "node": ("train_step*", "local_update*", "optimizer*"),
+    "node": ("train_step", "train_step._target_", "local_update", "local_update._target_"),
 }
 """A word in the prefix of a part's state, and patterns of the settings whose change invalidates that state."""
 _OTHER_PARTS = ("algorithm.*", "clock", "devices*", "availability*")
@@ -179,8 +179,12 @@ class Inheritance:
     def _invalid(self, *patterns: str) -> bool:
         return self._differs(*patterns, "algorithm", "num_workers", "num_servers")
 
+    def changes(self, *patterns: str) -> list[str]:
+        """Return the settings that differ in this run and match one of the patterns."""
+        return [key for pattern in patterns for key in matching(self._changed, pattern)]
+
     def _differs(self, *patterns: str) -> bool:
-        return any(matching(self._changed, pattern) for pattern in patterns)
+        return bool(self.changes(*patterns))
 
 
 def _settings_of(prefix: str) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ Letters: b attackers, k batches of each, d parameters.
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -24,12 +25,18 @@ from kuiper._base.roles import SERVER
 from kuiper.aggregation import kernels
 from kuiper.aggregation.arguments import as_returned
 from kuiper.aggregation.context import Context
+from kuiper.boundary.calling import UserFunction, noting_draws
 
 if TYPE_CHECKING:
     from kuiper.aggregation import Rule
     from kuiper.aggregation.split import SplitRule
     from kuiper.attacks.poisoning import Poisoning
     from kuiper.data import Dataset
+
+log = logging.getLogger(__name__)
+
+OFFERED = ("generator", "rule", "state", "across", "n", "before")
+"""The arguments that an attack may get."""
 
 
 @dataclass(eq=False)
@@ -68,7 +75,7 @@ class Adversary:
     tolerated: Callable[[int], int] | None = None
     batches: int = 0
     nodes: int = 0
-    states: dict[int, dict[str, torch.Tensor]] = field(default_factory=dict)
+    states: dict[int, dict[str, Any]] = field(default_factory=dict)
     rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
     publishes: bool = False
     sides: Callable[[], np.ndarray] | None = None
@@ -78,6 +85,7 @@ class Adversary:
     """The steps whose messages an attack on samples alters; None for all."""
     has_changed: bool | None = field(default=None, init=False)
     """True once the function has returned something else than it was given; None before its first call."""
+    _has_dropped_state = False
 
     def of(self, role: str | None) -> Adversary:
         """Return the adversary among the nodes of a role."""
@@ -114,14 +122,20 @@ class Adversary:
     @cached_property
     def takes(self) -> frozenset[str]:
         """Parameters of the attack's function."""
+        if isinstance(self.attack, UserFunction):
+            return self.attack.takes
         return frozenset(inspect.signature(self.attack).parameters) if self.attack else frozenset()
 
-    @property
-    def _function(self) -> Callable[..., torch.Tensor]:
-        """The attack's function, of attacks that have one."""
+    def _call(self, node: int, step: int, /, *args: Any, **given: Any) -> Any:
+        """Call the attack's function. The user's gets global generators that are keyed by this node and step."""
         if self.attack is None:
             raise ValueError(f"an attack on {self.acts_on} needs a function")
-        return self.attack
+        if isinstance(self.attack, UserFunction):
+            return self.attack.call_seeded(self._key(node, step), *args, **given)
+        return self.attack(*args, **given)
+
+    def _key(self, node: int, step: int) -> int:
+        return int(random.keys(self.seed, "attack globals", node, step))
 
     def leaving(self, nodes: np.ndarray, rows: torch.Tensor, step: int) -> torch.Tensor:
         """Return the rows (k, d) that the senders send."""
@@ -152,17 +166,21 @@ class Adversary:
         """Return the indices in `nodes` of attackers that estimate the honest rows from their own batches."""
         return np.flatnonzero(among(nodes, self.byzantine)) if self.acts_on == "batches" else np.empty(0, np.int64)
 
-    def estimated(self, rows_bkd: torch.Tensor, step: int | None) -> torch.Tensor:
+    def estimated(self, rows_bkd: torch.Tensor, step: int | None, nodes: np.ndarray | None = None) -> torch.Tensor:
         """Return the row (b, d) that each of some attackers computes from k rows of its own.
 
         It takes its own rows for honest ones, and knows the rule but not the rule's state.
+
+        Args:
+            nodes: (b,) their ids, by which draws are keyed; None for their indices.
         """
         given = self._given(rule=self._copied(rows_bkd.shape[1] + len(self.byzantine), step), n=self.nodes)
         if "rule" in given:
             given["rule"].state, given["rule"].context = {}, Context()
         count, width = len(self.byzantine), rows_bkd.shape[2]
-        made = [as_returned("attack", self._function(own, count, **given), own, (count, width)) for own in rows_bkd]
-        return torch.stack([rows[0] for rows in made])
+        ids = range(len(rows_bkd)) if nodes is None else nodes.tolist()
+        made = [self._call(node, step or 0, own, count, **given) for node, own in zip(ids, rows_bkd, strict=True)]
+        return torch.stack([as_returned("attack", rows, rows_bkd[0], (count, width))[0] for rows in made])
 
     def at_receiver(
         self, receiver: int, own: torch.Tensor, senders: np.ndarray, rows: torch.Tensor, step: int = 0
@@ -178,7 +196,7 @@ class Adversary:
         self,
         nodes: np.ndarray,
         rows: torch.Tensor,
-        state: dict[str, torch.Tensor],
+        state: dict[str, Any],
         step: int | None,
         draw: int | None = None,
         rule: Rule | SplitRule | None = None,
@@ -198,14 +216,22 @@ class Adversary:
         given = self._given(rule=self._copied(len(nodes), step, rule) if "rule" in self.takes else None, state=state)
         if (tried := given.get("rule")) is not None and tried.takes:  # it is tried on honest rows, then attackers'
             tried.context = replace(tried.context, nodes=np.concatenate([nodes[~is_bad], nodes[is_bad]]))
+        draw = (step if draw is None else draw) or 0
         if "generator" in self.takes:
-            draw = step if draw is None else draw
-            given["generator"] = random.numpy_generator(self.seed, "attack", 0, draw or 0)
+            given["generator"] = random.numpy_generator(self.seed, "attack", 0, draw)
         if "across" in self.takes and receiver is not None:
             given["across"] = self._side_of[nodes[~is_bad][1:]] != self._side_of[receiver]
         chosen = _selection(~is_bad)
         honest = rows[chosen] if isinstance(chosen, slice) else rows.index_select(0, chosen.to(rows.device))
-        sent = as_returned("attack", self._function(honest, count, **given), honest, (count, rows.shape[1]))
+        if isinstance(self.attack, UserFunction) and receiver is None:
+            given.pop("state", None)
+            made = self.attack.kept_in(state).call_with_state(self._key(0, draw), honest, count, **given)
+        else:
+            made = self._call(0, draw, honest, count, **given)
+            if isinstance(self.attack, UserFunction) and state and not self._has_dropped_state:
+                self._has_dropped_state = True
+                log.warning("attack: on gossip models its `state` is empty in every call, so what it stores is dropped")
+        sent = as_returned("attack", made, honest, (count, rows.shape[1]))
         # of an honest row that it copies
         is_view = sent.untyped_storage().data_ptr() == rows.untyped_storage().data_ptr()
         rows[_selection(is_bad)] = sent.clone() if is_view else sent
@@ -226,7 +252,7 @@ class Adversary:
 
     def poisoning(self, data: Dataset) -> Poisoning | None:
         """Return the plan of an attack on the samples of a dataset; None for any other attack."""
-        return self.attack(data, self.byzantine) if self.attack and self.acts_on == "samples" else None
+        return self._call(0, 0, data, self.byzantine) if self.attack and self.acts_on == "samples" else None
 
     def labels(self, nodes: np.ndarray, labels: torch.Tensor, classes: int) -> torch.Tensor:
         """Labels (k, ...) as each node of a block sees them."""
@@ -236,7 +262,7 @@ class Adversary:
         if not len(bad):
             return labels
         given = self._given(generator=random.numpy_generator(self.seed, "attack"))  # always the same, and for all
-        return self._compared(labels, labels.index_copy(0, bad, self._function(labels[bad], classes, **given)))
+        return self._compared(labels, labels.index_copy(0, bad, self._call(0, 0, labels[bad], classes, **given)))
 
     def inputs(self, nodes: np.ndarray, inputs: torch.Tensor, number: int) -> torch.Tensor:
         """Inputs (k, b, ...) of one batch of each node of a block."""
@@ -250,19 +276,25 @@ class Adversary:
 
     def _of_each(self, nodes: np.ndarray, bad: torch.Tensor, rows: torch.Tensor, step: int) -> torch.Tensor:
         """Apply the attack to some rows; node by node where each draws for itself."""
+        ids, own = nodes[bad.numpy()].tolist(), rows[bad]
+        before = None
         if self.publishes and "before" in self.takes:
-            before = [self._before(int(nodes[index]), rows[index], step) for index in bad.tolist()]
-            return self._function(rows[bad], before=torch.stack(before))
-        if "generator" not in self.takes:
-            return self._function(rows[bad])
+            before = torch.stack([self._before(node, row, step) for node, row in zip(ids, own, strict=True)])
+
+        def attacked(part: slice, own: torch.Tensor) -> torch.Tensor:
+            given: dict[str, Any] = {} if before is None else {"before": before[part]}
+            if before is None and "generator" in self.takes:
+                given["generator"] = random.numpy_generator(self.seed, "attack", ids[part.start], step)
+            made: torch.Tensor = self._call(ids[part.start], step, own, **given)
+            return made
+
+        if before is not None or "generator" not in self.takes:
+            with noting_draws() as draws:
+                together = attacked(slice(0, len(ids)), own)
+            if not draws or len(ids) == 1:
+                return together
         return torch.cat(
-            [
-                self._function(
-                    rows[index : index + 1],
-                    generator=random.numpy_generator(self.seed, "attack", int(nodes[index]), step),
-                )
-                for index in bad.tolist()
-            ]
+            [attacked(slice(at, at + 1), rows[index : index + 1]) for at, index in enumerate(bad.tolist())]
         )
 
     def _before(self, node: int, model: torch.Tensor, step: int) -> torch.Tensor:

@@ -20,6 +20,7 @@ from kuiper import registry
 from kuiper.aggregation import batched, kernels
 from kuiper.aggregation.gram import GramView, gram
 from kuiper.attacks._moments import mean_and_deviation, shifted
+from kuiper.boundary.calling import UserFunction
 from kuiper.errors import JobFailed
 
 if TYPE_CHECKING:
@@ -125,14 +126,20 @@ class Part:
 
     def _rule(self) -> Rule:
         """Return a copy of the rule, with a state of so many columns."""
+        return self._sampled_rule.copy()
+
+    @cached_property
+    def _sampled_rule(self) -> Rule:
+        def sampled(value: Tensor) -> Tensor:
+            is_vector = self._sample is not None and value.shape == self.mean_d.shape
+            return torch.from_numpy(self._of(value)) if is_vector else value.cpu()
+
         rule = self.rule.copy()
         rule.context = self._context
-        if rule.state:
-            sampled = None if self._sample is None else self.mean_d.shape
-            rule.state = {
-                name: torch.from_numpy(self._of(value)) if value.shape == sampled else value.cpu()
-                for name, value in rule.state.items()
-            }
+        rule.state = {
+            name: each.copy(sampled) if isinstance(each, UserFunction) else sampled(each)
+            for name, each in rule.state.items()
+        }
         return rule
 
     def rows(self, t: float) -> Tensor:

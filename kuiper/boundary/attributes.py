@@ -13,6 +13,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+GENERATORS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
 

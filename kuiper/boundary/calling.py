@@ -5,7 +5,8 @@ from __future__ import annotations
 import copy
 import inspect
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -17,7 +18,7 @@ from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.attributes import Attributes
 from kuiper.boundary.guard import is_sampled
-from kuiper.boundary.seeding import seeded
+from kuiper.boundary.seeding import global_states, seeded
 from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
 from kuiper.errors import JobFailed
 
@@ -27,6 +28,7 @@ _SELF = "(self)"
 """The name under which a checkpoint holds the state of an instance."""
 _COUNTERS = ("node", "step", "client", "min_rows", "n")
 """Arguments that are integers, for which a default of -1, 0 or 1 is only a placeholder."""
+_draw_notes: list[list[str]] = []
 
 
 class UserFunction:
@@ -38,6 +40,7 @@ class UserFunction:
         offered: names of the arguments that it gets if its signature has them and the spec does not set them.
         seed: of the job.
         if_required: more such names, which it only gets if they have no default.
+        always: names of the arguments that it gets in any case.
         shared: the remedy for an instance that changes, if several nodes call this one; "" if it has one owner.
         overrides: True if kuiper's arguments replace those of the spec, as released for aggregators and attacks.
 
@@ -55,6 +58,7 @@ class UserFunction:
         seed: int = 0,
         *,
         if_required: Collection[str] = (),
+        always: Collection[str] = (),
         shared: str = "",
         overrides: bool = False,
     ) -> None:
@@ -75,6 +79,7 @@ class UserFunction:
             name for name in (*offered, *required) if name in named and (overrides or name not in given)
         )
         self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
+        self.takes |= frozenset(always)
 
     def __call__(self, *args: Any, **offered: Any) -> Any:
         """Call it with those of the offered values that it takes. The caller has seeded the global generators.
@@ -97,7 +102,11 @@ class UserFunction:
     def call_seeded(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Call it with the global generators seeded by a key of `kuiper.random.keys`, and restore them afterwards."""
         with seeded(draws, gpu=True):
-            return self(*args, **offered)
+            before = _generator_states() if _draw_notes else None
+            result = self(*args, **offered)
+            for keys in _draw_notes if before and _generator_states() != before else ():
+                keys.append(self.key)
+            return result
 
     def call_with_state(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Do `call_seeded` with `values` as its `state`. That shares no memory with the arguments or the result."""
@@ -114,7 +123,7 @@ class UserFunction:
     def copy(self, convert: Callable[[Tensor], Tensor] | None = None) -> UserFunction:
         """Return a function that continues from the same state on its own. `convert` replaces the tensors in it."""
         other = copy.copy(self)
-        other.values = copy.deepcopy(self.values)
+        other.values, other._shared = copy.deepcopy(self.values), ""
         if self._attributes is not None:
             other.function = copy.deepcopy(self.function)
         if convert is not None:
@@ -125,10 +134,13 @@ class UserFunction:
         """Return the copy that belongs to the owner of a dict, and lives there under the name `prefix`.
 
         The first call makes it, from any tensors that a checkpoint has left under that prefix. See `stored`.
+        A function that can keep nothing needs no copy.
 
         Args:
             others: longer prefixes that belong to other functions.
         """
+        if self._attributes is None and "state" not in self.takes:
+            return self
         if prefix not in holder:
             own, names = (
                 self.copy(),
@@ -162,6 +174,20 @@ class UserFunction:
             self._attributes.load(self.function, decode(bytearray(data.cpu().numpy().data), data.device))
 
 
+@contextmanager
+def noting_draws() -> Iterator[list[str]]:
+    """Yield a list that gets the key of each `call_seeded` in the block that draws from a global generator."""
+    _draw_notes.append([])
+    try:
+        yield _draw_notes[-1]
+    finally:
+        _draw_notes.pop()
+
+
+def _generator_states() -> tuple[object, ...]:
+    return *global_states(), torch.cuda.get_rng_state().tolist() if torch.cuda.is_initialized() else None
+
+
 def stored(holder: Mapping[str, Any]) -> dict[str, Tensor]:
     """Return named tensors for a checkpoint, with the state of each function that is `kept_in` a dict in its place."""
     tensors: dict[str, Tensor] = {}
@@ -169,6 +195,11 @@ def stored(holder: Mapping[str, Any]) -> dict[str, Tensor]:
         own = each.state if isinstance(each, UserFunction) else {"": each}
         tensors |= {f"{prefix}{name}": tensor for name, tensor in own.items()}
     return tensors
+
+
+def copies(holder: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a shallow copy of a dict, with a copy of each function that is `kept_in` it."""
+    return {name: each.copy() if isinstance(each, UserFunction) else each for name, each in holder.items()}
 
 
 def is_users(conf: Mapping[str, Any]) -> bool:

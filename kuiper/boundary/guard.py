@@ -17,6 +17,8 @@ _THOROUGH_EVERY = 64
 """Checks between two that read all values."""
 _SAMPLE_EVERY = 13
 """A prime, so that the sampled calls are not always those of the same node."""
+_ROUNDING = 1e-4
+"""The part of the weights' norm by which a step may miss them when it restores them."""
 _UNFREEZE = "construct the model with `requires_grad` on for it, and turn that off in steps where it must not train"
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 
@@ -24,6 +26,20 @@ _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 def is_sampled(call: int) -> bool:
     """Return True for the calls, counted from 1, after which a check runs that is too slow for every call."""
     return call <= _SAMPLE_EVERY or call % _SAMPLE_EVERY == 1
+
+
+class WeightGuard:
+    """Detects a `train_step` that has moved the weights, which its gradient cannot carry."""
+
+    def __init__(self) -> None:
+        self._calls = 0
+
+    def has_moved(self, weights: Tensor, before: Tensor) -> bool:
+        """Return True if weights (d,) differ from those before by more than rounding. On a GPU, calls are sampled."""
+        self._calls += 1
+        if (weights.numpy() == before.numpy()).all() if weights.is_cpu else not is_sampled(self._calls):
+            return False
+        return bool(torch.dist(weights, before) > _ROUNDING * before.norm())
 
 
 class FrozenGuard:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -35,6 +35,7 @@ class Snapshot:
     Frozen parameters may be most of the memory, so their values are only copied by `keep`. `FrozenGuard` watches them.
 
     Args:
+        values: False to copy none.
         caches: True to include the buffers outside the state dict, unless they get another shape.
         device: of the copies; None for that of each tensor.
 
@@ -42,7 +43,9 @@ class Snapshot:
         tensors, values: the module's tensors, and copies of them, by name.
     """
 
-    def __init__(self, module: nn.Module, caches: bool = False, device: str | None = None) -> None:
+    def __init__(
+        self, module: nn.Module, *, values: bool = True, caches: bool = False, device: str | None = None
+    ) -> None:
         self._module, self._device = module, device
         tensors = named_tensors(module)
         self._caches = {name for name in tensors if not is_persistent(module, name)}
@@ -57,7 +60,7 @@ class Snapshot:
         ]
         self.values: dict[str, Tensor] = {}
         for name, each in self.tensors.items():
-            if each.requires_grad or not isinstance(each, nn.Parameter):
+            if values and (each.requires_grad or not isinstance(each, nn.Parameter)):
                 self.keep(name)
 
     def keep(self, name: str) -> None:
@@ -72,7 +75,7 @@ class Snapshot:
 
     def restore(self) -> None:
         """Undo assignments of layers and tensors, assignments to `.data`, and changes in place."""
-        now = named_tensors(self._module) if self._caches else {}
+        now = named_tensors(self._module) if self._caches & self.values.keys() else {}
         resized = {
             name for name in self._caches & self.values.keys() if now.get(name, _NONE).shape != self.values[name].shape
         }
@@ -84,7 +87,8 @@ class Snapshot:
         for name, tensor in tensors.items():
             memory, values = self._memory[name], self.values.get(name)
             if memory.layout is not torch.strided:
-                tensor.data = memory if values is None else values.to(memory.device)
+                if values is not None and _differs(tensor, values):
+                    tensor.data = values.to(memory.device)
                 continue
             if (tensor.data_ptr(), tensor.shape, tensor.stride()) != (memory.data_ptr(), memory.shape, memory.stride()):
                 tensor.data = memory
@@ -96,15 +100,17 @@ _NONE = torch.empty(0)
 
 
 def _differs(tensor: Tensor, values: Tensor) -> bool:
-    return not same_values(tensor.detach().to(values.device), values)
+    tensor = tensor.detach().to(values.device)
+    return not ((tensor.layout is torch.strided and torch.equal(tensor, values)) or same_values(tensor, values))
 
 
 @contextmanager
 def sandbox(
     module: nn.Module | None = None,
-    draws: int = 0,
+    draws: int | None = None,
     *,
     state: dict[Any, Any] | None = None,
+    spared: Collection[str] = (),
     caches: bool = False,
     device: str | None = None,
 ) -> Iterator[None]:
@@ -112,19 +118,23 @@ def sandbox(
 
     Args:
         module: its tensors, modes, `requires_grad` and `.grad` are restored. The block begins without gradients.
-        draws: a key of `kuiper.random.keys` that seeds the generators within the block.
+        draws: a key of `kuiper.random.keys` that seeds the generators within the block; None leaves them alone.
         state: gets its earlier entries back. They are not copied, so the block must replace them.
+        spared: names of tensors that keep their new values.
         caches, device: see `Snapshot`.
     """
     with ExitStack() as stack:
-        stack.enter_context(seeded(draws, gpu=True))
+        if draws is not None:
+            stack.enter_context(seeded(draws, gpu=True))
         if state is not None:
             stack.callback(state.update, dict(state))
             stack.callback(state.clear)
         if module is not None:
             stack.callback(_set_gradients, [(each, each.grad) for each in module.parameters()])
             stack.callback(Flags(module).restore)
-            stack.callback(Snapshot(module, caches, device).restore)
+            snapshot = Snapshot(module, caches=caches, device=device)
+            snapshot.values = {name: each for name, each in snapshot.values.items() if name not in spared}
+            stack.callback(snapshot.restore)
             module.zero_grad()
         yield
 

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-import inspect
+import logging
+from functools import partial
 from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper._base.user_code import call_user
+from kuiper._base.tensors import same_values
+from kuiper.boundary.attributes import GENERATORS, Attributes
+from kuiper.boundary.calling import UserFunction
 from kuiper.compression.base import RowCompressor
 from kuiper.errors import SpecError
-from kuiper.random import numpy_generator
+from kuiper.random import keys, numpy_generator
 
+log = logging.getLogger(__name__)
+
+_STATELESS = (
+    "return all that decode needs from encode, draw from the argument `generator`, and write `error_feedback: true` "
+    "instead of keeping the error"
+)
 _METHODS = ("encode", "decode")
 _Form = list[tuple[torch.dtype, torch.Size]]
 
@@ -22,6 +31,7 @@ class CodecCompressor(RowCompressor):
     """Sends the bytes of the tensors that `codec.encode(vector)` returns, for `codec.decode(encoded, size)`.
 
     A method that names `generator` gets one that is keyed by seed, sender and step, so both ends draw the same.
+    The same holds for the global generators.
     """
 
     def __init__(self, codec: Any, seed: int) -> None:
@@ -31,7 +41,9 @@ class CodecCompressor(RowCompressor):
                 "name a class with the methods `encode(vector)` and `decode(encoded, size)`",
             )
         self._codec, self._seed = codec, seed
-        self._draws = {name: "generator" in inspect.signature(getattr(codec, name)).parameters for name in _METHODS}
+        self._methods = {
+            name: UserFunction("compressor", partial(getattr(codec, name)), ["generator"]) for name in _METHODS
+        }
         self._forms: dict[int, tuple[bool, _Form]] = {}
 
     def row_bytes(self, width: int) -> int:
@@ -68,12 +80,45 @@ class CodecCompressor(RowCompressor):
         """Return the form of every message for vectors of this width, from a trial on noise."""
         if width not in self._forms:
             noise = numpy_generator(self._seed, "compressor trial").standard_normal(width, np.float32)
-            self._forms[width] = _form(self._call("encode", 0, 0, torch.from_numpy(noise)))
+            self._forms[width] = self._trial(torch.from_numpy(noise))
         return self._forms[width]
 
+    def _trial(self, vector: Tensor) -> tuple[bool, _Form]:
+        """Return the form of a message, and check that it and its decoding do not depend on other nodes' messages.
+
+        Raises:
+            SpecError: they do, through an attribute.
+        """
+
+        def decoded(message: Any) -> Any:
+            return _copy(self._call("decode", 0, 0, _copy(message), len(vector)))
+
+        form = _form(message := self._call("encode", 0, 0, vector.clone()))
+        message = _copy(message)
+        first, attributes = decoded(message), Attributes(self._codec)
+        self._call("encode", 1, 0, 3 * vector.flip(0))
+        names, second = attributes.changed(self._codec), decoded(message)
+        third = decoded(self._call("encode", 0, 0, vector.clone()))
+        differs = isinstance(first, Tensor) and not (same_values(first, second) and same_values(first, third))
+        carried = [name for name in names if not isinstance(getattr(self._codec, name), GENERATORS)]
+        if differs and carried:
+            raise SpecError(
+                f"its results depend on self.{carried[0]}, which all nodes share", _STATELESS, key="compressor"
+            )
+        if differs or attributes.changed(self._codec):
+            log.warning("compressor: it carries something from one node's message to the next; %s", _STATELESS)
+        return form
+
     def _call(self, method: str, node: int, step: int, *args: Any) -> Any:
-        given = {"generator": numpy_generator(self._seed, "compressor", node, step)} if self._draws[method] else {}
-        return call_user("compressor", getattr(self._codec, method), *args, **given)
+        function = self._methods[method]
+        given = {"generator": numpy_generator(self._seed, "compressor", node, step)} if function.takes else {}
+        return function.call_seeded(int(keys(self._seed, "compressor globals", node, step)), *args, **given)
+
+
+def _copy(message: Any) -> Any:
+    if isinstance(message, tuple | list):
+        return tuple(map(_copy, message))
+    return message.detach().cpu().clone() if isinstance(message, Tensor) else message
 
 
 def _form(encoded: Any) -> tuple[bool, _Form]:

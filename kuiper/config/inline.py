@@ -102,6 +102,7 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
         list(registry.target_parameters(conf)),
         _OFFERED.get(group, ()),
         only_keywords=group == "loss",
+        per_call=() if _POSITIONAL.get(group, ("",))[0] == "model" else None,
         _withheld=_WITHHELD.get(group, {}),
     )
 

@@ -64,6 +64,8 @@ class Call:
         keywords: passed by name.
         offered: passed by name to a function that has a parameter of that name.
         only_keywords: True if the positional arguments are not known, so that only keywords are checked.
+        per_call: those of the keywords that kuiper passes in each call, where a callable class may stand for the
+            function; None elsewhere.
         _withheld: the remedy for each parameter that kuiper passes under another key only.
         _or_else: a further remedy for a function that takes other positional arguments.
     """
@@ -72,6 +74,7 @@ class Call:
     keywords: Sequence[str] = ()
     offered: Sequence[str] = ()
     only_keywords: bool = False
+    per_call: Sequence[str] | None = field(default=None, compare=False, kw_only=True)
     _withheld: Mapping[str, str] = field(default_factory=dict, compare=False)
     _or_else: str = field(default="", compare=False)
 
@@ -87,11 +90,14 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
         acts_on = registry.acts_on(conf)
         positional, offered = _ATTACK.get(acts_on, ("rows", "count")), _OFFERED_TO_ATTACK.get(acts_on, ())
         other = f"; or change `_acts_on_`, which is {conf['_acts_on_']}"
-        return Call(positional, keywords, offered, _withheld=_WITHHELD_FROM_ATTACK, _or_else=other)
+        return Call(positional, keywords, offered, per_call=(), _withheld=_WITHHELD_FROM_ATTACK, _or_else=other)
     if group == "selector" and conf.get("_inline_"):  # a function of (available, count), or a class
         return Call(keywords=keywords, only_keywords=True)
     withheld = _WITHHELD_FROM_RULE if group in ("aggregator", "pre_aggregator") else {}
-    return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()), _withheld=withheld)
+    per_call = (
+        [*(conf.get("_context_") or ()), *(conf.get("_rules_") or ())] if withheld or group == "partition" else None
+    )
+    return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()), per_call=per_call, _withheld=withheld)
 
 
 def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, str]:

@@ -8,7 +8,8 @@ checks again, on the object itself.
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -72,30 +73,56 @@ def refusal(
     return (f"is {target!r}, {message}", remedy) if message else ("", "")
 
 
-def parameters(target: Any, folder: Path, hops: int = 3) -> set[str] | None:
-    """Return the names of a function's parameters, or None if its file does not show them.
+def parameters(target: Any, folder: Path) -> set[str] | None:
+    """Return the parameters of a function or of an instance's call, or None if the files do not show them."""
+    _, node = _definition(target, folder)
+    function = _call_method(node) if isinstance(node, ast.ClassDef) else node
+    return function and {each.arg for each in (*function.args.args, *function.args.kwonlyargs)}
 
-    Args:
-        hops: how many times to follow `from module import name`.
-    """
+
+def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, set[str]]]:
+    """Iterate over a class and those ancestors that the files show, up to kuiper's: each path, and what it defines."""
+    path, node = (target, None) if target.startswith("kuiper.") else _definition(target, folder)
+    if not (isinstance(node, ast.ClassDef) and depth):
+        yield path, set()
+        return
+    assigned = (each for one in node.body for each in getattr(one, "targets", [getattr(one, "target", one)]))
+    yield path, {getattr(each, "id", None) or getattr(each, "name", "") for each in assigned}
+    module = path.rpartition(".")[0]
+    for base in node.bases:
+        first, dot, rest = ast.unparse(base).partition(".")
+        yield from lineage(_definition(f"{module}.{first}", folder)[0] + dot + rest, folder, depth - 1)
+
+
+def _definition(target: Any, folder: Path, hops: int = 3) -> tuple[str, ast.FunctionDef | ast.ClassDef | None]:
+    """Return the path to which a name's imports lead, and its definition if the file there shows one."""
     module, rest = modules.find(target.split("."), folder) if isinstance(target, str) and target else (None, [])
     if module is None or module.suffix != ".py" or len(rest) != 1:
-        return None
+        return target, None
     try:
         tree = modules.parsed(module)
     except (SyntaxError, OSError, ValueError):
-        return None
+        return target, None
     for node in reversed(list(modules.statements(tree.body))):
-        if isinstance(node, ast.FunctionDef) and node.name == rest[0]:
-            return {each.arg for each in (*node.args.args, *node.args.kwonlyargs)}
-        if not (isinstance(node, ast.ImportFrom) and hops):
-            continue
-        for alias in node.names:
-            if (alias.asname or alias.name) == rest[0]:
-                depth = node.level + (module.name != "__init__.py")
-                package = target.split(".")[:-depth] if node.level else []
-                return parameters(".".join(filter(None, [*package, node.module, alias.name])), folder, hops - 1)
-    return None
+        if isinstance(node, ast.FunctionDef | ast.ClassDef) and node.name == rest[0]:
+            return target, node
+        for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) and hops else ():
+            if (alias.asname or alias.name.partition(".")[0]) != rest[0]:
+                continue
+            if not isinstance(node, ast.ImportFrom):
+                return alias.name if alias.asname else rest[0], None
+            depth = node.level + (module.name != "__init__.py")
+            package = target.split(".")[:-depth] if node.level else []
+            return _definition(".".join(filter(None, [*package, node.module, alias.name])), folder, hops - 1)
+    return target, None
+
+
+def _method(node: ast.ClassDef, name: str) -> ast.FunctionDef | None:
+    return next((one for one in node.body if isinstance(one, ast.FunctionDef) and one.name == name), None)
+
+
+def _call_method(node: ast.ClassDef) -> ast.FunctionDef | None:
+    return _method(node, "__call__") or _method(node, "forward")
 
 
 @cache
@@ -121,8 +148,20 @@ def _accepts(node: ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef, call: 
     if isinstance(node, ast.AsyncFunctionDef):
         return "which is a coroutine, and is called as a function", "write `def` instead of `async def`"
     if isinstance(node, ast.ClassDef):
-        inits = [one for one in node.body if isinstance(one, ast.FunctionDef) and one.name == "__init__"]
-        return mismatch(inits[0].args, call, bound=True) if inits and call else ("", "")
+        return _class_accepts(node, call) if call else ("", "")
     if node.decorator_list and call:
         return unknown_keyword(node.args, call)
     return mismatch(node.args, call, bound=False) if call else ("", "")
+
+
+def _class_accepts(node: ast.ClassDef, call: Call) -> tuple[str, str]:
+    """Check a constructor. Where a class stands for a function, only the spec's arguments go to it."""
+    init, method = _method(node, "__init__"), _call_method(node)
+    if call.per_call is None or not (method or node.bases):
+        return mismatch(init.args, call, bound=True) if init else ("", "")
+    settings = Call(keywords=[name for name in call.keywords if name not in call.per_call], only_keywords=not method)
+    if init and (fault := mismatch(init.args, settings, bound=True))[0]:
+        return fault
+    if method is None or method.decorator_list:
+        return "", ""
+    return mismatch(method.args, replace(call, keywords=call.per_call), bound=True)

@@ -19,10 +19,9 @@ from kuiper._base.memory.pieces import Sink, is_aligned
 from kuiper._base.tensors import named_tensors, owner
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.guard import FrozenGuard
-from kuiper.boundary.seeding import seed_globals
+from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.compat.names import keeps_old_names
 from kuiper.data.source import to_device
-from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.module.probe import Behaviour, eager, probe, recording_calls
 from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
@@ -35,9 +34,8 @@ from kuiper.learner.module.tensors import (
     require_separate_memory,
     running_tensors,
 )
+from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
-from kuiper.learner.user_code.step import LOCAL_UPDATE, OwnCode
-from kuiper.learner.user_code.trial import first_calls
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
@@ -71,13 +69,15 @@ class FlatModel:
             gradient as zero, 'auto' to flag them if the probe finds it necessary.
         accumulation: number of equal parts in which a batch is computed.
         eval_batch_size: samples per forward pass in evaluation; None chooses by the size of a sample.
-        _own: the user's `train_step` or `local_update`, which replaces the task's loss.
+        _own: the user's step, which replaces the task's loss.
         _shortcuts: False to leave every gradient to autograd, and to step only after the backward pass.
 
     Attributes:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
         parts: the parameters as views into it that autograd does not see.
         parameters: d.
+        step: turns batches into gradients or updates.
+        streams: True if gradients can be handed over during the backward pass.
         flags: number of flags at the end of a gradient: one per trainable tensor, or none.
         trainable, frozen: parameters that train; other parameters and constant buffers. Both by name.
         statistics: running buffers by name, also where theta does not hold them.
@@ -109,7 +109,7 @@ class FlatModel:
         unused_parameters: str = "auto",
         accumulation: int = 1,
         eval_batch_size: int | None = None,
-        _own: OwnCode | None = None,
+        _own: Step | None = None,
         _shortcuts: bool = True,
     ) -> None:
         self.module = module.to(device)
@@ -120,14 +120,15 @@ class FlatModel:
         self.eval_batch_size = eval_batch_size
         self._device_type = torch.device(device).type
         self._modes = TrainingModes(module)
-        self._own, self._streams = _own, _shortcuts and _own is None
+        self.step, self.streams = _own or Step(), _shortcuts and _own is None
         self.messages = NodeMessages()
         if precision is not torch.float32:
             keep_out_of_autocast(module, on_gpu=self._device_type != "cpu")
         self.calls: list[str] = []
         """Names of the submodules, in the order in which the example called them."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device, buffers)
-        buffers = buffers or bool(_own and _own.reads_statistics)
+        facts = self.step.facts
+        buffers = buffers or bool(facts.reads_statistics)
 
         tensors, batch_norm = named_tensors(module), batch_norm_buffers(module)
         self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
@@ -137,49 +138,42 @@ class FlatModel:
         self.statistics = batch_norm_statistics(module, buffers) | running
         self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
         self.has_blank_statistics = False
-        if _own is not None and not buffers and _own.takes & {"global_model", "state"}:  # It would see another node's.
-            _own.initial_statistics = [(each, each.clone()) for each in batch_norm.values()]
+        sees_statistics = not buffers and facts.takes & {"global_model", "state"}
+        self._initial_statistics = [(each, each.clone()) for each in batch_norm.values() if sees_statistics]
         require_separate_memory(tensors, {*self.trainable, *running})
-        branches = self.behaviour.skips_parameters or bool(_own and _own.takes & {"node", "step", "state", "received"})
+        branches = self.behaviour.skips_parameters or facts.may_branch
         skips = unused_parameters == "skip" or (unused_parameters == "auto" and branches)
-        self.flags = len(self.trainable) if skips and not (_own and _own.key == LOCAL_UPDATE) else 0
+        self.flags = len(self.trainable) if skips and not facts.gives_update else 0
         self._expects_all_gradients = example is not None and unused_parameters == "auto" and not skips
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
-        self.guard = FrozenGuard(module, {} if example is None else self.frozen, branches or _own is not None)
+        self.guard = FrozenGuard(module, {} if example is None else self.frozen, branches or bool(facts.key))
         plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
         self._early = EarlyGradients(self.trainable, self.slices)
-        self._written_out = task.backpropagation(module) if plain and self._streams and not self.frozen else None
+        self.written_out = task.backpropagation(module) if plain and self.streams and not self.frozen else None
 
     @trial_calls()
     def _probe(self, example: tuple[Any, Any, int], device: torch.device | str, buffers: bool) -> Behaviour:
-        inputs, targets, classes = to_device(example, device)
+        (inputs, targets, classes), key = to_device(example, device), self.step.facts.key
         if not any(each.requires_grad for each in self.module.parameters()):
             raise SpecError("model: it has no trainable parameter", "leave `requires_grad` on for at least one")
 
         if any(map(is_lazy, named_tensors(self.module).values())):
             with torch.no_grad():  # Lazy layers draw their weights now: on the CPU, like all others.
-                forward = self.task.forward if self._own is None else call_module
+                forward = call_module if key else self.task.forward
                 forward(self.module.cpu().eval(), to_device(inputs, "cpu"))
             self.module.to(device)
             self._modes.apply()
 
-        if self._own is not None:
-            self._own.bind(self.module, classes, device, watch=not buffers)
+        self.step.bind(self.module, classes, watch=not buffers)
+        if key:
             with torch.no_grad(), eager():
                 self.task.check(self.task.forward(self.module.eval(), inputs), targets, classes)
             self._modes.apply()
 
-        def loss(batch: Any) -> Tensor:
-            if self._own is not None:
-                return first_calls(self._own, self.module, whole_batch(batch, targets))
-            outputs = self.forward(batch)
-            self.task.check(outputs, targets, classes)
-            return self.task.loss(outputs, targets)
-
         with eager(), exact_kernels(torch.device(device)), recording_calls(self.module, self.calls):
-            return probe(self.module, loss, inputs, self._own.key if self._own else "")
+            return probe(self.module, lambda batch: self.step.trial(self, batch, targets, classes), inputs, key)
 
     def _lay_out(
         self, held: Mapping[str, Tensor], running: Mapping[str, Tensor], channels_last: bool, device: torch.device | str
@@ -231,9 +225,15 @@ class FlatModel:
 
     def seed(self, key: int) -> None:
         """Seed the global generators that the module draws from, with a key of `kuiper.random.keys`."""
-        if self.behaviour.draws_outside_torch or self._own is not None:
-            seed_globals(key)
-        random.key_torch(key)
+        if self.behaviour.draws_outside_torch or self.step.facts.key:
+            seed_with_gpu(key)
+        else:
+            random.key_torch(key)
+
+    def reset_statistics(self) -> None:
+        """Reset the BatchNorm statistics that nodes do not keep, if the user's function could see another node's."""
+        for buffer, initial in self._initial_statistics:
+            buffer.copy_(initial)
 
     def refresh(self) -> None:
         """Copy theta to those tensors of the module that are not views into it."""
@@ -244,13 +244,13 @@ class FlatModel:
                 tensor.detach_()
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
 
-    def _reattach(self) -> None:
+    def reattach(self) -> None:
         """Make tensors views into theta again, with their values, after the user's code has assigned their `.data`."""
         for tensor, view in self._views:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())
 
-    def _read_back(self) -> None:
+    def read_back(self) -> None:
         """Copy the module's tensors to theta, after the user's code has trained it."""
         tensors = named_tensors(self.module)
         for name in self.slices:
@@ -259,7 +259,7 @@ class FlatModel:
                     f"local_update: it replaced the parameter {name}, in a module that other nodes use too",
                     "change parameters in place, for example with copy_ or load_state_dict",
                 )
-        self._reattach()
+        self.reattach()
         for name, (_, view) in self._copies.items():
             view.copy_(tensors[name].detach())
         self._verify_trial()
@@ -267,11 +267,12 @@ class FlatModel:
     def _verify_trial(self) -> None:
         """Raise JobFailed if training has contradicted what the trial step concluded about a tensor."""
         self.guard.check()
-        if self.reestimated and self._own is not None and (name := self._own.reads_statistics):
+        if self.reestimated and (name := self.step.reads_statistics):
             raise JobFailed(
-                f"{self._own.key}: it called the BatchNorm layer {name} in eval mode, unlike when the job was built, "
+                f"it called the BatchNorm layer {name} in eval mode, unlike when the job was built, "
                 "and under `buffers: reestimate` nodes have no running statistics",
                 "write `buffers: aggregate`",
+                key=self.step.facts.key,
             )
 
     @contextmanager
@@ -335,17 +336,17 @@ class FlatModel:
         Args:
             each: gets the losses (B,) of the samples; None: they are not computed.
         """
-        if self._written_out is not None and isinstance(inputs, Tensor):
-            return self._written_out.gradients(inputs, targets, each)
+        if self.written_out is not None and isinstance(inputs, Tensor):
+            return self.written_out.gradients(inputs, targets, each)
         self.refresh()
         before = self._buffers.clone() if self._buffers.numel() else None
         if self.accumulation == 1:
-            loss = self._backward(inputs, targets, each)
+            loss = self.step.backward(self, inputs, targets, each)
         else:
-            parts = _micro_batches((inputs, targets), self.accumulation)
-            loss = torch.stack([self._backward(x, y, each) for x, y in parts]).mean()
+            parts = micro_batches((inputs, targets), self.accumulation)
+            loss = torch.stack([self.step.backward(self, x, y, each) for x, y in parts]).mean()
         self._verify_trial()
-        if self._own is not None and self.accumulation > 1:
+        if self.accumulation > 1 and self.step.facts.key:
             torch._foreach_div_([p.grad for p in self.trainable.values() if p.grad is not None], self.accumulation)
         delivered = dict.fromkeys(self._early.delivered, self.theta[:0]) if self._early.delivered else {}
         gradients, flags = self.completed([delivered.get(name, each.grad) for name, each in self.trainable.items()])
@@ -363,8 +364,8 @@ class FlatModel:
 
         Most pieces come during the backward pass, so the sink must not change the parameters.
         """
-        if isinstance(self._written_out, Chain) and isinstance(inputs, Tensor):
-            return self._written_out.stream(inputs, targets, sink, each)
+        if isinstance(self.written_out, Chain) and isinstance(inputs, Tensor):
+            return self.written_out.stream(inputs, targets, sink, each)
         with self._early.to(sink) if self.accumulation == 1 else nullcontext():
             loss, gradients = self.gradients(inputs, targets, each)
         sizes = [part.numel() for part in self.parts] + [len(rest) for rest in gradients[len(self.parts) :]]
@@ -372,20 +373,6 @@ class FlatModel:
             if gradient.numel():
                 sink(offset, to_flat(gradient, 0))
         return loss
-
-    def _backward(self, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
-        if self._own is not None:
-            loss = self._own.train(whole_batch(inputs, targets))
-            self._reattach()
-            if each is not None:  # A step has no loss per sample.
-                each.append(loss.expand(len(targets)))
-            return loss
-        outputs = self.forward(inputs)
-        loss = self.task.loss(outputs, targets)
-        if each is not None:
-            each.append(self.task.losses(tree_map_only(Tensor, Tensor.detach, outputs), targets))
-        (loss if self.accumulation == 1 else loss / self.accumulation).backward()
-        return loss.detach()
 
     def completed(self, found: Sequence[Tensor | None], lead: tuple[int, ...] = ()) -> tuple[Gradients, Gradients]:
         """Return autograd's gradients as dense float32 with zeros for None, and a list with the flags, if any.
@@ -424,7 +411,7 @@ def _same_kind(first: Tensor, second: Tensor) -> bool:
     return (first.shape, first.dtype, first.device) == (second.shape, second.dtype, second.device)
 
 
-def _micro_batches(batch: Any, count: int) -> list[Any]:
+def micro_batches(batch: Any, count: int) -> list[Any]:
     leaves, structure = tree_flatten(batch)
     if not all(isinstance(leaf, Tensor) and leaf.dim() and len(leaf) == len(leaves[-1]) for leaf in leaves):
         raise SpecError(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
 from typing import Any, TypeVar, cast
 
@@ -18,7 +17,7 @@ from kuiper.compat.names import keeps_old_names
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines.builtin import ENGINES, Sequential
+from kuiper.learner.engines.builtin import ENGINES, Batched, Sequential
 from kuiper.learner.engines.poisoned import Poisoned
 from kuiper.learner.engines.stacked import Stacked, chunk_size_of
 from kuiper.learner.engines.training import Columns, LocalTraining
@@ -27,7 +26,7 @@ from kuiper.learner.evaluation.client_scores import mean_over_clients, scored_se
 from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, put, trusted_batches
 from kuiper.learner.evaluation.local_samples import local_samples
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.user_code.step import LOCAL_UPDATE
+from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.state_file import is_dense
 from kuiper.optim import SGD, Optimizer
 
@@ -59,11 +58,7 @@ class Learner:
         self.batches = batches
         self.engine = engine
         self.by_class = by_class
-        own, poisoning = model._own, batches.poisoning
-        self._updates_only = own is not None and own.key == LOCAL_UPDATE
-        own_engine = UpdateEngine if self._updates_only else StepEngine
-        built_in = Stacked if engine == "sequential" and chunk_size_of(model, batches) > 1 else ENGINES[engine]
-        honest = built_in(model, batches) if own is None else own_engine(model, batches, own)
+        honest, poisoning = _engine(model, batches, engine), batches.poisoning
         self._engine = Poisoned(honest, poisoning) if poisoning and poisoning.triggers else honest
 
     @property
@@ -124,7 +119,7 @@ class Learner:
             losses (k,).
         """
         own_engine = type(self) is Learner and self.batches.adversary.acts_on != "batches"
-        if own_engine and self.model._streams and isinstance(self._engine, Sequential):
+        if own_engine and self.model.streams and isinstance(self._engine, Sequential):
             return self._engine.stream(thetas, nodes, batch, sinks)
         losses = np.empty(len(nodes))
         for start in range(0, len(nodes), self.block_size):
@@ -172,29 +167,25 @@ class Learner:
         rows, columns = self._rows(nodes, range(batch, batch + local_steps), compute, theta.device, out)
         return rows, columns | {"samples": self.samples(nodes)}
 
-    def _rehearsal(self) -> AbstractContextManager[None]:
-        """Return a context in which training leaves the state that the user's function keeps for nodes as it is."""
-        return nullcontext() if self.model._own is None else self.model._own.rehearsal()
-
-    def _rehearse(self, theta: torch.Tensor, nodes: np.ndarray, batch: int = 1) -> torch.Tensor:
+    def rehearse(self, theta: torch.Tensor, nodes: np.ndarray, batch: int = 1) -> torch.Tensor:
         """Return gradients (k, d) of one batch, or updates where there are none, and leave no state behind."""
-        with self._rehearsal(), trial_calls():
-            if self._updates_only:
+        with self.model.step.without_state(), trial_calls():
+            if self.model.step.facts.gives_update:
                 return self.updates(theta, nodes, batch, self.trial_batches, SGD(), 1.0)[0]
             return self.gradients(theta, nodes, batch=batch)[0]
 
     @property
     def trial_batches(self) -> int:
         """Number of batches in a trial call of the user's `local_update`; 1 without one."""
-        return 1 if self.model._own is None else self.model._own.trial_batches
+        return self.model.step.facts.trial_batches
 
     def fine_tuned(
         self, theta: torch.Tensor, node: int, steps: int, optimizer: Optimizer, lr_scale: float
     ) -> torch.Tensor:
         """Return the model theta (d,) after training on a node's first batches, and leave no state behind."""
-        if self.model._own is not None and not self.model._own.can_fine_tune:
+        if not self.model.step.facts.can_fine_tune:
             return plain_steps(self.model, self.batches, theta, node, steps, lr_scale)
-        with self._rehearsal():
+        with self.model.step.without_state(is_trial=False):
             return theta + self.updates(theta, np.array([node]), 1, steps, optimizer, lr_scale)[0][0]
 
     def _rows(
@@ -216,7 +207,7 @@ class Learner:
             for index, estimate in enumerate(estimates):
                 first = before * len(estimates) + index * length + 1
                 compute(estimating, range(first, first + length), estimate)
-            sent = adversary.estimated(estimates.transpose(0, 1), before // length + 1)
+            sent = adversary.estimated(estimates.transpose(0, 1), before // length + 1, nodes[estimating])
             rows[torch.from_numpy(estimating)] = sent
         return rows, values
 
@@ -269,3 +260,11 @@ class Learner:
         labels = self.data.labels
         index = torch.from_numpy(self.data.trainable).to(labels.device)
         return [index[batch] for batch in trusted_batches(labels[index], self.batches.seed)]
+
+
+def _engine(model: FlatModel, batches: Batches, name: str) -> Sequential | Batched:
+    if isinstance(model.step, UserUpdate):
+        return UpdateEngine(model, batches, model.step)
+    if isinstance(model.step, UserStep):
+        return StepEngine(model, batches, model.step)
+    return (Stacked if name == "sequential" and chunk_size_of(model, batches) > 1 else ENGINES[name])(model, batches)

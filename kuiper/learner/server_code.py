@@ -21,8 +21,8 @@ from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.messages import Tensors
-from kuiper.learner.user_code.step import frozen_copy
 from kuiper.optim.layout import shaped_views
 
 SERVER_MESSAGE, SERVER_UPDATE = "server_message", "server_update"

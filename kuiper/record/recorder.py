@@ -91,6 +91,11 @@ class Recorder:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def set_primary_metric(self, score: Score) -> None:
+        """Replace the score that leads, before the first line is recorded."""
+        self._score.clear()  # Trackers and `training_perf` hold this dict.
+        self._score.update(score.as_dict())
+
     def track(self, names: Iterable[str], config: Mapping[str, Any]) -> None:
         """Mirror the steps and evaluations to these trackers, once training begins; a failure is only a warning."""
         self._trackers = Trackers(names, self.metrics.path.parent, {**config, "score": self._score}, self.log)

@@ -24,17 +24,17 @@ _NODE = np.arange(1)
 
 def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
     """Return the milliseconds per sample of a forward pass, as device profiles count: a third of a training step."""
-    seconds = _fastest(lambda step: learner._rehearse(learner.model.theta, nodes, step))
+    seconds = _fastest(lambda step: learner.rehearse(learner.model.theta, nodes, step))
     return 1000 * seconds / (3 * len(nodes) * learner.trial_batches * learner.batch_size)
 
 
 def optimizer_ms(algorithm: Algorithm) -> float:
     """Return the optimizer's step in the unit of `forward_ms`: a third of its milliseconds per sample of a batch."""
     job = algorithm.job
-    if job.learner._updates_only:  # the user's `local_update` includes it
+    if job.learner.model.step.facts.gives_update:  # the user's `local_update` includes it
         return 0.0
     theta, state = job.theta.clone(), job.optimizer.init(job.theta)
-    gradient = job.learner._rehearse(theta, _NODE)[0]
+    gradient = job.learner.rehearse(theta, _NODE)[0]
     seconds = _fastest(lambda step: step_in_place(job.optimizer, job.theta, gradient, state, 1.0, out=theta))
     return 1000 * seconds / (3 * job.learner.batch_size)
 
@@ -47,7 +47,7 @@ def coding_ns(algorithm: Algorithm) -> dict[str, float]:
     job = algorithm.job
     if job.compressor is None:
         return {}
-    gradient = job.learner._rehearse(job.theta, _NODE)
+    gradient = job.learner.rehearse(job.theta, _NODE)
     if isinstance(algorithm, AllReduce) and algorithm._power:
         seconds = _power_sgd(algorithm._power, gradient, job.compressor.error_feedback)
     elif isinstance(algorithm, AllReduce) and algorithm._compresses_in_place:

@@ -187,6 +187,7 @@ class Process:
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = self._adversary = builder.adversary()
             learner = build_learner(builder, adversary, self.device, self._trains, self.data)
+        self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
             write_label_counts(builder, learner, self.folder)
         learner = pooled(builder, learner, self.pool) if self.pool else learner

@@ -239,10 +239,10 @@ class _Trial:
         """Compute one gradient, of an attacker if there is one, and take one step along it."""
         attackers = learner.batches.adversary.byzantine
         nodes = np.array([attackers[0] if len(attackers) else 0])
-        rows = learner._rehearse(learner.model.theta.clone(), nodes)
+        rows = learner.rehearse(learner.model.theta.clone(), nodes)
         with self.meter.peak("training"):
-            if learner._updates_only:
-                learner._rehearse(learner.model.theta, nodes)
+            if learner.model.step.facts.gives_update:
+                learner.rehearse(learner.model.theta, nodes)
                 return
             learner.stream(learner.model.theta, nodes, 1, lambda _: lambda offset, values: None)
         optimizer = self.builder.optimizer(learner)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from kuiper._base.user_code import call_user
+from kuiper.boundary.calling import UserFunction
 from kuiper.errors import SpecError
-from kuiper.random import numpy_generator
+from kuiper.random import keys, numpy_generator
 from kuiper.selection.selector import Selector, as_tensors, credible
 
 if TYPE_CHECKING:
     from torch import Tensor
+
+_OFFERED = ("step", "generator", "samples", "seconds", "utility")
+_STATELESS = "for a selector with state, name a subclass of kuiper.selection.Selector"
 
 
 class FunctionSelector(Selector):
@@ -24,9 +27,13 @@ class FunctionSelector(Selector):
     A utility is NaN until its client has reported one.
     """
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-        self._takes = inspect.signature(function).parameters.keys() - getattr(function, "keywords", {})
+    def __init__(self, function: Callable[..., Any], seed: int = 0) -> None:
+        self._function = UserFunction(
+            "selector", partial(function), _OFFERED, seed, if_required=["state"], shared=_STATELESS
+        )
+        self._takes = self._function.takes
+        if "state" in self._takes:
+            raise SpecError("it takes `state`, which a selector function does not get", _STATELESS, key="selector")
         self._reads_utility = "utility" in self._takes
         self._known: dict[str, np.ndarray] = {}
         if self._takes & {"utility", "seconds"}:  # Only then do clients report after a round.
@@ -42,8 +49,8 @@ class FunctionSelector(Selector):
             return available[:count]
         offered: dict[str, Any] = {name: each.copy() for name, each in self._known.items() if name in self._takes}
         offered |= {"step": round, "generator": numpy_generator(seed, "select", 0, round)}
-        given = {name: each for name, each in offered.items() if name in self._takes}
-        chosen = np.asarray(call_user("selector", self._function, available.copy(), count, **given))
+        draws = int(keys(seed, "select globals", 0, round))
+        chosen = np.asarray(self._function.call_seeded(draws, available.copy(), count, **offered))
         if chosen.shape != (count,) or chosen.dtype.kind not in "iu" or len(np.intersect1d(chosen, available)) < count:
             raise SpecError(
                 f"selector: returns {np.array2string(chosen, threshold=20)} in round {round}, where count is {count}",

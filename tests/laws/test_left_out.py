@@ -18,6 +18,7 @@ from kuiper.algorithms.synchronous import AllReduce
 from kuiper.attacks import nan
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import JobFailed
+from kuiper.learner.step import Step
 from kuiper.link import Gathered, Received
 from kuiper.link.clock import WallClock
 from kuiper.optim import SGD
@@ -76,7 +77,7 @@ def block(recorder: Recorder, learner: object = None) -> Block:
 def test_a_peer_without_a_gradient_stays_where_it_is(tmp_path: Path) -> None:
     """Node 0 steps by 2 + 1 + 0.5 * 4, node 1 keeps its model and its momentum."""
     rows = torch.tensor([[2.0], [NAN], [0.0]])
-    learner = SimpleNamespace(gradients=lambda x, nodes, batch: (rows, np.zeros(3)), batch_size=1, _updates_only=False)
+    learner = SimpleNamespace(gradients=lambda x, nodes, batch: (rows, np.zeros(3)), batch_size=1, model=SimpleNamespace(step=Step()))
     with Recorder(tmp_path, "ps") as recorder:
         peers = block(recorder, learner)
         moved = peers.descended(torch.tensor([[1.0], [7.0], [0.0]]))

@@ -14,7 +14,7 @@ from kuiper import registry
 from kuiper.data.from_torch import as_dataset
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
-from kuiper.learner.user_code.node_states import NodeStates
+from kuiper.learner.node_states import NodeStates
 from kuiper.record.trackers.points import PointReader
 from kuiper.runtime.build import Builder
 from tests.laws import own_steps as mine

@@ -17,6 +17,7 @@ from kuiper.aggregation.sums import ordered_sum
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
+from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
@@ -36,8 +37,7 @@ class Toy:
     size = parameters = 2
     batch_size = 1
     chunk_size = 100
-    model = SimpleNamespace(task=Classification(), statistics=(), _own=None, messages=NodeMessages())
-    _updates_only = False
+    model = SimpleNamespace(task=Classification(), statistics=(), step=Step(), messages=NodeMessages())
 
     def __init__(self, rows: Tensor) -> None:
         self.rows = rows

@@ -10,6 +10,7 @@ import torch
 from kuiper.algorithms.non_finite import finite_models
 from kuiper.algorithms.parts import JobParts
 from kuiper.compression import ERROR, ErrorFeedback
+from kuiper.learner.step import InnerSteps
 from kuiper.optim import State
 from kuiper.optim.in_place import step_in_place
 
@@ -44,13 +45,15 @@ class Replicas:
 
     def train(self, steps: range) -> np.ndarray:
         """Take inner steps on each worker, and return its mean loss (k,)."""
-        learner, losses = self._job.learner, np.zeros(len(self._nodes))
         lr_scales = [self._lr_scale(step) for step in steps]
-        if (own := learner.model._own) is not None:
-            own.received, own.lr_scales = self._global, lr_scales
+        with self._job.learner.model.step.taking(InnerSteps(self._global, lr_scales)):
+            return self._train(steps, lr_scales)
+
+    def _train(self, steps: range, lr_scales: list[float]) -> np.ndarray:
+        learner, losses = self._job.learner, np.zeros(len(self._nodes))
         for start in range(0, len(self._nodes) if steps else 0, learner.block_size):
             block = slice(start, start + learner.block_size)
-            if learner._updates_only:
+            if learner.model.step.facts.gives_update:
                 how = (steps.start, len(steps), self._job.optimizer, 1.0)
                 changes, columns = learner.updates(self._local[block], self._nodes[block], *how)
                 self._local[block] += changes
@@ -63,8 +66,6 @@ class Replicas:
                 losses[block] += loss / len(steps)
             for name, each in self._inner.items():
                 each[block] = state[name]
-        if own is not None:
-            own.received = own.lr_scales = None
         return losses
 
     def outer_gradients(self, span: slice) -> torch.Tensor:
@@ -75,8 +76,8 @@ class Replicas:
         """Let workers whose model has NaN or Inf continue from the global model, with a new optimizer."""
         for index in np.flatnonzero(~finite_models(self._local)).tolist():
             self._local[index] = self._global
-            if (own := self._job.learner.model._own) is not None and own.stateful:
-                own.states.put(int(self._nodes[index]), {})
+            if (states := self._job.learner.model.step.states) is not None:
+                states.put(int(self._nodes[index]), {})
             for name, each in self._job.optimizer.init(self._global).items():
                 self._inner[name][index] = each
 

@@ -148,10 +148,11 @@ class FederatedMethod(Clients):
 
     def _check_own_code(self) -> None:
         super()._check_own_code()
-        if self.guided and self._own is not None and getattr(self.selector, "_reads_utility", True):
-            if not self._own.returns_loss:
+        facts = self.job.learner.model.step.facts
+        if self.guided and facts.key and getattr(self.selector, "_reads_utility", True):
+            if not facts.returns_loss:
                 raise SpecError("local_update: it returns no loss, and the selector needs one", "return the mean loss")
-            log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", self._own.key)
+            log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", facts.key)
 
     def row_scale(self, step: int) -> float:
         return 1.0

@@ -81,8 +81,7 @@ class Clients(ServerAlgorithm):
     ) -> None:
         super().__init__(job, **base)
         self.local_dp = local_dp
-        if self._own is not None:
-            self._own.keeps_optimizer = self.keeps_optimizer_state
+        job.learner.model.step.keep_optimizer(self.keeps_optimizer_state)
         self.steps_of = np.full(len(job.nodes), local_steps)
         self._repeated_steps = np.zeros_like(self.steps_of)  # They only repeat samples, and take no virtual time.
         if local_epochs is not None:
@@ -169,7 +168,7 @@ class Clients(ServerAlgorithm):
             super().warm_up_rows()
         else:
             whole = self._personal.whole
-            whole._rehearse(whole.model.theta.clone(), whole.batches.hosted[:1])
+            whole.rehearse(whole.model.theta.clone(), whole.batches.hosted[:1])
         if self.job.averages:
             self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
 

@@ -35,11 +35,8 @@ class QFedAvg(FedAvg):
 
     def _check_own_code(self) -> None:
         super()._check_own_code()
-        if (
-            self.job.learner._updates_only
-            and self._own
-            and not (self._own.returns_loss and "optimizer" in self._own.takes)
-        ):
+        facts = self.job.learner.model.step.facts
+        if facts.gives_update and not (facts.returns_loss and "optimizer" in facts.takes):
             raise SpecError(
                 "local_update: qfedavg needs each client's loss and learning rate",
                 "take the argument `optimizer`, and return the mean loss",

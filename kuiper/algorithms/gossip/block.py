@@ -137,7 +137,7 @@ class Block:
     def descended(self, x: torch.Tensor) -> torch.Tensor:
         """Return the models (k, d) after one local step from x (k, d)."""
         job = self._job
-        if not job.learner._updates_only:
+        if not job.learner.model.step.facts.gives_update:
             return self.moved(x, self.gradients(x))
         with self.costs.phase("compute"):
             lr_scale = self._method.lr_scale(self.step)
@@ -154,7 +154,7 @@ class Block:
         The result need not be contiguous.
         """
         job = self._job
-        streams = is_large(x.shape[1]) and job.learner.model._streams
+        streams = is_large(x.shape[1]) and job.learner.model.streams
         if not (streams and is_elementwise(job.optimizer) and job.on_nan is None):
             return self.descended(x)
         moved, lr_scale = aligned_like(x), self._method.lr_scale(self.step)

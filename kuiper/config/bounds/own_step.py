@@ -6,13 +6,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kuiper import registry
 from kuiper.config import inline, targets
+from kuiper.config.bounds import step_needs
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
 LIGHTNING_OPTIMIZER = "kuiper.tasks.ready_steps.lightning_optimizer"
-_FEDDYN = "kuiper.algorithms.federated.FedDyn"
 _KEYS = ("train_step", "local_update")
 _USE_A_STEP = "write the method as a `train_step`"
 
@@ -63,16 +62,15 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
     function, algorithm = conf["local_update"], conf["algorithm"]
     if not inline.is_inline(function):
         return
-    built_in = [one for one in registry.table("algorithm").values() if one["_target_"] == algorithm["_target_"]]
-    if reason := next((one.get("_refuses_", {}).get("local_update") for one in built_in), None):
-        remedy = f"{_USE_A_STEP}, or choose an algorithm that trains locally, such as fedavg, diloco or d_psgd"
-        report("local_update", f"is set, and algorithm {algorithm['_name_']} {reason}", remedy, "local_update=null")
+    needs = step_needs.needs_of(targets.lineage(algorithm["_target_"], spec.path.parent))
+    if needs.is_certain and (fault := step_needs.unmet(needs, conf)):
+        report(*fault, "local_update=null")
         return
     for key, reason in _impossible(conf):
         report(key, f"is set, and cannot be applied to local_update: {reason}", f"leave it out, or {_USE_A_STEP}")
     call = inline.call_of("local_update", function)
-    call = replace(call, keywords=[*call.keywords, "optimizer"], only_keywords=True)
-    needing = list(_needing_optimizer(conf))
+    call = replace(call, keywords=[*call.keywords, "optimizer"], only_keywords=True, per_call=["optimizer"])
+    needing = list(_needing_optimizer(conf, needs))
     if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call, here=False)[0]:
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
         report("local_update", message, "add that argument and call `optimizer.step()`, or do this in the function")
@@ -93,9 +91,9 @@ def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "optimizer.param_groups", "the function gets one optimizer, and a group has another"
 
 
-def _needing_optimizer(conf: Mapping[str, Any]) -> Iterator[str]:
+def _needing_optimizer(conf: Mapping[str, Any], needs: step_needs.Needs) -> Iterator[str]:
     algorithm = conf["algorithm"]
-    if algorithm.get("proximal_mu") or algorithm["_target_"] == _FEDDYN:
+    if algorithm.get("proximal_mu") or (needs.parent == "feddyn" and needs.is_certain):
         yield f"the terms of {algorithm['_name_']}"
     if not is_constant(conf["schedule"]):
         yield "schedule"
@@ -104,7 +102,17 @@ def _needing_optimizer(conf: Mapping[str, Any]) -> Iterator[str]:
     yield from (key for key in ("clip_grad_norm", "fine_tune_lr") if conf[key])
 
 
+def subclass(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check the server's functions against the needs that the user's algorithm inherits."""
+    target = conf["algorithm"]["_target_"]
+    if not (target.startswith("kuiper.") or conf["local_update"]):
+        needs = step_needs.needs_of(targets.lineage(target, spec.path.parent))
+        if needs.is_certain and (fault := step_needs.unmet(needs, conf)):
+            report(*fault)
+
+
 CHECKS = (
+    ({"algorithm", "local_update", "server_update", "server_message"}, subclass),
     ({*_KEYS, "engine", "pool", "loss"}, either),
     ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, local_update),
 )

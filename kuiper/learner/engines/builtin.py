@@ -51,15 +51,15 @@ class Sequential:
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         model, losses = self.model, []
-        if is_large(model.size) and model._streams:
+        if is_large(model.size) and model.streams:
             return self.stream(thetas, nodes, number, lambda index: into(rows[index]))
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
             if thetas.dim() == 2 or index == 0:
                 model.theta.copy_(thetas if thetas.dim() == 1 else thetas[index])
             loss, gradients = model.gradients(*batch)
-            _join(gradients, rows[index])
+            join(gradients, rows[index])
             losses.append(loss)
-        return _numbers(losses)
+        return on_cpu(losses)
 
     def stream(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, sinks: Callable[[int], Sink]) -> np.ndarray:
         """Pass the gradient of each node to the sink for its index, and return the losses (k,)."""
@@ -67,14 +67,14 @@ class Sequential:
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
             with self.model.at(thetas if thetas.dim() == 1 else thetas[index]):
                 losses.append(self.model.stream(*batch, sinks(index)))
-        return _numbers(losses)
+        return on_cpu(losses)
 
     def updates(
         self, theta: torch.Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: torch.Tensor
     ) -> Columns:
         each: list[torch.Tensor] | None = [] if training.utility else None
-        losses, squares, samples = [], [], _first_pass(self.batches, nodes, numbers)
-        large = is_split(theta) and self.model._streams  # a step per tensor takes many kernel launches
+        losses, squares, samples = [], [], first_pass(self.batches, nodes, numbers)
+        large = is_split(theta) and self.model.streams  # a step per tensor takes many kernel launches
         in_pieces = large and training.plain and is_elementwise(training.optimizer)
         train = partial(self._train_in_pieces, len(numbers)) if in_pieces else self._train
         for index, walk in enumerate(self._walks(nodes, numbers)):
@@ -82,8 +82,8 @@ class Sequential:
             if each is not None:
                 squares.append(torch.cat(each)[: samples[index]].double().square().sum())
                 each.clear()
-        columns = {"loss": _numbers(losses).reshape(len(nodes), -1).mean(1)}
-        return columns | {"utility": utilities(_numbers(squares), samples)} if training.utility else columns
+        columns = {"loss": on_cpu(losses).reshape(len(nodes), -1).mean(1)}
+        return columns | {"utility": utilities(on_cpu(squares), samples)} if training.utility else columns
 
     def _train(
         self,
@@ -104,7 +104,7 @@ class Sequential:
             loss, gradients = model.gradients(*batch, each)
             losses.append(loss)
             if whole:
-                _join(gradients, update)
+                join(gradients, update)
                 training.add_terms(update, theta, first, index, model.parameters)
                 _, state = step_in_place(optimizer, theta, update, state, training.lr_scale, out=theta)
                 continue
@@ -150,12 +150,12 @@ class Sequential:
             yield walk
 
 
-def _first_pass(batches: Batches, nodes: np.ndarray, numbers: range) -> np.ndarray:
+def first_pass(batches: Batches, nodes: np.ndarray, numbers: range) -> np.ndarray:
     """Return how many samples (k,) each node uses in these batches before it uses one again."""
     return np.minimum(batches.sizes[nodes], len(numbers) * batches.batch_size)
 
 
-def _join(gradients: Gradients, row: torch.Tensor) -> None:
+def join(gradients: Gradients, row: torch.Tensor) -> None:
     """Write the gradients of all parts to row (d,)."""
     if not is_large(len(row)):
         torch.cat([to_flat(gradient, 0) for gradient in gradients], out=row)
@@ -164,7 +164,7 @@ def _join(gradients: Gradients, row: torch.Tensor) -> None:
         _copy_to_flat(gradient, part)
 
 
-def _numbers(losses: list[torch.Tensor]) -> np.ndarray:
+def on_cpu(losses: list[torch.Tensor]) -> np.ndarray:
     """Copy all losses to the CPU at once: one by one would wait for a GPU at every step."""
     return torch.stack(losses).double().cpu().numpy()
 
@@ -274,7 +274,7 @@ class Batched:
         self, theta: torch.Tensor, nodes: np.ndarray, numbers: range, training: LocalTraining, rows: torch.Tensor
     ) -> Columns:
         losses, squares = np.zeros(len(nodes)), np.zeros(len(nodes))
-        samples = _first_pass(self.batches, nodes, numbers)
+        samples = first_pass(self.batches, nodes, numbers)
         for start in range(0, len(nodes), self.chunk_size):
             block = slice(start, start + self.chunk_size)
             first = theta.expand(len(nodes), -1)[block]

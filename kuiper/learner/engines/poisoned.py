@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import nullcontext
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -73,7 +72,7 @@ class Poisoned:
         plan, before, columns = self._poisoning, (numbers.start - 1) // len(numbers), []
         steps = plan.local_steps or len(numbers)
         own_numbers = range(before * steps + 1, (before + 1) * steps + 1)
-        if (own := self._honest.model._own) and own.received is not None:  # These batches are steps of the job.
+        if self._honest.model.step.inner is not None:  # These batches are steps of the job.
             before, own_numbers = numbers.start - 1, numbers
         for attacks, part in self._runs(nodes, before + 1):
             first, local = theta if theta.dim() == 1 else theta[part], training.at(part)
@@ -102,7 +101,7 @@ class Poisoned:
             return None
         total, rows = thetas.new_zeros(2, len(nodes), thetas.shape[-1])
         for number in numbers:
-            with own.rehearsal() if (own := self._honest.model._own) else nullcontext():
+            with self._honest.model.step.without_state(is_trial=False):
                 self._honest.gradients(thetas, nodes, number, rows)
             total += rows
         return self._poisoning.mask(total[:, : self._parameters])

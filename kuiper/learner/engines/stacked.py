@@ -23,7 +23,7 @@ from kuiper._base.memory.buffers import aligned_like
 from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper.data.source import Batch, are_classes
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines.builtin import Sequential, _first_pass, _join
+from kuiper.learner.engines.builtin import Sequential, first_pass, join
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
 from kuiper.optim.in_place import is_elementwise
@@ -44,9 +44,9 @@ class Stacked(Sequential):
 
     def __init__(self, model: FlatModel, batches: Batches) -> None:
         super().__init__(model, batches)
-        assert isinstance(model._written_out, Chain)
+        assert isinstance(model.written_out, Chain)
         self.chunk_size = chunk_size_of(model, batches)
-        self._relus = [layer.relu for layer in model._written_out._layers]
+        self._relus = [layer.relu for layer in model.written_out._layers]
         self._method = cache(self._fastest_exact_method)
 
     def gradients(self, thetas: Tensor, nodes: np.ndarray, number: int, rows: Tensor) -> np.ndarray:
@@ -67,7 +67,7 @@ class Stacked(Sequential):
         if not (as_tried and self._applies_to(nodes) and is_elementwise(training.optimizer)):
             return super().updates(theta, nodes, numbers, training, rows)
         losses, squares = np.empty((len(nodes), len(numbers))), np.empty(len(nodes))
-        samples = _first_pass(self.batches, nodes, numbers)
+        samples = first_pass(self.batches, nodes, numbers)
         for block, batches in self._blocks(nodes, numbers):
             first, gradients = theta.expand(len(nodes), -1)[block], rows[block]
             models = self._aligned(first)
@@ -122,7 +122,7 @@ class Stacked(Sequential):
             if models.dim() == 2:
                 self.model.theta.copy_(models[index])
             loss, gradients = self.model.gradients(inputs[index].clone(), labels[index], of_samples)
-            _join(gradients, row)
+            join(gradients, row)
             losses.append(loss)
         if each is not None and of_samples is not None:
             each.append(torch.stack(of_samples))
@@ -156,7 +156,7 @@ class Stacked(Sequential):
 def chunk_size_of(model: FlatModel, batches: Batches) -> int:
     """Return how many nodes `Stacked` would compute together; 1 if it cannot compute this model on these batches."""
     data = batches.data
-    if not (isinstance(model._written_out, Chain) and data.in_memory and not batches.transforms):
+    if not (isinstance(model.written_out, Chain) and data.in_memory and not batches.transforms):
         return 1
     on_cpu = model.theta.is_cpu and data.train_x.is_cpu
     if not (on_cpu and data.train_x.dtype == torch.float32 and are_classes(data.train_y)):

@@ -11,57 +11,52 @@ import numpy as np
 import torch
 
 from kuiper import random
+from kuiper.boundary.guard import WeightGuard
 from kuiper.data.source import Batch
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Batches
-from kuiper.learner.engines.builtin import Sequential, _first_pass, _join, _numbers
+from kuiper.learner.engines.builtin import Sequential, first_pass, join, on_cpu
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.user_code.step import OwnCode, RoundBatches, autocast
+from kuiper.learner.user_code.steps import RoundBatches, UserStep, UserUpdate, autocast
 from kuiper.optim._nested import innermost, load_snapshot, snapshot
 from kuiper.optim.layout import shaped_views
 from kuiper.tasks._own_step import StepTask
-
-_ROUNDING = 1e-4
-"""The part of the weights' norm by which a step may miss them when it restores them."""
 
 
 class StepEngine(Sequential):
     """Computes each gradient with the user's `train_step`. The step may write to the weights while it runs."""
 
-    def __init__(self, model: FlatModel, batches: Batches, own: OwnCode) -> None:
+    def __init__(self, model: FlatModel, batches: Batches, step: UserStep) -> None:
         super().__init__(model, batches)
-        self._own = own
+        self._step, self._guard = step, WeightGuard()
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         model, losses = self.model, []
         overwritten = thetas.data_ptr() == model.theta.data_ptr()
         thetas = thetas.clone() if overwritten else thetas
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
-            if self._own.received is not None and "global_model" in self._own.takes:
-                model.theta.copy_(self._own.received)
+            if self._step.inner is not None and "global_model" in self._step.facts.takes:
+                model.theta.copy_(self._step.inner.received)
                 model.refresh()
-                self._own.freeze_global_model()
+                self._step.freeze_global_model()
             theta = thetas if thetas.dim() == 1 else thetas[index]
             model.theta.copy_(theta)
             loss, gradients = model.gradients(*batch)
-            if self._own.takes & {"node", "step", "state", "received"}:  # Otherwise it repeats the trial step.
-                self._require_same_weights(theta)
-            _join(gradients, rows[index])
+            if self._guard.has_moved(model.theta, theta):
+                raise self._moved(theta)
+            join(gradients, rows[index])
             losses.append(loss)
         if overwritten:
             model.theta.copy_(thetas if thetas.dim() == 1 else thetas[0])
-        return _numbers(losses)
+        return on_cpu(losses)
 
-    def _require_same_weights(self, theta: torch.Tensor) -> None:
-        """Raise JobFailed if the step has moved the weights from theta (d,) by more than rounding."""
+    def _moved(self, theta: torch.Tensor) -> JobFailed:
         model = self.model
-        if not torch.dist(model.theta, theta) > _ROUNDING * theta.norm():
-            return
         before = model.unflatten(theta)
         name, _ = max(zip(model.trainable, model.parts, strict=True), key=lambda at: torch.dist(at[1], before[at[0]]))
-        raise JobFailed(
+        return JobFailed(
             f"train_step: it changed the weights of {name}, and a gradient cannot carry that change",
             "restore them before it returns, or write the method as a `local_update`",
         )
@@ -72,13 +67,16 @@ class StepEngine(Sequential):
                 yield walk
 
     def _at_node(self, node: int, numbers: range) -> AbstractContextManager[dict[str, Any]]:
-        step = numbers.start if self._own.received is not None else (numbers.start - 1) // len(numbers) + 1
-        counts = label_counts(self.batches, node) if "label_counts" in self._own.takes else None
-        return self._own.at_node(node, step, counts)
+        step = numbers.start if self._step.inner is not None else (numbers.start - 1) // len(numbers) + 1
+        counts = label_counts(self.batches, node) if "label_counts" in self._step.facts.takes else None
+        self.model.reset_statistics()
+        return self._step.at_node(node, step, counts)
 
 
 class UpdateEngine(StepEngine):
     """Trains each node with the user's `local_update`."""
+
+    _step: UserUpdate
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
@@ -100,9 +98,9 @@ class UpdateEngine(StepEngine):
             model.seed(keys[index])
             with self._at_node(node, numbers) as kept:
                 losses.append(self._train_node(self._round(node, numbers), first, training, index, kept))
-            model._read_back()
+            model.read_back()
             torch.sub(model.theta, first, out=rows[index])
-        columns, samples = {"loss": _numbers(losses)}, _first_pass(self.batches, nodes, numbers)
+        columns, samples = {"loss": on_cpu(losses)}, first_pass(self.batches, nodes, numbers)
         if not training.utility:
             return columns
         return columns | {"utility": utilities(samples * columns["loss"] ** 2, samples)}
@@ -116,13 +114,13 @@ class UpdateEngine(StepEngine):
     def _train_node(
         self, batches: RoundBatches, first: torch.Tensor, training: LocalTraining, index: int, kept: dict[str, Any]
     ) -> torch.Tensor:
-        own = self._own
-        scales = [training.lr_scale * each for each in own.lr_scales or [1.0]]
+        own = self._step
+        scales = [training.lr_scale * each for each in (own.inner.lr_scales if own.inner else [1.0])]
         adjusts = not training.plain or own.max_norm is not None or len(set(scales)) > 1
-        if "optimizer" not in own.takes:
+        if "optimizer" not in own.facts.takes:
             if adjusts:
                 raise _not_applied("it takes no `optimizer`")
-            return own.train(batches)
+            return own.update(batches)
         optimizer = own.make_optimizer(self.model.module)
         rates = [group["lr"] for group in optimizer.param_groups]
         if "optimizer" in kept:
@@ -145,7 +143,7 @@ class UpdateEngine(StepEngine):
 
         set_rates()
         with innermost(optimizer).register_step_pre_hook(before_step):
-            loss = own.train(batches, optimizer)
+            loss = own.update(batches, optimizer)
         if adjusts and not steps:
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
@@ -154,7 +152,7 @@ class UpdateEngine(StepEngine):
 
     def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:
         """Return a function that adds the algorithm's terms to the gradients, and clips them."""
-        model, max_norm = self.model, self._own.max_norm
+        model, max_norm = self.model, self._step.max_norm
         slices = {name: model.slices[name] for name in model.trainable}
         anchors = shaped_views(first, slices) if training.mu else {}
         if training.private is not None:
@@ -178,8 +176,8 @@ def plain_steps(
     model: FlatModel, batches: Batches, theta: torch.Tensor, node: int, steps: int, lr_scale: float
 ) -> torch.Tensor:
     """Return the model (d,) after steps of the spec's optimizer on the task's loss, in a job with a `local_update`."""
-    own, task = model._own, model.task.scored_as if isinstance(model.task, StepTask) else None
-    assert own is not None and task is not None
+    own, task = model.step, model.task.scored_as if isinstance(model.task, StepTask) else None
+    assert isinstance(own, UserUpdate) and task is not None
     model.theta.copy_(theta)
     model.refresh()
     model.train_mode()
@@ -195,7 +193,7 @@ def plain_steps(
             torch.nn.utils.clip_grad_norm_(model.trainable.values(), own.max_norm)
         optimizer.step()
         model.module.zero_grad()
-    model._read_back()
+    model.read_back()
     return model.theta.clone()
 
 

@@ -15,6 +15,8 @@ from torch import nn
 from kuiper import random
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.attacks.poisoning import Poisoning
+from kuiper.boundary.facts import TRAIN_STEP
+from kuiper.boundary.sandbox import sandbox
 from kuiper.boundary.seeding import seeded
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
@@ -172,16 +174,18 @@ def _scores(
     task_scores = not (isinstance(task, StepTask) and task._scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
-    for outputs, held in forward_all(model, batches() if task_scores or own.metrics or confusion is not None else ()):
-        if task_scores:
-            total = _added(total, task.sums(outputs, held))
-        if own.metrics:
-            own.update(predictions(outputs), task._scored_targets(held) if isinstance(task, StepTask) else held)
-        if confusion is not None:
-            _count(confusion, _by_class(model, outputs), class_of(held))
+    needs_outputs = task_scores or own.metrics or confusion is not None
+    with sandbox(model.module if model.step.facts.key == TRAIN_STEP and task_scores else None):
+        for outputs, held in forward_all(model, batches() if needs_outputs else ()):
+            if task_scores:
+                total = _added(total, task.sums(outputs, held))
+            if own.metrics:
+                own.update(predictions(outputs), task._scored_targets(held) if isinstance(task, StepTask) else held)
+            if confusion is not None:
+                _count(confusion, _by_class(model, outputs), class_of(held))
     scores = task.scores(total) if task_scores else {}
     if own.evaluate or own.metrics:
-        with seeded(EVALUATION_KEY):
+        with sandbox(model.module if own.evaluate else None, EVALUATION_KEY):
             evaluated = own.evaluated(model.module, EvaluationBatches(batches, source, _batch_size(model, data)))
             scores = scores | evaluated | own.compute()
     if task.leading.name not in scores:
@@ -262,8 +266,9 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
             yield to_device(source.take(index, int(random.keys(0, "trusted transforms", number))), model.theta.device)
 
     passes = scoring_passes(model.task, model.module, read, source.subset(np.concatenate(indices)), len(indices[0]))
-    blank = reestimate(model.module, model.reestimated, passes)
-    if len(blank) == len(model.reestimated) and model._own is not None:
+    is_users = model.step.facts.key or len(passes) > 1
+    blank = (estimate_statistics if is_users else reestimate)(model.module, model.reestimated, passes)
+    if len(blank) == len(model.reestimated) and model.step.facts.key:
         raise SpecError(
             f"buffers: is reestimate, and scoring the model calls none of its BatchNorm layers, such as {blank[0]}",
             "write `buffers: aggregate`, which keeps the statistics from training",
@@ -275,6 +280,13 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
             "statistics; `buffers: aggregate` keeps those from training",
             ", ".join(blank),
         )
+
+
+def estimate_statistics(module: nn.Module, layers: Sequence[Any], passes: Sequence[Callable[[], Any]]) -> list[str]:
+    """Do `reestimate` with passes of the user's code, and undo all else that these change."""
+    statistics = {buffer for layer in layers for buffer in layer.buffers()}
+    with sandbox(module, spared=[name for name, buffer in module.named_buffers() if buffer in statistics]):
+        return reestimate(module, layers, passes)
 
 
 def scoring_passes(

@@ -155,15 +155,10 @@ class UserMetrics:
 
     @_without_process_group()
     def evaluated(self, module: nn.Module, batches: EvaluationBatches) -> dict[str, float]:
-        """Call `evaluate`. The module is in eval mode again afterwards, and has its earlier `.grad`."""
+        """Call `evaluate`. It may change the module, so the caller provides a sandbox."""
         if self.evaluate is None:
             return {}
-        gradients = [(each, each.grad) for each in module.parameters()]
-        module.zero_grad()
         result = self.evaluate(module, batches)
-        module.eval()
-        for parameter, gradient in gradients:
-            parameter.grad = gradient
         if not isinstance(result, Mapping) or not result:
             raise SpecError(f"evaluate: returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}")
         return _numbers("evaluate", result)

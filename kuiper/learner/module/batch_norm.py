@@ -46,17 +46,30 @@ def _set_training_mode(layer: nn.Module, inputs: Any) -> None:
     layer.training = True
 
 
-def watch_eval_mode(module: nn.Module) -> set[str]:
-    """Return a set that receives the name of each BatchNorm layer whenever it is called in eval mode.
+class EvalModeWatch:
+    """Notes the BatchNorm layers that are called in eval mode within its `with` blocks.
 
-    Layers that are in eval mode now are not watched, and neither are later deep copies of the module.
+    Layers that are in eval mode from the start are not watched. Deep copies are, if they are made within a block.
+
+    Attributes:
+        found: their names.
     """
-    found: set[str] = set()
-    for name, layer in batch_norm_layers(module).items():
-        layer.register_forward_pre_hook(partial(_note_eval_mode, name, found))
-    return found
 
+    def __init__(self, module: nn.Module | None) -> None:
+        self.found: set[str] = set()
+        self._is_active = False
+        for name, layer in batch_norm_layers(module).items() if module is not None else ():
+            layer.register_forward_pre_hook(partial(self._note, name))
 
-def _note_eval_mode(name: str, found: set[str], layer: nn.Module, inputs: Any) -> None:
-    if not layer.training:
-        found.add(name)
+    def __enter__(self) -> None:
+        self._is_active = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_active = False
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> EvalModeWatch:
+        return self if self._is_active else EvalModeWatch(None)
+
+    def _note(self, name: str, layer: nn.Module, inputs: Any) -> None:
+        if self._is_active and not layer.training:
+            self.found.add(name)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import random as python_random
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
@@ -12,14 +11,13 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
-from kuiper import random
 from kuiper._base.tensors import is_persistent, named_tensors, owner, same_values, storage_of
-from kuiper.boundary.seeding import seed_globals
+from kuiper.boundary.sandbox import Snapshot
+from kuiper.boundary.seeding import global_states, seed_with_gpu
 from kuiper.data.source import cloned, tensors_in
 from kuiper.errors import SpecError
 from kuiper.learner.module.tensors import batch_norm_buffers
@@ -100,18 +98,16 @@ def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: st
 
 
 def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str) -> tuple[Tensor, Behaviour]:
-    tensors = named_tensors(module)
+    snapshot = Snapshot(module, caches=True)
+    tensors, saved = snapshot.tensors, snapshot.values
     trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
-    # Frozen parameters may be most of the memory, so the observer copies one only when it is about to be written.
-    saved = {name: each.detach().clone() for name, each in (*trainable.items(), *module.named_buffers())}
-    seed_globals(0)
-    random.key_torch(0)
-    generators = _generator_states()
+    seed_with_gpu(0)
+    generators = global_states()[1:]
     given = cloned(inputs)
-    with _Observer(tensors, saved) as observer:
+    with _Observer(snapshot) as observer:
         value = loss(given)
     writes_inputs = any(each._version for each in tensors_in(given))
-    draws = _generator_states() != generators
+    draws = global_states()[1:] != generators  # NumPy's and that of `random`
     if not own and (value.dim() or not value.requires_grad):
         found = f"has shape {list(value.shape)}" if value.dim() else "does not depend on any trainable parameter"
         raise SpecError(f"loss: its value {found}", "return one number for the batch, and do not detach the output")
@@ -145,20 +141,19 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
                     f"model: forward writes to the trainable parameter {name}, and a gradient cannot carry that change",
                     "compute with a changed copy instead, for example with torch.nn.utils.parametrize",
                 )
-            setattr(*owner(module, name), before)
-            before.data = saved.get(name, before.data)
             if name not in batch_norm and name not in trainable:
                 running.append(name)
+    snapshot.restore()
     return value.detach(), Behaviour(tuple(running), unused or draws or observer.reads_values, draws, writes_inputs)
 
 
 class _Observer(TorchFunctionMode):
     """Notes writes to a module's tensors, also through `.data`, and control flow that depends on tensor values."""
 
-    def __init__(self, tensors: Mapping[str, Tensor], saved: dict[str, Tensor]) -> None:
+    def __init__(self, snapshot: Snapshot) -> None:
         super().__init__()
-        self._tensors, self._saved = tensors, saved
-        self._names = {storage_of(each): name for name, each in tensors.items() if storage_of(each)}
+        self._snapshot = snapshot
+        self._names = {storage_of(each): name for name, each in snapshot.tensors.items() if storage_of(each)}
         self.written: set[str] = set()
         self.reads_values = False
 
@@ -171,18 +166,12 @@ class _Observer(TorchFunctionMode):
             for written in target if isinstance(target, list | tuple) else [target]:
                 if isinstance(written, Tensor) and (name := self._names.get(storage_of(written))):
                     self.written.add(name)
-                    if name not in self._saved:
-                        self._saved[name] = self._tensors[name].detach().clone()
+                    self._snapshot.keep(name)  # A frozen parameter is only copied now.
         elif called in _READS_VALUES or (called == "where" and len(args) == 1):
             frame = inspect.currentframe()
             caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
             self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
         return function(*args, **(kwargs or {}))
-
-
-def _generator_states() -> tuple[Any, ...]:
-    state: Any = np.random.get_state()
-    return python_random.getstate(), state[1].tobytes(), state[2]
 
 
 def _attributes(module: nn.Module) -> dict[str, Any]:

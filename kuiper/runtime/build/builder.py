@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cached_property, partial
@@ -22,6 +23,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
+from kuiper.config.bounds import step_needs
 from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import factory
@@ -29,9 +31,10 @@ from kuiper.data import Dataset
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.node_scores import NodeScoring
+from kuiper.learner.node_states import NodeStates
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter
-from kuiper.learner.user_code.node_states import NodeStates
+from kuiper.learner.user_code.steps import UserStep
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.optim.local_dp import _Forked
 from kuiper.optim.torch_schedule import Plateau
@@ -48,13 +51,15 @@ from kuiper.topology.graphs import complete
 from kuiper.topology.needs import require
 from kuiper.topology.topology import METROPOLIS
 
+log = logging.getLogger(__name__)
+
 
 class Builder(ServerBuilder):
     """Builds every object of a job from its resolved configuration. The base classes build its data and model."""
 
     def adversary(self) -> Adversary:
         group = self.conf["attack"]
-        attack = self.factory("attack") if group.get("_target_") else None
+        attack = own_parts.attack("attack", group, self.factory("attack"), self.seed) if group.get("_target_") else None
         cohort = self.conf["algorithm"].get("_cohort_")
         servers = self.server_adversary()
         return Adversary(
@@ -84,7 +89,9 @@ class Builder(ServerBuilder):
             return None
         nodes = self._listed_or_drawn(values.byzantine_servers, "byzantine servers", self.servers, count)
         kind = "none" if group is None else registry.acts_on(group)
-        attack = factory(group, self._allow) if group and group.get("_target_") else None
+        attack = None
+        if group and group.get("_target_"):
+            attack = own_parts.attack("server_attack", group, factory(group, self._allow), self.seed)
         timing = values.byzantine_timing
         return Adversary(nodes, kind, attack, self.seed, nodes=len(self.servers), publishes=True, timing=timing)
 
@@ -147,9 +154,9 @@ class Builder(ServerBuilder):
         checkpoints: CheckpointManager,
         saved: ModelWriter | None = None,
     ) -> JobParts:
-        if (own := learner.model._own) is not None:
-            own.states = NodeStates(self.values.client_state_memory, recorder.metrics.path.parent)
-            own.last_step = self.steps(learner)
+        if isinstance(step := learner.model.step, UserStep):
+            states = NodeStates(self.values.client_state_memory, recorder.metrics.path.parent, step.facts.key)
+            step.start(states, self.steps(learner))
         if private := self.private_tensors(learner.model):
             learner = PersonalLearner(learner, private)
             adversary.rule = self.rule(learner)
@@ -266,8 +273,14 @@ class Builder(ServerBuilder):
             parts["server_optimizer"] = torch_objects.server_optimizer(
                 self.conf["server_optimizer"], self._allow, job.learner, job.theta
             )
+        needs = step_needs.needs_of(step_needs.lineage_of(self.factory("algorithm").func))
+        if fault := step_needs.unmet(needs, self.conf):
+            if needs.is_certain:
+                raise SpecError(*fault[1:], key=fault[0])
+            if not records:
+                log.warning("%s %s; %s", *fault)
         algorithm: Algorithm = self.factory("algorithm")(job, records=records, **parts)
-        if self._own is not None and not records:
+        if self.user_step is not None and not records:
             algorithm._check_own_code()
         return algorithm
 
@@ -289,7 +302,7 @@ class Builder(ServerBuilder):
         if group == "topology":
             return self.topology()
         if group == "selector":
-            return own_parts.selector(choice, self._allow)
+            return own_parts.selector(choice, self._allow, self.seed)
         if group == "server_optimizer" and torch_objects.is_torch_optimizer(choice):
             return None
         return factory(choice, self._allow)()

@@ -16,6 +16,7 @@ import torch
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
+from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.seeding import seed_globals
 from kuiper.compat.keys import as_stored, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
@@ -149,7 +150,10 @@ class DataBuilder:
         rng = random.numpy_generator(self.seed, "partition")
 
         def split(nodes: int) -> list[np.ndarray]:
-            shards = self.make("partition", by.cpu().numpy().copy(), nodes, rng)  # It may sort its labels in place.
+            # It may sort its labels in place. As released, it continues the global generators of the dataset.
+            shards = UserFunction("partition", self.factory("partition"), seed=self.seed)(
+                by.cpu().numpy().copy(), nodes, rng
+            )
             return shards if partition["_target_"].startswith("kuiper.") else checked_shards(shards, nodes, len(by))
 
         if self.values.partition_among == "all":

@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
+import torch
 from torch import nn
 
 from kuiper._base.score import ACCURACY, Score
-from kuiper._base.score.names import BUILT_IN, is_minimized, label_of, named_metric
-from kuiper._base.user_code import call_user
+from kuiper._base.score.names import BUILT_IN, is_from, is_minimized, label_of, named_metric
+from kuiper._base.user_code import trial_calls
+from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.sandbox import sandbox
 from kuiper.config.instantiate import factory, offer
-from kuiper.learner.evaluation.user_metrics import FunctionMetric, UserMetrics
+from kuiper.data.source import Batch, to_device
+from kuiper.learner import FlatModel
+from kuiper.learner.evaluation.evaluate import EVALUATION_KEY
+from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMetric, UserMetrics
+from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
-from kuiper.learner.user_code.step import OwnCode
+from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
@@ -42,6 +49,22 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], eval
     return task
 
 
+def lead_without_loss(model: FlatModel, batch: Batch, size: int) -> None:
+    """Make another score the primary metric, if the user's `evaluate` gives them all and no `loss` on a trial batch."""
+    own: UserMetrics = vars(model.task)["_user_metrics"]
+    batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), range(size), size)
+    scores: dict[str, float] = {}
+    with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
+        scores = own.evaluated(model.module.eval(), batches)  # The first evaluation reports any error.
+    if scores and not any(is_from("loss", name) for name in (*scores, *own.metrics)):
+        name = "top_1" if "top_1" in scores else next(iter(scores))
+        leading, source = _primary(model.task.leading, name, {})
+        vars(model.task).update(leading=leading, direction_source=source)
+        inferred.log.info(
+            "the primary metric is %s, because evaluate returns no loss; `primary_metric` changes that", name
+        )
+
+
 class OwnEvaluate:
     """The user's `evaluate`. For the server's model it is called as for a new node 0.
 
@@ -49,19 +72,17 @@ class OwnEvaluate:
         takes: the optional arguments that it names.
     """
 
-    def __init__(self, function: partial[Any], messages: NodeMessages, own: OwnCode | None) -> None:
-        self._function, self._messages, self._own = function, messages, own
-        self.takes = messages.taken_by(function, ("node", "state", "received"))
+    def __init__(self, function: UserFunction, messages: NodeMessages, step: Step | None) -> None:
+        self._function, self._messages, self._step, self.takes = function, messages, step or Step(), function.takes
 
     def __call__(self, module: nn.Module, batches: Any) -> Any:
-        function, messages, node = self._function, self._messages, self._messages.scored
+        messages, node, states = self._messages, self._messages.scored, self._step.states
         offered: dict[str, Any] = {"node": node or 0, "state": {}}
-        if "state" in self.takes and node is not None and self._own is not None:
-            offered["state"] = self._own.states.get(node, messages.device).get("state", {})
+        if "state" in self.takes and node is not None and states is not None:
+            offered["state"] = states.get(node, messages.device).get("state", {})
         if "received" in self.takes:
             offered["received"] = messages.received(node or 0)
-        keywords = function.keywords | {name: offered[name] for name in self.takes}
-        return call_user("evaluate", function.func, module, batches, *function.args, **keywords)
+        return self._function(module, batches, **offered)
 
 
 def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:

@@ -12,7 +12,8 @@ import torch
 
 from kuiper import random, registry
 from kuiper._base.score import Score
-from kuiper.boundary.seeding import seed_globals
+from kuiper.boundary.facts import TRAIN_STEP
+from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
@@ -26,7 +27,7 @@ from kuiper.learner import FlatModel, Learner
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
 from kuiper.learner.user_code.messages import NodeMessages
-from kuiper.learner.user_code.step import LOCAL_UPDATE, TRAIN_STEP, OwnCode
+from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.weights import load_weights
 from kuiper.optim import SGD, Optimizer, SplitOptimizer
@@ -35,7 +36,7 @@ from kuiper.optim.torch_optimizer import learning_rates
 from kuiper.optim.torch_schedule import Plateau
 from kuiper.runtime.build import inferred, own_step, torch_objects
 from kuiper.runtime.build.data import DataBuilder
-from kuiper.runtime.build.metrics import OwnEvaluate, with_metrics
+from kuiper.runtime.build.metrics import OwnEvaluate, lead_without_loss, with_metrics
 from kuiper.tasks import Classification, Task, ready_steps
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.custom import Custom
@@ -52,8 +53,9 @@ class ModelBuilder(DataBuilder):
     """The reason why the self-check could not reach a conclusion."""
 
     @cached_property
-    def _own(self) -> OwnCode | None:
-        return torch_objects.own_code(self.conf, self._allow, self._messages)
+    def user_step(self) -> UserStep | None:
+        """The user's `train_step` or `local_update`."""
+        return own_step.user_step(self.conf, self._allow, self._messages)
 
     @cached_property
     def _server_functions(self) -> tuple[ServerFunction | None, ServerFunction | None]:
@@ -72,8 +74,11 @@ class ModelBuilder(DataBuilder):
 
     @cached_property
     def _evaluate(self) -> OwnEvaluate | None:
-        function = self.conf["evaluate"]
-        return OwnEvaluate(factory(function, self._allow), self._messages, self._own) if function else None
+        if not self.conf["evaluate"]:
+            return None
+        target = factory(self.conf["evaluate"], self._allow)
+        function = own_step.node_function("evaluate", target, self.conf, (), ("node", "state", "received"))
+        return OwnEvaluate(function, self._messages, self.user_step)
 
     @cached_property
     def task(self) -> Task:
@@ -81,11 +86,11 @@ class ModelBuilder(DataBuilder):
         return with_metrics(self._task(), self.conf, self._allow, self._evaluate)
 
     def _task(self) -> Task:
-        own, values = self._own, self.values
+        own, values = self.user_step, self.values
         if own is None:
             return self._task_with_loss()
         scored = self._task_with_loss() if values.loss else None
-        test_loss = own.test_loss if own.key == TRAIN_STEP and not values.evaluate else None
+        test_loss = own.test_loss if own.facts.key == TRAIN_STEP and not values.evaluate else None
         return StepTask(test_loss, scored, ready_steps.model_outputs if values.train_step == "model_loss" else None)
 
     def _task_with_loss(self) -> Task:
@@ -113,18 +118,14 @@ class ModelBuilder(DataBuilder):
                 "write `precision: float32`",
             )
         self.task.output_shape(data.targets, data.classes)  # raises if the targets do not fit the task
-        inferred.announce_scoring(self.conf, self.task, data)
         module = self.module(data.shape, data.classes, offered(data))
-        ready_steps.check_lightning(module, self.values.train_step, bool(self._own))
+        ready_steps.check_lightning(module, self.values.train_step, bool(self.user_step))
         replaced = self.values.train_step == "lightning" and self.conf["optimizer"]["_target_"] != LIGHTNING_OPTIMIZER
         if replaced and defines(module, "configure_optimizers"):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
-        built_in, own, size = self._channels_last, self._own, self.values.batch_size
-        if own is not None:
-            own.reports_inner_backward &= self.values.train_step != "lightning"  # A Trainer discards them too.
-        if own is not None and own.key == LOCAL_UPDATE:
-            own.trial_batches = own_step.batches_per_call(self.conf, data)
-            own.fine_tune_batches = self.values.fine_tune_steps
+        built_in, own, size = self._channels_last, self.user_step, self.values.batch_size
+        if isinstance(own, UserUpdate):
+            own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
         model = FlatModel(
@@ -144,8 +145,10 @@ class ModelBuilder(DataBuilder):
         )
         model.messages = self._messages
         model.messages.start(model.module)
-        if own is not None:
-            own_step.report_findings(own, model, self.values)
+        own_step.report_findings(model, self.values)
+        if own and self.values.evaluate and not (self.values.loss or self.values.primary_metric):
+            lead_without_loss(model, own_step.mixed_batch(data, size), size)
+        inferred.announce_scoring(self.conf, self.task, data)
         return model
 
     @property
@@ -153,13 +156,14 @@ class ModelBuilder(DataBuilder):
         """True if only kuiper's own code sees the model's tensors, so that their memory format is free."""
         target = self.conf["model"]["_target_"]
         return (
-            target.startswith("kuiper.models.") and not target.startswith("kuiper.models.pretrained") and not self._own
+            target.startswith("kuiper.models.")
+            and not target.startswith("kuiper.models.pretrained")
+            and not self.user_step
         )
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
         """Build the model with its initial weights, which are random or loaded from `init_from`."""
-        seed_globals(int(random.keys(self.seed, "initial weights")))
-        random.seed_torch(self.seed, "initial weights")
+        seed_with_gpu(int(random.keys(self.seed, "initial weights")))
         module = call(self.conf["model"], self.factory("model"), {"shape": shape, "classes": classes}, **offered)
         if not isinstance(module, torch.nn.Module):
             raise SpecError(f"model: the function returns {type(module).__name__}", "return a torch.nn.Module")
@@ -191,7 +195,9 @@ class ModelBuilder(DataBuilder):
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.values.clip_grad_norm
-        if learner._updates_only:  # It has no state and takes no step: algorithms only read its learning rate.
+        if (
+            learner.model.step.facts.gives_update
+        ):  # It has no state and takes no step: algorithms only read its learning rate.
             made: Optimizer = SGD(self._learning_rates(learner)[0])
             return SplitOptimizer(made, model.parameters) if model.keeps_statistics else made
         if torch_objects.is_torch_optimizer(group):
@@ -205,8 +211,10 @@ class ModelBuilder(DataBuilder):
 
     def _learning_rates(self, learner: Learner) -> list[float]:
         """Return the learning rates of the optimizer that the user's `local_update` gets."""
-        own = learner.model._own
-        return learning_rates([own.make_optimizer(learner.model.module)]) if own and "optimizer" in own.takes else [1.0]
+        step = learner.model.step
+        if isinstance(step, UserUpdate) and "optimizer" in step.facts.takes:
+            return learning_rates([step.make_optimizer(learner.model.module)])
+        return [1.0]
 
     def schedule(self, learner: Learner, optimizer: Optimizer, length: int = 0) -> Callable[[int, int], float]:
         """Return the factor of the learning rate as a function of the step and the length, by default the job's."""
@@ -217,7 +225,11 @@ class ModelBuilder(DataBuilder):
             return stretched(self.factory("schedule"), per_epoch if step_every(group) == "epoch" else step_every(group))
         in_rounds = registry.unit(self.conf) == "round"
         inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
-        rates = self._learning_rates(learner) if learner._updates_only else getattr(inner, "learning_rates", [inner.lr])
+        rates = (
+            self._learning_rates(learner)
+            if learner.model.step.facts.gives_update
+            else getattr(inner, "learning_rates", [inner.lr])
+        )
         if of_lightning:
             found = torch_objects.lightning_schedule(learner.model, rates, steps, None if in_rounds else per_epoch)
             made = found or self.factory("schedule")

@@ -1,14 +1,17 @@
-"""Build the selector, the compressor and the server optimizer from targets in plain PyTorch, and check partitions."""
+"""Build the attack, the selector and the compressor from targets in plain PyTorch, and check partitions."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
 import torch
 
+from kuiper.attacks.adversary import OFFERED
+from kuiper.boundary.calling import UserFunction, is_callable_class, is_users
 from kuiper.compression import Compressor
 from kuiper.compression.codec import CodecCompressor
 from kuiper.config.instantiate import factory, offer
@@ -18,10 +21,19 @@ from kuiper.selection import Selector
 from kuiper.selection.function import FunctionSelector
 
 
-def selector(conf: Conf, allow: Sequence[str]) -> Selector:
-    """Build a selector. An inline function selects the clients itself; any other target returns a `Selector`."""
+def attack(key: str, conf: Conf, target: partial[Any], seed: int) -> Callable[..., Any]:
+    """Return the function of an attack. Each receiver continues with its own copy of the user's attack on `gather`."""
+    if not is_users(conf):
+        return target
+    remedy = "only an attack on `gather` keeps attributes or a `state`"
+    return UserFunction(key, target, OFFERED, seed, shared=remedy, overrides=True)
+
+
+def selector(conf: Conf, allow: Sequence[str], seed: int) -> Selector:
+    """Build a selector. An inline function or callable class selects by itself; other targets return a `Selector`."""
     make = factory(conf, allow)
-    return FunctionSelector(make) if conf.get("_inline_") and not inspect.isclass(make.func) else make()
+    is_function = not inspect.isclass(make.func) or (is_callable_class(make.func) and not hasattr(make.func, "select"))
+    return FunctionSelector(make, seed) if conf.get("_inline_") and is_function else make()
 
 
 def compressor(conf: Conf, allow: Sequence[str], seed: int, shapes: list[torch.Size]) -> Compressor | None:

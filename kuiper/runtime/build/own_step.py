@@ -1,29 +1,69 @@
-"""The inputs of the trial step of a job with the user's training code, and the report of what it has shown."""
+"""Build the user's training step and the inputs of its trial, and report what the trial has shown."""
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
 import torch
 
 from kuiper import random, registry
+from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.facts import LOCAL_UPDATE, TRAIN_STEP
 from kuiper.data import Dataset
 from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
-from kuiper.learner.user_code.step import OwnCode
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.steps import UserStep, UserUpdate
+from kuiper.runtime.build.torch_objects import own_function, plain_optimizers
 from kuiper.spec.job_conf import JobConf
+from kuiper.tasks import ready_steps
 
 log = logging.getLogger(__name__)
 
 DEFAULT_LOCAL_STEPS = 20
 """The length of a trial call for a federated algorithm that declares no `local_steps`."""
+_OFFERED = ("node", "step", "state", "global_model", "label_counts")
+
+
+def user_step(conf: Mapping[str, Any], allow: Sequence[str], messages: NodeMessages) -> UserStep | None:
+    """Return the `train_step` or `local_update` of a job's configuration; None if it has neither."""
+    key = LOCAL_UPDATE if conf.get(LOCAL_UPDATE) else TRAIN_STEP
+    if not (given := conf.get(key)):
+        return None
+    target = partial(getattr(ready_steps, given)) if isinstance(given, str) else own_function(key, conf, allow)
+    if key == TRAIN_STEP:
+        function = node_function(key, target, conf, _OFFERED, ("received",))
+    else:
+        function = node_function(key, target, conf, (*_OFFERED, "optimizer"), ("received", "upload"))
+    first_round_only = bool(conf["server_message"]) and "received" in function.takes
+    arguments = function, messages, getattr(torch, conf["precision"]), first_round_only
+    if key == TRAIN_STEP:
+        return UserStep(*arguments, discards_quietly=given == "lightning")  # A Trainer discards them too.
+
+    def make_optimizer(module: torch.nn.Module) -> torch.optim.Optimizer:
+        return plain_optimizers(conf["optimizer"], allow, module)[0]
+
+    step = UserUpdate(*arguments, make_optimizer=make_optimizer, max_norm=conf["clip_grad_norm"])
+    step.keep_optimizer(registry.unit(conf) == "step")
+    return step
+
+
+def node_function(
+    key: str, target: partial[Any], conf: Mapping[str, Any], offered: Sequence[str], with_server: Sequence[str]
+) -> UserFunction:
+    """Return a function that all nodes share. Without server code, the parameters `with_server` keep their defaults."""
+    if conf["server_update"] or conf["server_message"]:
+        offered = (*offered, *with_server)
+    remedy = "keep a node's values in the `state` of train_step or local_update"
+    return UserFunction(key, target, offered, conf["seed"], if_required=with_server, shared=remedy)
 
 
 def mixed_batch(data: Dataset, size: int) -> Batch:
@@ -52,12 +92,13 @@ def batches_per_call(conf: Mapping[str, Any], data: Dataset) -> int:
     return int(min(algorithm.get("local_steps", 1), conf["steps"] or math.inf))
 
 
-def report_findings(own: OwnCode, model: FlatModel, values: JobConf) -> None:
+def report_findings(model: FlatModel, values: JobConf) -> None:
     """Tell the user where the function's behaviour in the trial step changes what a setting does.
 
     Raises:
         SpecError: the function cannot fine-tune, and the job has no loss to do it with.
     """
+    own = model.step.facts
     if own.reads_statistics:
         log.warning(
             "buffers: %s calls the BatchNorm layer %s in eval mode, which reads its running statistics, so this job "

@@ -80,9 +80,9 @@ class ServerBuilder(ModelBuilder):
 
     def _takes(self) -> bounds.Takes:
         takes: dict[str, set[str]] = {key: set() for key in bounds.ARGUMENTS}
-        if self._own is not None:
-            takes[self._own.key] = self._own.takes & {"received", "upload"}
-        return takes | ({"evaluate": self._evaluate.takes} if self._evaluate else {})
+        if (step := self.user_step) is not None:
+            takes[step.facts.key] = {"received", "upload"} & step.facts.takes
+        return takes | ({"evaluate": set(self._evaluate.takes)} if self._evaluate else {})
 
     def _report_unused(self, server: OwnServer, takes: bounds.Takes, adversary: Adversary) -> None:
         """Warn of messages that nothing reads, and of settings that do not reach them.

@@ -19,12 +19,9 @@ from kuiper.boundary.calling import is_callable_class
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
-from kuiper.learner.user_code.messages import NodeMessages
-from kuiper.learner.user_code.step import LOCAL_UPDATE, TRAIN_STEP, OwnCode
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, ServerTorchOptimizer, TorchOptimizer, optimizers
 from kuiper.optim.torch_schedule import Plateau, scheduler_factors, stepper, torch_schedule
-from kuiper.tasks import ready_steps
 from kuiper.tasks.custom import Custom, LossFunction
 from kuiper.tasks.lightning_optimizers import REMEDY, SchedulerConfig, configured
 from kuiper.tasks.lightning_step import VALIDATION_LOSS
@@ -131,22 +128,6 @@ def own_function(key: str, conf: Conf, allow: Sequence[str]) -> partial[Any]:
         message = "its target has `_args_`, or is a class without `__call__`"
         raise SpecError(message, "name a function or a callable class, with keyword arguments", key=key)
     return function
-
-
-def own_code(conf: Conf, allow: Sequence[str], messages: NodeMessages) -> OwnCode | None:
-    """Return the `train_step` or `local_update` of a job's configuration; None if it has neither."""
-    key = LOCAL_UPDATE if conf.get(LOCAL_UPDATE) else TRAIN_STEP
-    if not (given := conf.get(key)):
-        return None
-    function = partial(getattr(ready_steps, given)) if isinstance(given, str) else own_function(key, conf, allow)
-
-    def make_optimizer(module: nn.Module) -> torch.optim.Optimizer:
-        return plain_optimizers(conf["optimizer"], allow, module)[0]
-
-    max_norm = conf["clip_grad_norm"] if key == LOCAL_UPDATE else None
-    own = OwnCode(key, function, make_optimizer, max_norm, getattr(torch, conf["precision"]), messages)
-    own.keeps_optimizer = registry.unit(conf) == "step"
-    return own
 
 
 def lightning_schedule(

@@ -14,9 +14,9 @@ from torch.utils._pytree import keystr, tree_flatten_with_path
 
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
-from kuiper._base.tensors import same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.own_server import OwnServer
+from kuiper.boundary.sandbox import sandbox
 from kuiper.data.source import cloned, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import FlatModel, Learner
@@ -24,7 +24,7 @@ from kuiper.learner.module.probe import eager
 from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.server_code import Client
 from kuiper.learner.user_code.messages import MessageFormat, Tensors, described
-from kuiper.learner.user_code.step import LOCAL_UPDATE
+from kuiper.learner.user_code.steps import UserStep
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.own_step import mixed_batch
 
@@ -59,7 +59,8 @@ class TrialRounds:
             The final `model` and `state`, and the values that the rounds would have `recorded`.
         """
         server, theta, recorded = self._server, self._theta, dict[str, Any]()
-        with eager(), exact_kernels(theta.device), _restoring(self._learner.model), self._learner._rehearsal():
+        model = self._learner.model
+        with eager(), exact_kernels(theta.device), _restoring(model), model.step.without_state(is_trial=False):
             for step in (1, 2):
                 self._send(step, theta)
                 upload = self._train(step, theta)
@@ -82,13 +83,13 @@ class TrialRounds:
     def _train(self, step: int, theta: Tensor) -> Tensors:
         """Train client 0 from the model theta (d,), and return its upload."""
         learner, model = self._learner, self._learner.model
-        if (own := model._own) is None or not own.takes & {"received", "upload"}:
+        if not isinstance(own := model.step, UserStep) or not own.facts.takes & {"received", "upload"}:
             return {}
         model.theta.copy_(learner.with_initial(theta) if isinstance(learner, PersonalLearner) else theta)
         model.refresh()
         model.train_mode()
         model.seed(int(random.keys(0, "trial round", step)))
-        size = learner.batch_size if own.key == LOCAL_UPDATE else learner.batch_size // model.accumulation
+        size = learner.batch_size if own.facts.gives_update else learner.batch_size // model.accumulation
         batch = whole_batch(*to_device(mixed_batch(learner.data, size), theta.device))
         copies = map(cloned, repeat(batch))
         return own.trial_round(step, copies)
@@ -110,13 +111,9 @@ class TrialRounds:
 
 @contextmanager
 def _restoring(model: FlatModel) -> Iterator[None]:
-    theta, buffers = model.theta.clone(), [(each, each.clone()) for each in model.module.buffers()]
-    yield
-    model._reattach()
-    model.module.zero_grad()
-    for buffer, values in buffers:
-        if not same_values(buffer, values):  # The guard of constant buffers would notice the write.
-            buffer.detach().copy_(values)
+    theta = model.theta.clone()
+    with sandbox(model.module):
+        yield
     model.theta.copy_(theta)
     model.refresh()
 

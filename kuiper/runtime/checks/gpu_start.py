@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
-import random as python_random
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +19,9 @@ from kuiper.agent.cards import announce_context
 from kuiper.aggregation.batched import multiplies_in_tf32
 from kuiper.aggregation.kernels.inner_products import WIDE
 from kuiper.aggregation.rule import Rule
+from kuiper.boundary.calling import noting_draws
+from kuiper.boundary.sandbox import sandbox
+from kuiper.boundary.seeding import global_states
 from kuiper.compression import Compressor
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import JobFailed
@@ -89,14 +91,14 @@ def _rows(n: int, width: int) -> Tensor:
 def _compare(name: str, function: Callable[[Tensor], Tensor], inputs: Iterable[Tensor]) -> None:
     """Compare the devices on the first input for which the CPU gives a result that is not random."""
     for rows_nd in inputs:
-        with _generators_restored():
-            before = _generator_states()
+        with sandbox(draws=0), noting_draws() as draws:
+            before = global_states()
             try:
                 expected = function(rows_nd)
             except Exception as error:  # the user's code may need a GPU, or rows of the model's size
                 reason = f"it does not run on the CPU with a small input ({error})"
                 continue
-            if _generator_states() != before:
+            if draws or global_states() != before:
                 reason = "it draws from a global random generator"
                 break
             return _require_same(name, function, rows_nd, expected)
@@ -120,19 +122,3 @@ def _require_same(name: str, function: Callable[[Tensor], Tensor], rows_nd: Tens
     if not torch.allclose(found, expected, rtol=0, atol=WRONG * size, equal_nan=True):
         raise JobFailed(message, remedy)
     log.warning("%s, which may be rounding", message)
-
-
-def _generator_states() -> tuple[object, ...]:
-    _, keys, *position = np.random.get_state()
-    return torch.get_rng_state().tolist(), list(keys), position, python_random.getstate()
-
-
-@contextmanager
-def _generators_restored() -> Iterator[None]:
-    of_numpy, of_python = np.random.get_state(), python_random.getstate()
-    try:
-        with torch.random.fork_rng([torch.cuda.current_device()] if torch.cuda.is_initialized() else []):
-            yield
-    finally:
-        np.random.set_state(of_numpy)
-        python_random.setstate(of_python)

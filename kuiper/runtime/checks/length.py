@@ -21,8 +21,8 @@ def length_dependence(builder: Builder, job: JobParts, algorithm: Algorithm) -> 
     """Return why a longer run would differ within the steps of this one; '' if it would not."""
     if reason := algorithm._length_dependence():
         return reason
-    own = job.learner.model._own
-    if own is not None and own.key == "train_step" and "step" in own.takes and not builder.values.evaluate:
+    facts = job.learner.model.step.facts
+    if facts.key == "train_step" and "step" in facts.takes and not builder.values.evaluate:
         return "train_step gets the last step as its `step` when it computes the test loss"
     for kind in type(algorithm).__mro__:
         with suppress(OSError, TypeError):  # it has no source

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from itertools import starmap
 from typing import Any
 
@@ -17,16 +17,19 @@ from torch.utils._pytree import tree_map_only
 from kuiper import random, registry
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.tensors import named_tensors
-from kuiper.boundary.seeding import seed_globals
+from kuiper.boundary.sandbox import Flags, sandbox
+from kuiper.boundary.seeding import seed_with_gpu
+from kuiper.boundary.state import replace_tensors
 from kuiper.data.source import Batch, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import Batches
 from kuiper.learner.engines.user import label_counts
-from kuiper.learner.flat import _micro_batches
+from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
-from kuiper.learner.user_code.step import LOCAL_UPDATE, OwnCode, RoundBatches, autocast, frozen_copy
+from kuiper.learner.user_code.global_model import frozen_copy
+from kuiper.learner.user_code.steps import RoundBatches, UserStep, autocast
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers
@@ -38,9 +41,9 @@ _NUDGE = 4
 """Units in the last place by which `nudged` moves each weight."""
 
 
-def calls_of(own: OwnCode | None, batches_per_call: int) -> int:
+def calls_of(own: UserStep | None, batches_per_call: int) -> int:
     """Return the number of steps to compare, or of calls of a `local_update`. Only a second call reads any state."""
-    return max(-(-STEPS // batches_per_call), 2 if own is not None and own.stateful else 1)
+    return max(-(-STEPS // batches_per_call), 2 if own is not None and own.states is not None else 1)
 
 
 def numbers_of(call: int, batches_per_call: int) -> range:
@@ -65,8 +68,10 @@ def plain_loop(
     data = batches.data
     module = builder.module(data.shape, data.classes, offered(data))
     if any(map(is_lazy, named_tensors(module).values())):
-        with torch.no_grad(), restoring_modes(module):
+        flags = Flags(module)
+        with torch.no_grad():
             call_module(module.eval(), to_device(data.example[0], "cpu"))
+        flags.restore()
     module.to(batches.device)
     if builder.conf["precision"] != "float32":
         keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
@@ -78,46 +83,25 @@ def plain_loop(
             parameter.detach().mul_(1 + _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))
         layers = [module.get_submodule(name) for name in like.reestimated]
         loop.unkept = [(each, each.clone()) for layer in layers for each in layer.buffers()]
-        for number in range(1, calls_of(builder._own, batches_per_call) + 1):
+        for number in range(1, calls_of(builder.user_step, batches_per_call) + 1):
             loop.step(number, numbers_of(number, batches_per_call))
         tensors = named_tensors(module)
         trained = {name: tensors[name].detach().to("cpu", torch.float32, copy=True) for name in like.weights}
         return trained, plainly(builder, module, like) if like.scores else {}
 
 
-@contextmanager
-def restoring(module: nn.Module) -> Iterator[None]:
-    """Undo the training of a `with` block. The user's function may return the same module again."""
-    changing = [each for each in module.parameters() if each.requires_grad] + list(module.buffers())
-    saved = [(each, each.detach().to("cpu", copy=True)) for each in changing]
-    try:
-        with restoring_modes(module):
-            yield
-    finally:
-        module.zero_grad()
-        for tensor, values in saved:
-            tensor.data = values.to(tensor.device)
-
-
-@contextmanager
-def restoring_modes(module: nn.Module) -> Iterator[None]:
-    """Restore the train and eval modes and `requires_grad` after a `with` block."""
-    modes = [(layer, layer.training) for layer in module.modules()]
-    flags = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
-    yield
-    for layer, training in modes:
-        layer.training = training
-    for parameter, requires_grad in flags:
-        parameter.requires_grad = requires_grad
+def restoring(module: nn.Module) -> AbstractContextManager[None]:
+    """Return a context that undoes training. The user's function may return the same module again."""
+    return sandbox(module, caches=True, device="cpu")
 
 
 class _Loop:
     def __init__(self, builder: Builder, module: nn.Module, batches: Batches, node: int) -> None:
         TrainingModes(module)
         self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
-        self._builder, self._conf, self._own = builder, builder.conf, builder._own
+        self._builder, self._conf, self._step = builder, builder.conf, builder.user_step
         self._module, self._batches, self._node = module, batches, node
-        self._updates = self._own is not None and self._own.key == LOCAL_UPDATE
+        self._updates = self._step is not None and self._step.facts.gives_update
         self._in_one_round = registry.unit(self._conf) == "round" and not self._updates
         self._optimizers: list[torch.optim.Optimizer] = []
         self.unkept: list[tuple[Tensor, Tensor]] = []
@@ -136,7 +120,7 @@ class _Loop:
         [batch], count = read(), self._conf["grad_accumulation"]
         if number == 1 or not self._in_one_round:
             self._begin(number, number)
-        for part in [batch] if count == 1 else _micro_batches(batch, count):
+        for part in [batch] if count == 1 else micro_batches(batch, count):
             self._backward(part)
         for parameter in self.trainable.values():
             if parameter.grad is None and self._conf["unused_parameters"] == "zero":
@@ -153,8 +137,8 @@ class _Loop:
 
     def _begin(self, step: int, first_batch: int) -> None:
         """Begin a step or a round: build what the node gets anew, and seed the generators."""
-        own, group = self._own, self._conf["optimizer"]
-        needed = "optimizer" in own.takes if own and self._updates else is_torch_optimizer(group)
+        own, group = self._step, self._conf["optimizer"]
+        needed = "optimizer" in own.facts.takes if own and self._updates else is_torch_optimizer(group)
         if needed and (step == 1 or registry.unit(self._conf) == "round"):
             self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
             self._arguments["optimizer"] = self._optimizers[0]
@@ -163,16 +147,17 @@ class _Loop:
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
         self._arguments |= {"step": step, "upload": {}, "received": self._builder._messages.received(self._node)}
-        if own and "global_model" in own.takes:
+        if own and own.first_round_only:
+            self._arguments |= {"step": 1, "state": {}}
+        if own and "global_model" in own.facts.takes:
             self._arguments["global_model"] = frozen_copy(self._module)
-        if own and "label_counts" in own.takes:
+        if own and "label_counts" in own.facts.takes:
             self._arguments["label_counts"] = label_counts(self._batches, self._node).to(self._batches.device)
         key = int(random.keys(self._batches.seed, "dropout", self._node, first_batch))
-        seed_globals(key)
-        random.key_torch(key)
+        seed_with_gpu(key)
 
     def _backward(self, batch: Batch) -> None:
-        if self._own is not None:
+        if self._step is not None:
             earlier = {each: each.grad for each in self.trainable.values() if each.grad is not None}
             self._module.zero_grad()
             self._call(whole_batch(*batch))
@@ -186,17 +171,17 @@ class _Loop:
         self._builder.task.loss(outputs, batch[1]).backward()
 
     def _call(self, given: Any) -> None:
-        assert self._own is not None
-        arguments = {name: self._arguments[name] for name in self._own.takes}
-        with restoring_modes(self._module):
-            with autocast(self._batches.device, getattr(torch, self._conf["precision"])):
-                result = self._own.function(self._module, given, **arguments)
-            loss = result.get("loss") if isinstance(result, Mapping) else result
-            if not self._updates and isinstance(loss, Tensor) and loss.requires_grad:
-                self._module.zero_grad()
-                loss.backward()
-        detached = tree_map_only(Tensor, lambda each: each.detach() if each.grad_fn else each, self._arguments["state"])
-        self._arguments["state"] = copy.deepcopy(detached)
+        assert self._step is not None
+        flags = Flags(self._module)
+        with autocast(self._batches.device, getattr(torch, self._conf["precision"])):
+            result = self._step.function(self._module, given, **self._arguments)
+        loss = result.get("loss") if isinstance(result, Mapping) else result
+        if not self._updates and isinstance(loss, Tensor) and loss.requires_grad:
+            self._module.zero_grad()
+            loss.backward()
+        flags.restore()
+        state = replace_tensors(self._arguments["state"], lambda each: each.detach() if each.grad_fn else each)
+        self._arguments["state"] = copy.deepcopy(state)
 
     def _clip(self) -> None:
         if max_norm := self._conf["clip_grad_norm"]:

@@ -13,16 +13,15 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from kuiper import random
 from kuiper._base.score.names import is_from
 from kuiper._base.tensors import named_tensors
-from kuiper.boundary.seeding import seed_globals, seeded
+from kuiper.boundary.sandbox import sandbox
+from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.data import Dataset, Source
 from kuiper.data.source import Batch, cloned
 from kuiper.learner import FlatModel
-from kuiper.learner.evaluation.evaluate import EVALUATION_KEY, evaluate, scoring_passes
+from kuiper.learner.evaluation.evaluate import EVALUATION_KEY, estimate_statistics, evaluate, scoring_passes
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches
-from kuiper.learner.module.batch_norm import reestimate
 from kuiper.runtime.build import Builder
 from kuiper.tasks._own_step import StepTask
 
@@ -74,9 +73,8 @@ def plainly(builder: Builder, module: nn.Module, like: Scored) -> Scores:
     task, samples, tensors = builder.task, like.samples, named_tensors(module)
     for name, values in like.weights.items():
         tensors[name].copy_(values if tensors[name].is_floating_point() else values.round())
-    if builder._own is not None:
-        builder._own.bind(module, like.classes, next(module.parameters()).device)
-        builder._own.freeze_global_model()  # A copy made during re-estimation would stay in training mode.
+    if builder.user_step is not None:
+        builder.user_step.bind(module, like.classes)
     module.eval()
 
     def read() -> Iterator[Batch]:
@@ -87,16 +85,16 @@ def plainly(builder: Builder, module: nn.Module, like: Scored) -> Scores:
         if isinstance(task, StepTask):  # It learns how its targets are aligned.
             inputs, targets = samples.take()
             task.check(task.forward(module, inputs), targets, like.classes)
-            _seed()
+            seed_with_gpu(EVALUATION_KEY)
         layers: list[Any] = [module.get_submodule(name) for name in like.reestimated]
         if layers:
-            reestimate(module, layers, scoring_passes(task, module, read, samples, len(samples)))
+            estimate_statistics(module, layers, scoring_passes(task, module, read, samples, len(samples)))
             module.eval()
         if not (isinstance(task, StepTask) and task._scores_nothing):
             inputs, targets = samples.take()
             scores = task.scores(task.sums(task.forward(module, inputs), targets))
         if (own := getattr(task, "_user_metrics", None)) is not None:
-            with seeded(EVALUATION_KEY):
+            with sandbox(module, EVALUATION_KEY):
                 scores = scores | own.evaluated(module, EvaluationBatches(read, samples, len(samples)))
         replaced = {} if own is None else own.metrics  # They get only the predictions, and are not computed again.
         return {name: value for name, value in scores.items() if not any(is_from(name, entry) for entry in replaced)}
@@ -117,11 +115,6 @@ def differing(first: Scores, second: Scores, tolerance: float) -> list[str]:
 @contextmanager
 def _attempt() -> Iterator[None]:
     """Ignore errors: a metric may need more than one batch, and the job's first evaluation reports all others."""
-    _seed()
+    seed_with_gpu(EVALUATION_KEY)
     with suppress(Exception), warnings.catch_warnings(action="ignore"):
         yield
-
-
-def _seed() -> None:
-    seed_globals(EVALUATION_KEY)
-    random.key_torch(EVALUATION_KEY)

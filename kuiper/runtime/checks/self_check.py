@@ -35,7 +35,7 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import running
 from kuiper.learner import Batches, Learner
 from kuiper.learner.engines.poisoned import PoisonedBatches
-from kuiper.learner.flat import _micro_batches
+from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
 from kuiper.models.state_file import load_state, restore
@@ -83,7 +83,7 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
         SpecError: the job would not train as a plain loop does.
     """
     targets = [target for key in _OBJECTS for target in mentioned(builder.conf.get(key))]
-    has_own_objects = builder._own or not all(each.startswith("kuiper.") for each in targets)
+    has_own_objects = builder.user_step or not all(each.startswith("kuiper.") for each in targets)
     if not (builder.values.self_check and has_own_objects):
         return builder.learner(adversary, device, data)
     batches = builder._batches(adversary, device, data or builder.dataset())
@@ -186,7 +186,7 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
 def _fresh(builder: Builder) -> Iterator[Builder]:
     """Yield a builder that makes new objects. Their warnings are left to those of the job."""
     fresh, package = copy.copy(builder), logging.getLogger("kuiper")
-    for name in ("task", "_own", "_evaluate"):
+    for name in ("task", "user_step", "_evaluate"):
         vars(fresh).pop(name, None)
     if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.values.local_update):  # It is kuiper's.
         sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
@@ -245,7 +245,7 @@ class _Trial:
         model, count = self._learner.model, self._learner.trial_batches
         with eager(), exact_kernels(self._clean.device), restoring(model.module):
             self._check_labels(node)
-            steps = calls_of(model._own, count)
+            steps = calls_of(self._builder.user_step, count)
             before, trained, after = self._train(other, 1), self._train(node, steps), self._train(other, 1)
             if _attacks_data(batches):
                 self._check_attack(other, batches, before)
@@ -265,8 +265,8 @@ class _Trial:
     def _train(self, node: int, steps: int, first: int = 1, learner: Learner | None = None) -> Tensor:
         """Return the model (d,) after some steps of a node that has not trained before, on the CPU."""
         learner, optimizer, theta, nodes = learner or self._learner, self._optimizer, self._theta, np.array([node])
-        with learner._rehearsal():
-            if learner._updates_only:
+        with learner.model.step.without_state():
+            if learner.model.step.facts.gives_update:
                 for number in range(first, first + steps):
                     numbers = numbers_of(number, learner.trial_batches)
                     theta = theta + learner.updates(theta, nodes, numbers.start, len(numbers), optimizer, 1.0)[0][0]
@@ -281,14 +281,14 @@ class _Trial:
     def _scored(self, theta: Tensor, node: int) -> score_check.Scored:
         model = self._learner.model
         [batch] = next(self._clean.walks(np.array([node]), range(1, 2)))
-        batch = batch if model.accumulation == 1 else _micro_batches(batch, model.accumulation)[0]
+        batch = batch if model.accumulation == 1 else micro_batches(batch, model.accumulation)[0]
         samples = score_check.OneBatch(batch, self._builder.values.batch_size)
         return score_check.through_kuiper(model, theta, samples, self._clean.data.classes)
 
     @torch.no_grad()
     def _check_labels(self, node: int) -> None:
         model = self._learner.model
-        if model._own is not None or self._builder.conf["task"]["_targets_"] != "tokens":
+        if model.step.facts.key or self._builder.conf["task"]["_targets_"] != "tokens":
             return
         [(inputs, targets)] = next(self._clean.walks(np.array([node]), range(1, 2)))
         if has_unshifted_labels(lambda given: predictions(call_module(model.module.eval(), given)), inputs, targets):
@@ -317,7 +317,8 @@ class _Trial:
                 clean, self._theta.cpu()
             ):
                 return
-        if numbers:
+        step = self._builder.user_step
+        if numbers and not (step and step.first_round_only):  # Otherwise no later step could be tried.
             raise SpecError(
                 f"attack: {self._builder.conf['attack']['_name_']} changes the batch and not the gradient, "
                 "so the loss does not use what it changes",

@@ -48,6 +48,28 @@ class NodeStates:
         """
         self._write(node, encode(state, "", self._key))
 
+    def drop(self, name: str, device: torch.device) -> bool:
+        """Remove an entry from the state of every node, and return True if any had it."""
+        found = False
+        for node in [*self._in_memory, *self._on_disk]:
+            if name in (state := self.get(node, device)):
+                del state[name]
+                self.put(node, state)
+                found = True
+        return found
+
+    def hold_optimizer(self) -> bool:
+        """Return True if the `state` of some node contains the state dict of an optimizer."""
+
+        def holds(tree: Any) -> bool:
+            if isinstance(tree, dict):
+                return "param_groups" in tree or any(map(holds, tree.values()))
+            return isinstance(tree, list | tuple) and any(map(holds, tree))
+
+        return any(
+            holds(self.get(node, torch.device("cpu")).get("state")) for node in [*self._in_memory, *self._on_disk]
+        )
+
     @property
     def state(self) -> dict[str, Any]:
         """All states for a checkpoint, which reads one node at a time."""

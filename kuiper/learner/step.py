@@ -1,0 +1,105 @@
+"""The interface of a training step, as implemented for the task's loss. The user's steps are in `user_code`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import numpy as np
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
+
+from kuiper.boundary.facts import StepFacts
+from kuiper.learner.node_states import NodeStates
+from kuiper.tasks import Task
+
+
+class Model(Protocol):
+    """The part of a `FlatModel` that a step uses."""
+
+    module: nn.Module
+    task: Task
+    accumulation: int
+
+    def forward(self, inputs: Any) -> Any: ...
+
+    def reattach(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class InnerSteps:
+    """Steps of the job that nodes take between two messages, as in DiLoCo.
+
+    Attributes:
+        received: (d,) the weights that the nodes last received.
+        lr_scales: the factor of the learning rate in each step.
+    """
+
+    received: Tensor
+    lr_scales: Sequence[float]
+
+
+class Step:
+    """Turns a batch into gradients with the task's loss, and keeps nothing. Only this step has fast paths.
+
+    Attributes:
+        facts: replaced once, by the trial.
+        inner: the steps in progress, within `taking`.
+    """
+
+    facts = StepFacts()
+    inner: InnerSteps | None = None
+
+    @property
+    def states(self) -> NodeStates | None:
+        """The store of what nodes keep between calls; None if they keep nothing."""
+        return None
+
+    @property
+    def reads_statistics(self) -> str:
+        """A BatchNorm layer without running statistics that any call so far has run in eval mode, or ""."""
+        return ""
+
+    def bind(self, module: nn.Module, classes: int, watch: bool = False) -> None:
+        """Attach the module, in its training modes. With `watch`, keep `reads_statistics` up to date."""
+
+    def trial(self, model: Model, inputs: Any, targets: Any, classes: int) -> Tensor:
+        """Make a node's first calls, note the `facts` and return the loss. The caller restores the module."""
+        outputs = model.forward(inputs)
+        model.task.check(outputs, targets, classes)
+        return model.task.loss(outputs, targets)
+
+    def backward(self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
+        """Add the gradients of a batch to `.grad`, and return its loss. `each` gets the losses of its samples."""
+        outputs = model.forward(inputs)
+        loss = model.task.loss(outputs, targets)
+        if each is not None:
+            each.append(model.task.losses(tree_map_only(Tensor, Tensor.detach, outputs), targets))
+        (loss if model.accumulation == 1 else loss / model.accumulation).backward()
+        return loss.detach()
+
+    def take_numbers(self, nodes: np.ndarray, late: bool = False) -> dict[str, np.ndarray]:
+        """Return each node's mean (k,) of `facts.numbers` since they were last taken; NaN where there is none.
+
+        Args:
+            late: True to return the numbers that the trial has not seen too, instead of warning of them.
+        """
+        return {}
+
+    def keep_optimizer(self, keeps: bool) -> None:
+        """Let nodes continue with the state of the optimizer that the step gets, or begin anew in each call."""
+
+    def without_state(self, is_trial: bool = True) -> AbstractContextManager[None]:
+        """Return a context whose calls start without state, and keep neither their state nor their numbers."""
+        return nullcontext()
+
+    @contextmanager
+    def taking(self, inner: InnerSteps) -> Iterator[None]:
+        """Make the batches within a `with` block these inner steps."""
+        self.inner = inner
+        try:
+            yield
+        finally:
+            self.inner = None

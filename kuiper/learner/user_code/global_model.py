@@ -1,0 +1,39 @@
+"""The frozen copy of the module that the user's functions get as `global_model`."""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+from torch import Tensor, nn
+
+from kuiper._base.tensors import named_tensors, owner
+from kuiper.boundary.sandbox import Flags, Snapshot
+
+
+class GlobalModel:
+    """One copy that serves all nodes. Nothing that a call does to it reaches the next node."""
+
+    def __init__(self, module: nn.Module) -> None:
+        self._copy = frozen_copy(module)
+        self._flags, self._snapshot = Flags(self._copy), Snapshot(self._copy, values=False)
+        originals = named_tensors(module)
+        own = [name for name, each in named_tensors(self._copy).items() if each is not originals[name]]
+        self._places = [(owner(self._copy, name)[0], *owner(module, name)) for name in own]
+
+    def current(self) -> nn.Module:
+        """Return the copy, with the weights that the module has now."""
+        self._flags.restore()
+        self._snapshot.restore()
+        for layer, original, name in self._places:
+            if (own := getattr(layer, name)).shape == (values := getattr(original, name)).shape:  # A cache may grow.
+                own.detach().copy_(values.detach())
+        return self._copy
+
+
+def frozen_copy(module: nn.Module) -> nn.Module:
+    """Return a copy of a module in eval mode that needs no gradients. It shares the frozen parameters."""
+    shared: dict[int, Any] = {id(each): each for each in module.parameters() if not each.requires_grad}
+    for layer in module.modules():  # deepcopy refuses computed tensors, such as the weight under weight_norm
+        shared |= {id(one): one.detach() for one in vars(layer).values() if isinstance(one, Tensor) and one.grad_fn}
+    return copy.deepcopy(module, shared).requires_grad_(False).eval()

@@ -1,0 +1,352 @@
+"""The user's `train_step` and `local_update`, called on the one module that all nodes of a process share."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import chain, islice, repeat
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from kuiper._base.tensors import named_tensors, storage_of
+from kuiper._base.user_code import trial_calls
+from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.facts import StepFacts
+from kuiper.boundary.sandbox import Flags, sandbox
+from kuiper.boundary.state import unshare
+from kuiper.data.source import cloned
+from kuiper.data.whole_batch import whole_batch
+from kuiper.errors import SpecError
+from kuiper.learner.module.batch_norm import EvalModeWatch
+from kuiper.learner.module.tensors import fixed_modes
+from kuiper.learner.node_states import NodeStates
+from kuiper.learner.step import Model, Step
+from kuiper.learner.user_code.global_model import GlobalModel
+from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.trial import first_calls
+from kuiper.tasks.calling import is_number
+
+log = logging.getLogger(__name__)
+
+NUMBERS = "train_"
+"""Prefix of the numbers that the function returns, in messages and records."""
+
+
+class RoundBatches:
+    """The batches of one call of a `local_update`. Every pass calls `read` again."""
+
+    def __init__(self, read: Callable[[], Iterator[Any]], count: int) -> None:
+        self._read, self._count = read, count
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._read()
+
+
+@dataclass
+class _Kept:
+    """The nodes' states, and the sum and count of each number that they have returned."""
+
+    states: NodeStates
+    is_trial: bool = False
+    numbers: dict[int, dict[str, tuple[Any, int]]] = field(default_factory=dict)
+
+
+class UserStep(Step):
+    """Gradients from the user's `train_step`. After each call, the module has its modes and `requires_grad` again.
+
+    Args:
+        messages: give the function `received`, and take its `upload`.
+        precision: of autocast.
+        first_round_only: True if trial calls must all be those of the first round, whose message they receive.
+        discards_quietly: True if gradients from within the step are discarded without a warning.
+    """
+
+    def __init__(
+        self,
+        function: UserFunction,
+        messages: NodeMessages,
+        precision: torch.dtype = torch.float32,
+        first_round_only: bool = False,
+        discards_quietly: bool = False,
+    ) -> None:
+        self.function, self.first_round_only = function, first_round_only
+        self.facts = StepFacts(function.key, function.takes)
+        self._messages, self._precision = messages, precision
+        self._kept, self._last_step = _Kept(NodeStates(key=function.key)), 1
+        self._arguments: dict[str, Any] = {}
+        self._reported = {"backward"} if discards_quietly else set()
+
+    def start(self, states: NodeStates, last_step: int) -> None:
+        """Take the job's store of states, and the `step` of calls that compute the test loss."""
+        self._kept.states, self._last_step = states, last_step
+
+    @property
+    def states(self) -> NodeStates | None:
+        return self._kept.states if "state" in self.facts.takes else None
+
+    @property
+    def reads_statistics(self) -> str:
+        return min(self._watch.found, default="")
+
+    def bind(self, module: nn.Module, classes: int, watch: bool = False) -> None:
+        self._module, self._device = module, next(module.parameters()).device
+        self._flags, self._watch = Flags(module), EvalModeWatch(module if watch else None)
+        self._tensors, self._parameters = list(named_tensors(module).values()), list(module.parameters())
+        self._frozen = [each for each in self._parameters if not each.requires_grad]
+        self._equal_counts = torch.ones(classes, dtype=torch.int64, device=self._device)
+        self._global_model = GlobalModel(module) if "global_model" in self.facts.takes else None
+        self._messages.start(module)
+
+    @contextmanager
+    def at_node(self, node: int, step: int, label_counts: Tensor | None = None) -> Iterator[dict[str, Any]]:
+        """Make the calls within a `with` block those of one node. Yield what it keeps, and store that afterwards."""
+        is_first = self._kept.is_trial and self.first_round_only
+        states = self.states
+        kept = {} if states is None or is_first else states.get(node, self._device)
+        self._arguments = {
+            "node": node,
+            "step": 1 if is_first else step,
+            "state": kept.setdefault("state", {}),
+            "label_counts": self._equal_counts if label_counts is None else label_counts.to(self._device),
+            "received": self._messages.received(node) if "received" in self.facts.takes else {},
+            "upload": {},
+        }
+        yield kept
+        self._messages.send(node, self._arguments["upload"])
+        if states is not None:
+            states.put(node, kept)
+
+    @contextmanager
+    def without_state(self, is_trial: bool = True) -> Iterator[None]:
+        with sandbox(state=vars(self._kept)):
+            vars(self._kept).update(vars(_Kept(NodeStates(key=self.facts.key), is_trial)))
+            yield
+
+    def freeze_global_model(self) -> None:
+        """Copy the module's current weights to `global_model`, for the remaining calls of this node."""
+        if self._global_model is not None:
+            self._arguments["global_model"] = self._global_model.current()
+
+    def trial(self, model: Model, inputs: Any, targets: Any, classes: int) -> Tensor:
+        batch = whole_batch(inputs, targets)
+        copies = chain([batch], map(cloned, repeat(cloned(batch))))  # The function may write to its batches.
+        loss, facts = self._trial(copies)
+        self.facts = replace(facts, reads_statistics=self.reads_statistics)
+        return loss
+
+    def _trial(self, batches: Iterator[Any]) -> tuple[Tensor, StepFacts]:
+        return self._first_calls(partial(self._trial_call, batches, 1))
+
+    def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
+        return self._gradients(next(batches))
+
+    def trial_round(self, step: int, batches: Iterator[Any]) -> dict[str, Any]:
+        """Make one more trial call, which may return more numbers because of its `received`. Return its upload."""
+        with self.at_node(0, step):
+            self._trial_call(batches, self.facts.trial_batches)
+        self.facts = replace(self.facts, numbers=tuple(sorted({*self.facts.numbers, *self._kept.numbers.get(0, ())})))
+        upload: dict[str, Any] = self._arguments["upload"]
+        return upload
+
+    def _first_calls(self, call: Callable[[], Tensor | None]) -> tuple[Tensor, StepFacts]:
+        """Make the first calls of node 0, and return the last loss and the facts about their results."""
+        repeats = self.facts.takes & {"state", "step"} and not self.first_round_only
+        with self.without_state():
+            losses = []
+            for step in (1, 2) if repeats else (1,):
+                with self.at_node(0, step):
+                    losses.append(call())
+            numbers, returns_loss = (
+                tuple(sorted(self._kept.numbers.get(0, ()))),
+                any(each is not None for each in losses),
+            )
+        return self._known(losses[-1]), replace(self.facts, numbers=numbers, returns_loss=returns_loss)
+
+    def backward(self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
+        loss = self._gradients(whole_batch(inputs, targets))
+        model.reattach()
+        if each is not None:  # A step has no loss per sample.
+            each.append(loss.expand(len(targets)))
+        return loss
+
+    def _gradients(self, batch: Any) -> Tensor:
+        """Add the gradients of a batch to `.grad`, and return its loss. A detached loss has left its own there."""
+        earlier = self._take_gradients()  # of the batch's other parts under `grad_accumulation`
+        try:
+            loss = self._train(batch)
+            assert loss is not None
+            inner = self._take_gradients() if loss.requires_grad else ()
+            if inner and "backward" not in self._reported and any(each.is_sparse or each.any() for _, each in inner):
+                self._warn_once(
+                    "backward",
+                    "it calls backward() and returns a loss that is not detached, so the gradients of that call are "
+                    "discarded, as by zero_grad() in a loop. To keep them, call backward() on the loss too and "
+                    "return loss.detach(); to confirm that they are not wanted, call model.zero_grad()",
+                )
+            for parameter, gradient in earlier:
+                parameter.grad = gradient if parameter.grad is None else gradient + parameter.grad
+            if loss.requires_grad:
+                loss.backward()
+        finally:
+            self._flags.restore()
+            for parameter in self._frozen:
+                parameter.grad = None
+        if state := self._arguments["state"]:
+            unshare(state, set(map(storage_of, self._tensors)))
+        return self._known(loss)
+
+    def _take_gradients(self) -> list[tuple[nn.Parameter, Tensor]]:
+        """Remove the gradients from the module, and return them with their parameters."""
+        found = [(each, each.grad) for each in self._parameters if each.grad is not None]
+        for parameter, _ in found:
+            parameter.grad = None
+        return found
+
+    def _train(self, given: Any) -> Tensor | None:
+        """Call the function on a batch or on batches, note its numbers, and return its loss."""
+        if "global_model" not in self._arguments:
+            self.freeze_global_model()
+        with self._watch, autocast(self._device, self._precision):
+            loss, others = self._call(self._module, given)
+        for name, value in others.items():
+            if is_number(value):
+                own = self._kept.numbers.setdefault(self._arguments["node"], {})
+                key = NUMBERS + ("own_clock" if name == "clock" else f"{name}")  # `train_clock` is the training time
+                total, count = own.get(key, (0.0, 0))
+                own[key] = total + (value.detach().float().sum() if isinstance(value, Tensor) else value), count + 1
+            elif value is not None:
+                text = f"it returns {_described(value)} as {name}, which is neither recorded nor sent"
+                self._warn_once(f"{NUMBERS}{name}", f"{text}; return one number per name")
+        return loss
+
+    def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
+        """Call the function, and return its loss and its other results."""
+        result = self.function(module, given, **self._arguments)
+        if isinstance(result, Tensor) and not result.dim() and result.device == self._device:
+            return result, {}
+        items = dict(result) if isinstance(result, Mapping) else {"loss": result}
+        loss = items.pop("loss", None)
+        if not (is_number(loss) or (loss is None and self.facts.gives_update)):
+            remedy = "return one number for the loss, or a dict with `loss` and other numbers"
+            raise SpecError(f"it returns {_described(loss)} as the loss", remedy, key=self.facts.key)
+        return None if loss is None else torch.as_tensor(loss, device=self._device).reshape(()), items
+
+    def _known(self, loss: Tensor | None) -> Tensor:
+        return torch.zeros((), device=self._device) if loss is None else loss.detach().float()
+
+    def _warn_once(self, subject: str, text: str) -> None:
+        if subject not in self._reported:
+            self._reported.add(subject)
+            log.warning("%s: %s", self.facts.key, text)
+
+    def test_loss(self, module: nn.Module, batch: Any) -> Tensor:
+        """Return the loss on a test batch. The function is called as for a new node 0 in the last step."""
+        self._arguments = {"node": 0, "step": self._last_step, "state": {}, "label_counts": self._equal_counts}
+        if "received" in self.facts.takes:
+            self._arguments["received"] = self._messages.received(self._messages.scored or 0)
+        self.freeze_global_model()
+        flags = Flags(module)
+        try:
+            with fixed_modes(module):
+                loss, _ = self._call(module, batch)
+        except RuntimeError as error:
+            if not self._runs_with_gradients(module, batch):
+                raise
+            remedy = "add `evaluate: {_target_: ...}`, a function (model, batches) that returns a dict of numbers"
+            message = "it computes gradients itself, so it cannot give the test loss"
+            raise SpecError(message, remedy, key=self.facts.key) from error
+        finally:
+            flags.restore()
+        assert loss is not None
+        return loss
+
+    def _runs_with_gradients(self, module: nn.Module, batch: Any) -> bool:
+        with suppress(Exception), torch.enable_grad(), fixed_modes(module), trial_calls():
+            self._call(module, batch)
+            return True
+        return False
+
+    def take_numbers(self, nodes: np.ndarray, late: bool = False) -> dict[str, np.ndarray]:
+        found, names = [self._kept.numbers.pop(node, {}) for node in nodes.tolist()], list(self.facts.numbers)
+        for name in sorted({name for each in found for name in each}.difference(names)):
+            if late:
+                names.append(name)
+            else:
+                text = "is not recorded, because the trial steps did not return it; return it in every call"
+                self._warn_once(name, f"{name.removeprefix(NUMBERS)} {text}")
+        sums = {name: [each.get(name, (np.nan, 1)) for each in found] for name in names}
+        return {name: np.array([float(total) / count for total, count in each]) for name, each in sums.items()}
+
+
+class UserUpdate(UserStep):
+    """Changes of the weights from the user's `local_update`.
+
+    Args:
+        make_optimizer: builds the spec's optimizer on a module.
+        max_norm: of the gradient at each step of that optimizer.
+
+    Attributes:
+        keeps_optimizer: True if a node continues with the state of its optimizer.
+    """
+
+    def __init__(
+        self,
+        *arguments: Any,
+        make_optimizer: Callable[[nn.Module], torch.optim.Optimizer],
+        max_norm: float | None = None,
+    ) -> None:
+        super().__init__(*arguments)
+        self.make_optimizer, self.max_norm, self.keeps_optimizer = make_optimizer, max_norm, False
+        self._counts = 1, 0
+
+    def expect(self, batches: int, fine_tune_batches: int) -> None:
+        """Before the trial, take the number of batches in a round, and in a call that fine-tunes."""
+        self._counts = batches, fine_tune_batches
+
+    def keep_optimizer(self, keeps: bool) -> None:
+        self.keeps_optimizer = keeps and "optimizer" in self.facts.takes
+
+    @property
+    def states(self) -> NodeStates | None:
+        return self._kept.states if self.keeps_optimizer else super().states
+
+    def update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None = None) -> Tensor:
+        """Train the module on a node's batches, and return the loss; 0 if the function returns none."""
+        return self._known(self._update(batches, optimizer))
+
+    def _update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None) -> Tensor | None:
+        self._arguments["optimizer"] = optimizer
+        try:
+            return self._train(batches)
+        finally:
+            self._arguments["optimizer"] = None
+            self._flags.restore()
+            self._take_gradients()
+
+    def _trial(self, batches: Iterator[Any]) -> tuple[Tensor, StepFacts]:
+        def train(count: int) -> tuple[Tensor, StepFacts]:
+            return self._first_calls(partial(self._trial_call, batches, count))
+
+        return first_calls(train, self._module, *self._counts)
+
+    def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
+        optimizer = self.make_optimizer(self._module) if "optimizer" in self.facts.takes else None
+        return self._update(RoundBatches(lambda: islice(batches, count), count), optimizer)
+
+
+def autocast(device: torch.device, precision: torch.dtype) -> AbstractContextManager[Any]:
+    """Return autocast without its cache of weights, which would be stale after an optimizer step."""
+    return nullcontext() if precision is torch.float32 else torch.autocast(device.type, precision, cache_enabled=False)
+
+
+def _described(value: Any) -> str:
+    return f"a tensor of shape {list(value.shape)}" if isinstance(value, Tensor) else f"{value!r:.80}"
