@@ -17,6 +17,7 @@ from kuiper._base.score.names import SERVER_NUMBERS
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
+from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
@@ -48,9 +49,11 @@ class OwnServer:
         adversary: Adversary,
         rule: Rule,
         tolerated: Callable[[int], int],
+        audit: ServerAudit,
         scores_at_clients: bool,
     ) -> None:
         self.code, self.scores_at_clients, self.has_aggregated = code, scores_at_clients, False
+        self.audit = audit
         self._messages, self._rule, self._tolerated = messages, rule, tolerated
         self._byzantine, self._attack = adversary.byzantine, UploadAttack(adversary, rule)
         self._uploads: dict[int, Tensors] = {}
@@ -59,7 +62,7 @@ class OwnServer:
     @property
     def stateful_parts(self) -> dict[str, Any]:
         """The parts that the server's checkpoint holds, by prefix."""
-        return {"server_update ": self.code, "upload attack ": self._attack}
+        return {"server_update ": self.code, "upload attack ": self._attack, "audit of server_update ": self.audit}
 
     def with_message(self, channel: Channel) -> Channel:
         """Return the channel of the requests, with room for the server's message."""
@@ -104,23 +107,25 @@ class OwnServer:
         return replace(answers, columns=answers.columns | {UPLOAD: np.where(finite, 0.0, np.nan)})
 
     def update(self, step: int, before: Tensor, theta: Tensor, updates: Gathered) -> tuple[Tensor, dict[str, Any]]:
-        """End a round in which the algorithm has moved the model from `before` to theta, both (d,).
+        """Apply `server_update` after the algorithm has moved the model from `before` to theta, both (d,).
 
         The rows of the updates are overwritten.
 
         Returns:
-            The model (d,) after `server_update`, and the values for the record of the round.
+            The new model (d,), and the values for the record of the round.
         """
-        uploads, self._uploads, recorded = self._uploads, {}, dict[str, Any]()
-        if self.code.update_function is not None and len(updates.nodes):
-            answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, strict=True)
-            clients = [
-                Client(node, int(samples), uploads.get(node, {}), self.code.weights(before, row))
-                for node, samples, row in answers
-            ]
-            theta, recorded = self.call(step, before, theta, clients)
-        self.begin(step + 1, theta)
-        return theta, recorded
+        uploads, self._uploads = self._uploads, {}
+        answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, strict=True)
+        clients = [
+            Client(node, int(samples), uploads.get(node, {}), self.code.weights(before, row))
+            for node, samples, row in answers
+        ]
+        aggregate = partial(self._aggregate, step, len(clients))
+        rehearsal = partial(self.code.rehearse, step, before, clients=clients, aggregate=aggregate)
+        self.audit.rehearse(step, before, theta, rehearsal)
+        result, recorded = self.call(step, before, theta, clients)
+        self.audit.judge(step, before, theta, result, self.code.trained)
+        return result, recorded
 
     def call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client]) -> tuple[Tensor, dict[str, Any]]:
         """Call `server_update`; arguments and result as of `update`."""
@@ -181,6 +186,7 @@ class OwnServer:
         if rule.state:
             raise _unsuitable(rule, "keeps state between calls")
         self.has_aggregated = True
+        self.audit.note_aggregate()
         return result.reshape(tensors[0].shape)
 
 

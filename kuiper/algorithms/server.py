@@ -28,6 +28,8 @@ class Server:
         aggregate: (d,) of this step's gradients or updates.
         weights: (m,) of these in the aggregate; None for equal ones.
         answers, usable, loss: all that arrived, those that `on_nan` lets through, and the mean honest loss.
+        before: (d,) the model at the start of the step. It is kept only for the user's `server_update`.
+        is_recorded: True once the step has its line in the record.
     """
 
     link: Link
@@ -39,10 +41,13 @@ class Server:
     answers: Gathered = field(init=False)
     usable: Gathered = field(init=False)
     loss: float | None = None
+    before: torch.Tensor | None = field(default=None, init=False)
+    is_recorded: bool = field(default=False, init=False)
 
     def release(self) -> None:
         """Free the gradients or updates of a step, and their aggregate, before the evaluation and the next step."""
         self.aggregate = nothing = self.theta.new_empty(0)
+        self.before = None
         self.answers, self.usable = replace(self.answers, rows=nothing), replace(self.usable, rows=nothing)
 
 
@@ -83,24 +88,19 @@ class ServerAlgorithm(Algorithm):
         """The channel of the requests."""
 
     async def server_steps(self, link: Link, fresh: State) -> AsyncIterator[tuple[int, Server]]:
-        """Iterate over the remaining steps, from the checkpoint or else from the initial model and `fresh` state."""
+        """Iterate over the remaining steps, from the checkpoint or else from the initial model and `fresh` state.
+
+        After each step, it records the step unless the loop's body has, and evaluates and checkpoints when that is due.
+        """
         state = self.begin("serve", link, {"theta": self.job.theta, **fresh})
         server = Server(link, state.pop("theta"), state)
-        if self.job.own_server is not None:
-            self.job.own_server.begin(self.job.checkpoints.step + 1, server.theta)
         self.evaluate_first(link, server.theta)
         for step in self.steps():
-            server.step = step
+            server.step, server.is_recorded = step, False
             self.supply_context(self.job.rule, step, server.theta, server.state)
-            before = server.theta if self.job.own_server else None
             yield step, server
-            measured = self.under_attack(server.usable, server.aggregate, server.weights)
-            measured |= self._rejection(server.usable)
-            measured |= self._honest_numbers(server.usable)
-            if before is not None:
-                measured |= self._own_step(server, before)
-            self.job.recorder.train_clock.exclude_writes(server.answers.nodes)
-            self.record_model(link, step, server.theta, loss=server.loss, **self._step_metrics(server), **measured)
+            if not server.is_recorded:
+                self._record_outcome(server, self._measure_aggregate(server))
             server.release()
             if self.evaluates(step):
                 with self.job.recorder.train_clock.paused():
@@ -115,16 +115,17 @@ class ServerAlgorithm(Algorithm):
             server.answers, server.usable, server.loss = answers, usable, loss
             yield usable
 
-    def _own_step(self, server: Server, before: torch.Tensor) -> dict[str, Any]:
-        """Apply the user's `server_update` after a step from the model `before` (d,), and return what is recorded."""
-        job, updates = self.job, server.usable
-        assert job.own_server is not None
-        rows_are_kept = self.corrects_errors or getattr(job.rule, "state", None)
-        if rows_are_kept and job.own_server.code.update_function:
-            updates = replace(updates, rows=updates.rows.clone())
-        with job.recorder.phase("aggregate"):
-            server.theta, recorded = job.own_server.update(server.step, before, server.theta, updates)
-        return recorded
+    def _measure_aggregate(self, server: Server) -> dict[str, Any]:
+        """Return the attackers' effect on the aggregate of a step, and the numbers of the workers' functions."""
+        measured = self.under_attack(server.usable, server.aggregate, server.weights)
+        return measured | self._rejection(server.usable) | self._honest_numbers(server.usable)
+
+    def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
+        """Write the line of a step."""
+        self.job.recorder.train_clock.exclude_writes(server.answers.nodes)
+        values = self._step_metrics(server) | measured
+        self.record_model(server.link, server.step, server.theta, loss=server.loss, **values)
+        server.is_recorded = True
 
     def _step_metrics(self, server: Server) -> dict[str, Any]:
         return {}

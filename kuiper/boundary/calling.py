@@ -139,6 +139,10 @@ class UserFunction:
         found: UserFunction = holder[prefix]
         return found
 
+    def saved(self) -> Any:
+        """Return the state of an instance as a tree, see `Attributes.saved`; None for a function."""
+        return None if self._attributes is None else self._attributes.saved(self.function)
+
     @property
     def state(self) -> dict[str, Tensor]:
         """The `values` and the state of an instance, for a checkpoint.
@@ -147,7 +151,7 @@ class UserFunction:
             JobFailed: an entry or an attribute cannot be stored.
         """
         tensors = to_tensors(self.values, self.key)
-        if self._attributes is None or not (saved := self._attributes.saved(self.function)):
+        if not (saved := self.saved()):
             return tensors
         try:
             return tensors | {_SELF: torch.frombuffer(encode(saved, "self", self.key, strict=True), dtype=torch.uint8)}

@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any
 
@@ -247,6 +247,15 @@ def replace_tensors(tree: Any, replace: Callable[[Tensor], Tensor]) -> Any:
         if any(new is not old for new, old in zip(items, tree, strict=True)):
             return getattr(tree, "_make", type(tree))(items)
     return tree
+
+
+def leaves_by_path(tree: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    """Iterate over the keys and indices that lead to each leaf of a tree, and that leaf."""
+    if isinstance(tree, Mapping | list | tuple | deque):
+        for step, value in tree.items() if isinstance(tree, Mapping) else enumerate(tree):
+            yield from leaves_by_path(value, (*path, step))
+    else:
+        yield path, tree
 
 
 def unshare(tree: Any, storages: Collection[int]) -> None:

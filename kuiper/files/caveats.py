@@ -16,7 +16,12 @@ FILE = "caveats.json"
 MISSED, PARTLY_MISSED, NO_EFFECT = "attack missed", "attack partly missed", "attack had no effect"
 UNCHECKED = "unchecked"
 UNCHANGED = "model unchanged"
-LABELS = (MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED)
+UNUSED, UNADAPTED, UNDEFENDED = "settings unused", "attack not adapted", "statistics undefended"
+BYPASSED = "evaluate bypassed"
+LABELS = (
+    *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
+    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED),
+)
 
 Caveats = dict[str, str]
 """Explanations by label."""

@@ -26,7 +26,7 @@ from kuiper.record.atomic import REMEDY, replacing, write_json
 from kuiper.record.plain import finite, plain
 
 WEIGHTS, ABOUT = "model.safetensors", "model.json"
-PRIVATE_WEIGHTS = "private.safetensors"
+PRIVATE_WEIGHTS, SERVER_TENSORS = "private.safetensors", "server.safetensors"
 PRIVATE_FILE_BYTES = 1 << 26
 """Size from which on the private tensors of further clients go to another file."""
 FORMAT = formats.VERSIONS[ABOUT]
@@ -67,6 +67,8 @@ class ModelWriter:
         self._provisional = False
         self.step = 0
         """The step of the model that this attempt has written or kept."""
+        self.server_tensors: Callable[[], dict[str, torch.Tensor]] = dict
+        """Returns what the user's `server_update` holds beside the model."""
         self._exporter = exporter
         self._preprocessing = preprocessing
 
@@ -107,6 +109,8 @@ class ModelWriter:
         elif self.keep == "none" or not last:
             return
         _write_tensors(self._folder / WEIGHTS, state())
+        if kept := {name: _storable(each) for name, each in self.server_tensors().items()}:
+            _write_tensors(self._folder / SERVER_TENSORS, kept)
         if self._exporter is not None:
             _export(self._exporter, self._folder / EXPORT)
         if self._preprocessing:
@@ -146,12 +150,18 @@ class ModelWriter:
         return held_out if held_out in scores else self._score.name
 
 
+def _storable(tensor: torch.Tensor) -> torch.Tensor:
+    """Return a dense copy that shares no memory. A complex number becomes a pair of real ones."""
+    tensor = tensor.to_dense().to("cpu", memory_format=torch.contiguous_format, copy=True)
+    return torch.view_as_real(tensor) if tensor.is_complex() else tensor
+
+
 def _copy_model(source: Path, folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         if (source / EXPORT).is_dir():
             shutil.copytree(source / EXPORT, folder / EXPORT, dirs_exist_ok=True)
-        for name in (WEIGHTS, ABOUT):
+        for name in (WEIGHTS, *[SERVER_TENSORS] * (source / SERVER_TENSORS).exists(), ABOUT):
             with replacing(folder / name) as temporary:
                 shutil.copyfile(source / name, temporary)
     except OSError as error:

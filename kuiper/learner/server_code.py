@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
-import inspect
+import copy
+import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
 from kuiper import random
 from kuiper._base.tensors import is_persistent, named_tensors, owner, same_values
-from kuiper._base.user_code import call_user
-from kuiper.boundary.guard import FrozenGuard
+from kuiper._base.user_code import trial_calls
+from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.guard import FrozenGuard, is_sampled
 from kuiper.boundary.seeding import seeded
-from kuiper.boundary.state import copied, decode, encode
+from kuiper.boundary.state import copied, decode, encode, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.user_code.messages import Tensors
 from kuiper.learner.user_code.step import frozen_copy
 from kuiper.optim.layout import shaped_views
 
+log = logging.getLogger(__name__)
+
 SERVER_MESSAGE, SERVER_UPDATE = "server_message", "server_update"
 _OFFERED = {SERVER_MESSAGE: ("client", "step", "state"), SERVER_UPDATE: ("step", "state", "global_model", "aggregate")}
 _KEEP_IT = "change only shared tensors, and keep others in `state`; `kuiper check SPEC --build` lists the kinds"
+_ONLY_READ = "change `state` in `server_update`, and only read it here"
 
 
 @dataclass(frozen=True)
@@ -52,24 +58,19 @@ class ServerFunction:
         self._key, self._build, self._seed = key, build, seed
 
     @cached_property
-    def _function(self) -> partial[Any]:
+    def function(self) -> UserFunction:
         with seeded(int(random.keys(self._seed, f"arguments of {self._key}"))):
-            return self._build()
+            target = self._build()
+        shared = _ONLY_READ if self._key == SERVER_MESSAGE else ""
+        return UserFunction(self._key, target, _OFFERED[self._key], self._seed, shared=shared)
 
-    @cached_property
-    def takes(self) -> set[str]:
-        """The optional arguments that the function names."""
-        named = inspect.signature(self._function).parameters.keys() - self._function.keywords.keys()
-        return named & set(_OFFERED[self._key])
-
-    def __call__(self, module: nn.Module, *args: Any, **offered: Any) -> Any:
-        """Call the function with gradients on. Its random draws are keyed by round and client, and affect no others."""
-        arguments = {name: offered[name] for name in self.takes}
-        key = int(random.keys(self._seed, self._key, arguments.get("client", 0), offered["step"]))
-        gpus = [device for device in [next(module.parameters()).device] if device.type == "cuda"]
-        with seeded(key), torch.random.fork_rng(gpus, enabled=bool(gpus)), torch.enable_grad():
-            random.key_torch(key)
-            return call_user(self._key, self._function, module, *args, **arguments)
+    def __call__(self, module: nn.Module, *args: Any, instead: UserFunction | None = None, **offered: Any) -> Any:
+        """Call the function, or a copy `instead`, with gradients on. Its random draws are keyed by round and client."""
+        function = instead or self.function
+        client = offered["client"] if "client" in function.takes else 0
+        draws = int(random.keys(self._seed, self._key, client, offered["step"]))
+        with torch.enable_grad():
+            return function.call_seeded(draws, module, *args, **offered)
 
     def first_message(self, module: nn.Module) -> Any:
         """Return what client 0 gets in the first round, from the untrained module."""
@@ -93,6 +94,7 @@ class ServerCode:
         self.message_function, self.update_function = message, update
         self.values: dict[str, Any] = {}
         self._model, self._private, self._device = model, private, model.theta.device
+        self._watches_global_model = True
         self._slices, offset = {}, 0
         for name, (_, shape) in model.slices.items():
             if name not in private:
@@ -105,12 +107,19 @@ class ServerCode:
 
     @property
     def state(self) -> dict[str, Tensor]:
-        """The `values` for a checkpoint."""
-        return {"state": torch.frombuffer(encode(self.values), dtype=torch.uint8)}
+        """The `values` and the attributes of a class that is the `server_update`, for a checkpoint."""
+        instance = self.update_function.function.state if self.update_function else {}
+        return {"state": torch.frombuffer(encode(self.values), dtype=torch.uint8), **instance}
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
         self.values = decode(bytearray(stored["state"].cpu().numpy().data), self._device) if stored else {}
+        if self.update_function is not None:
+            self.update_function.function.state = {name: each for name, each in stored.items() if name != "state"}
+
+    def trained(self) -> dict[str, Tensor]:
+        """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""
+        return _kept_tensors(self.values, self.update_function.function if self.update_function else None)
 
     def messages(self, step: int, theta: Tensor, clients: Iterable[int]) -> Iterator[Any]:
         """Iterate over the messages for some clients, from the server's model theta (d,).
@@ -123,19 +132,21 @@ class ServerCode:
         for client in clients:
             yield self.message_function(self._load(self._module, theta), client=client, step=step, state=self.values)
         if _fingerprint(self.values) != before:
-            raise JobFailed(
-                "server_message: it changed `state`, and it is also called for evaluations",
-                "change `state` in `server_update`, and only read it here",
-            )
+            raise JobFailed("it changed `state`, and it is also called for evaluations", _ONLY_READ, key=SERVER_MESSAGE)
 
     def weights(self, theta: Tensor, update: Tensor) -> Tensors:
-        """Return the weights theta + update, both (d,), by name. They are written to the memory of the update."""
+        """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
+        assert self.update_function is not None
+        is_instance = not isinstance(self.update_function.function.function, partial)
+        update = update + theta if is_instance else update.add_(theta)  # It may keep them, and the link reuses rows.
         weights = {}
-        for name, total in shaped_views(update.add_(theta), self._slices).items():
+        for name, total in shaped_views(update, self._slices).items():
             if not total.is_contiguous():  # The user's code expects the usual memory format.
                 offset, shape = self._slices[name]
                 total = update[offset : offset + shape.numel()].view(shape).copy_(total.contiguous())
-            weights[name] = self._converted(name, total)
+            weights[name] = self._converted(
+                name, total if total.is_cpu else total.clone()
+            )  # GPU kernels need alignment.
         return weights
 
     def update(
@@ -149,13 +160,43 @@ class ServerCode:
         Raises:
             JobFailed: the function has changed a private or frozen tensor.
         """
-        function, module = self.update_function, self._load(self._module, theta)
-        assert function is not None
-        earlier = self._load(self._global_model, before, trains=False) if "global_model" in function.takes else None
-        with self._guarding_frozen_parameters():
-            result = function(module, clients, step=step, state=self.values, global_model=earlier, aggregate=aggregate)
-        self.values = copied(self.values, self._device, key=SERVER_UPDATE)
+        result = self._call(step, before, theta, clients, state=self.values, aggregate=aggregate)
+        self.values = copied(self.values, self._device, "state", SERVER_UPDATE)
         return self._read_back(theta), result
+
+    def rehearse(
+        self, step: int, before: Tensor, theta: Tensor, clients: list[Client], aggregate: Callable[..., Tensor]
+    ) -> tuple[Tensor, dict[str, Tensor]]:
+        """Do `update` on copies of the function, its state and the clients. Return the model, and what is `trained`."""
+        assert self.update_function is not None
+        function, values = self.update_function.function.copy(), copied(self.values, self._device)
+        with trial_calls():
+            self._call(step, before, theta, copy.deepcopy(clients), state=values, aggregate=aggregate, instead=function)
+        return self._read_back(theta), _kept_tensors(values, function)
+
+    def _call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **more: Any) -> Any:
+        function, module, earlier = self.update_function, self._load(self._module, theta), None
+        assert function is not None
+        if "global_model" in function.function.takes:
+            earlier = self._load(self._global_model, before, trains=False)
+        with self._guarding_frozen_parameters():
+            result = function(module, clients, step=step, global_model=earlier, **more)
+        if earlier is not None and self._watches_global_model and is_sampled(step):
+            self._report_write(earlier, before)
+        return result
+
+    def _report_write(self, global_model: nn.Module, before: Tensor) -> None:
+        """Warn once if the parameters of `global_model` no longer have the values `before` (d,)."""
+        now = dict(global_model.named_parameters())
+        for name, view in shaped_views(before, self._slices).items():
+            if name in now and not same_values(now[name].detach(), self._converted(name, view)):
+                self._watches_global_model = False
+                log.warning(
+                    "server_update: it changed %s of `global_model`, a copy that is discarded after the call; write "
+                    "the result to `model`, and use copy.deepcopy(global_model) as a scratch model",
+                    name,
+                )
+                return
 
     @cached_property
     def _module(self) -> nn.Module:
@@ -231,6 +272,18 @@ def _trainable_copy(module: nn.Module) -> nn.Module:
     for parameter, original in zip(made.parameters(), module.parameters(), strict=True):
         parameter.requires_grad_(original.requires_grad)
     return made
+
+
+def _kept_tensors(values: Mapping[Any, Any], function: UserFunction | None) -> dict[str, Tensor]:
+    """Return the tensors and arrays of a `state`, and of the attributes of an instance, by their paths."""
+    found = {}
+    for path, leaf in leaves_by_path({"state": values, "self": function.saved() if function else None}):
+        for whole, each in leaves_by_path(leaf.state_dict() if isinstance(leaf, nn.Module) else leaf, path):
+            if isinstance(each, Tensor | np.ndarray):
+                found["/".join(map(str, whole))] = (
+                    each.detach() if isinstance(each, Tensor) else torch.tensor(each.copy())
+                )
+    return found
 
 
 def _fingerprint(state: Mapping[str, Any]) -> tuple[Any, list[Any]]:

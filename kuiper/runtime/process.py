@@ -22,7 +22,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, QuorumLost
-from kuiper.files.caveats import NO_EFFECT, UNCHECKED
+from kuiper.files.caveats import BYPASSED, NO_EFFECT, UNCHECKED
 from kuiper.files.starting import announce
 from kuiper.files.wandb_run import trackers_of_job
 from kuiper.identity.code_digest import imported, running
@@ -41,6 +41,7 @@ from kuiper.record.train_clock import TrainClock
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
+from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
 from kuiper.runtime.continuation import Continuation
@@ -196,7 +197,7 @@ class Process:
             self._start.parent.set_model(job.theta)
         if self.device != "cpu":
             start_on_gpu(builder, learner.parameters, (self.folder if self.rank else self.run_dir) / "environment.json")
-        self.recorder.set_caveats({UNCHECKED: builder.unchecked})
+        self.recorder.set_caveats({UNCHECKED: builder.unchecked, BYPASSED: bypassed_scores(self.conf, learner)})
         if not self.resume:
             if self._start.kind is Start.FRESH:
                 self.recorder.metrics.cut(0)  # of a run that begins again

@@ -128,6 +128,47 @@ def faulty_server(model, clients, fault, aggregate, state):
     return {"rejected": [99]} if fault == "rejected" else model if fault == "model" else None
 
 
+def overwriting(model, clients, step, how="mean", start=1, statistics=False):
+    """Replace the parameters by the clients' mean or median from a round on."""
+    names = clients[0].weights if statistics else dict(model.named_parameters())
+    for name in names if step >= start else ():
+        stacked = torch.stack([each.weights[name] for each in clients])
+        model.state_dict()[name].copy_(stacked.mean(0) if how == "mean" else stacked.quantile(0.5, 0))
+
+
+def aggregating(model, clients, aggregate):
+    model.load_state_dict({name: 0.9 * aggregate([each.weights[name] for each in clients]) for name in clients[0].weights})
+
+
+def halving(model, clients, global_model):
+    for parameter, before in zip(model.parameters(), global_model.parameters()):
+        parameter.data.lerp_(before, 0.5)
+    for client in clients:
+        client.weights["0.weight"].zero_()
+
+
+def writing_global_model(model, clients, global_model):
+    global_model.load_state_dict(clients[0].weights, strict=False)
+
+
+class Head:
+    """FedGH's server, which trains a layer on the clients' uploads."""
+
+    def __init__(self, lr):
+        self.head = torch.nn.Linear(CLASSES, CLASSES)
+        torch.nn.init.eye_(self.head.weight)
+        torch.nn.init.zeros_(self.head.bias)
+        self.optimizer = torch.optim.Adam(self.head.parameters(), lr)
+
+    def __call__(self, model, clients, state):
+        for client in clients:
+            self.optimizer.zero_grad()
+            F.cross_entropy(self.head(client.upload["sums"]), torch.arange(CLASSES)).backward()
+            self.optimizer.step()
+        state["means"] = self.head.weight.detach()
+        return {"norm": state["means"].norm()}
+
+
 def misspelt_server(model, clients, states):
     states["calls"] = 1
 
@@ -170,3 +211,8 @@ def frozen_net():
 def own_data(client):
     x, y = tensors()
     return TensorDataset(x[client:120:5], y[client:120:5]), TensorDataset(x[120 + client :: 5], y[120 + client :: 5])
+
+
+def digits_net():
+    nn = torch.nn
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 32), nn.BatchNorm1d(32), nn.ReLU(), nn.Linear(32, 10))

@@ -21,25 +21,9 @@ from kuiper.runtime.trial import trial
 from tests.laws import own_servers as mine
 from tests.laws import own_steps
 from tests.laws.own_jobs import own, weights, without_counters
+from tests.laws.own_server_jobs import ALLOW, ALONE, BASE, METHOD, RECORDED, algorithm, fn
 from tests.support.jobs import events, trajectory, write_spec
 from tests.support.simulating import simulate
-
-ALLOW = ["tests.laws"]
-
-
-def fn(name, **parameters):
-    return {"_target_": f"tests.laws.own_servers.{name}", **parameters}
-
-
-def algorithm(name, **parameters):
-    return {name: {"clients_per_round": 4, "overcommit": 1, "local_steps": 2, **parameters}}
-
-
-BASE = {"algorithm": algorithm("fedavg"), "num_workers": 4, "dataset": own("data"), "model": own("net"), "batch_size": 8,
-        "optimizer": {"sgd": {"lr": 0.05}}, "rounds": 3, "eval_interval": 3, "self_check": False}
-METHOD = {"local_update": fn("client"), "server_update": fn("server"), "server_message": fn("message")}
-ALONE = {"algorithm": algorithm("local_only"), "client_holdout": 0.25}
-RECORDED = {"local_update": fn("constant_upload"), "server_update": fn("recording")}
 
 
 @pytest.fixture
@@ -62,7 +46,7 @@ def message_of(error):
     return str(error)
 
 
-def plain_loop(folder, conf, shares, message, aggregate, flipped=()):
+def plain_loop(folder, conf, shares, message, aggregate, flipped=(), server=None):
     """Three rounds over the functions of METHOD. Only sample indices and seeds are taken from kuiper."""
     builder = Builder(configure(folder, conf))
     batches = builder.learner(builder.adversary(), "cpu").batches
@@ -85,7 +69,7 @@ def plain_loop(folder, conf, shares, message, aggregate, flipped=()):
             clients.append(type("Client", (), {"id": node, "upload": upload, "weights": sent}))
         model.load_state_dict({name: aggregate([each.weights[name] for each in clients]) for name in clients[0].weights}, strict=False)
         seed_globals(int(random.keys(1, "server_update", 0, step)))
-        norms.append(float(mine.server(model, clients, state, aggregate)["norm"]))
+        norms.append(float((server(model, clients, state) if server else mine.server(model, clients, state, aggregate))["norm"]))
     return model, models, norms
 
 
@@ -121,9 +105,19 @@ def test_local_only_with_a_message_per_client_equals_a_plain_loop(tmp_path, run,
     assert [each["server_norm"] for each in events(run_dir, "step")] == pytest.approx(norms, rel=1e-5)
 
 
+def test_a_class_keeps_its_module_and_optimizer_over_a_resume_and_they_are_saved(tmp_path, run):
+    conf = METHOD | {"server_update": fn("Head", lr=0.1), "checkpoint_interval": 2, "self_check": True}
+    run(conf, "paused", pause_at=2)
+    run_dir, server = run(conf, "paused", resume=True), mine.Head(0.1)
+    model, _, _ = plain_loop(tmp_path, conf, True, lambda model, state, _: mine.message(model, state), mean, server=server)
+    torch.testing.assert_close(weights(run_dir), model.state_dict())
+    saved = load_file(run_dir / "ps" / "server.safetensors")
+    torch.testing.assert_close([saved["self/head/weight"], saved["state/means"]], [server.head.weight.data] * 2)
+
+
 def test_server_update_gets_the_models_before_and_after_the_step_and_each_clients_answer(run):
     run(RECORDED | {"partition": {"zipf": {"min_samples": 8}}, "model": own("net", norm=True)})
-    first, second, _ = mine.CALLS[-3:]
+    first, second, _ = {call["step"]: call for call in mine.CALLS}.values()
     assert [each.id for each in second["clients"]] == [0, 1, 2, 3] and second["step"] == 2
     assert sum(samples := [each.samples for each in second["clients"]]) == 120 and len(set(samples)) > 1
     torch.testing.assert_close(second["before"], first["after"], rtol=0, atol=0)

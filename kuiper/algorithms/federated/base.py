@@ -195,15 +195,17 @@ class FederatedMethod(Clients):
         async for step, server in super().server_steps(link, fresh):
             self._times_lost = link.losses(self.job.nodes)
             server.state |= self.renewed(step, self._times_lost, server.state)
+            if self.job.own_server is not None:
+                server.before = server.theta
+                self.job.own_server.begin(step, server.theta)
             yield step, server
-            if self._scoring is not None:
-                self._scoring.require_all(link)
-            if self._keeps_own_state and (lost := np.flatnonzero(link.losses(self.job.nodes))).size:
-                raise JobFailed(
-                    f"a lost process held the `state` of {len(lost)} clients, from client {lost[0]} on",
-                    "continue from a checkpoint with `kuiper resume JOB`; `checkpoint_interval` writes them",
-                )
-            server.state |= _participation(server.state, server.answers)
+            if not server.is_recorded:  # A subclass's own `serve` may end its round with the algorithm's step.
+                self._record_outcome(server, self._user_step(server, self._measure_aggregate(server)))
+
+    def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
+        if self.job.own_server is not None:
+            self.job.own_server.begin(self.job.checkpoints.step + 1, theta)
+        super().evaluate_first(link, theta)
 
     @contextmanager
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
@@ -213,6 +215,32 @@ class FederatedMethod(Clients):
             answers = self.job.own_server.take_uploads(server.step, answers, checked=self.job.on_nan is not None)
         with super().aggregating(server, answers) as updates:
             yield updates
+
+    def _user_step(self, server: Server, measured: dict[str, Any]) -> dict[str, Any]:
+        """Apply the user's `server_update` to the server's model. Return `measured` as it holds for the result."""
+        own, before, updates = self.job.own_server, server.before, server.usable
+        if own is None or before is None or own.code.update_function is None or not len(updates.nodes):
+            return measured
+        with self.job.recorder.phase("aggregate"):
+            honest_mean = None
+            if "deviation" in measured:  # The rows become the clients' weights, which the function may change.
+                weights = self.honest(updates.nodes) * (1.0 if server.weights is None else server.weights)
+                honest_mean = self._mean(updates.rows, weights)
+            if self.corrects_errors or getattr(self.job.rule, "state", None):  # These still refer to the rows.
+                updates = replace(updates, rows=updates.rows.clone())
+            server.theta, recorded = own.update(server.step, before, server.theta, updates)
+            return own.audit.corrected(measured, before, server.theta, honest_mean) | recorded
+
+    def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
+        if self._scoring is not None:
+            self._scoring.require_all(server.link)
+        if self._keeps_own_state and (lost := np.flatnonzero(server.link.losses(self.job.nodes))).size:
+            raise JobFailed(
+                f"a lost process held the `state` of {len(lost)} clients, from client {lost[0]} on",
+                "continue from a checkpoint with `kuiper resume JOB`; `checkpoint_interval` writes them",
+            )
+        server.state |= _participation(server.state, server.answers)
+        super()._record_outcome(server, measured)
 
     def _step_metrics(self, server: Server) -> dict[str, Any]:
         return {
@@ -226,6 +254,8 @@ class FederatedMethod(Clients):
         }
 
     async def _evaluate_step(self, server: Server) -> None:
+        if self.job.own_server is not None:  # Scores use the messages that the next round would send.
+            self.job.own_server.begin(server.step + 1, server.theta)
         if self._scoring is None:
             await super()._evaluate_step(server)
         else:

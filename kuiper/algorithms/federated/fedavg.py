@@ -23,12 +23,22 @@ class FedAvg(FederatedMethod):
         if self.job.central_dp is not None:
             return await self._serve_privately(link)
         async for step, server in self.server_steps(link, self.server_optimizer.init(self.job.theta)):
-            answers = await self.ask(link, step, self.message(server.theta, server.state))
+            # 1. Make the message.
+            row = self.message(server.theta, server.state)
+            # 2. Let the clients train on it. The user's `server_message` and uploads travel beside the weights.
+            answers = await self.ask(link, step, row)
             with self.aggregating(server, answers) as updates:
+                # 3. Aggregate the updates.
                 server.weights = self.weights(step, updates)
                 server.aggregate = self.mean_update(step, updates, server.weights)
+                # 4. Take the algorithm's step.
                 self._apply(server, len(updates.nodes))
-            del answers, updates  # before the next round allocates its own
+            measured = self._measure_aggregate(server)
+            # 5. Take the user's step, `server_update`.
+            measured = self._user_step(server, measured)
+            # 6. Record the round.
+            self._record_outcome(server, measured)
+            del row, answers, updates  # before the next round allocates its own
 
     async def _serve_privately(self, link: Link) -> None:
         """Run DP-FedAvg (McMahan et al. 2018). The model sees only noised means, and not the size of a cohort."""
@@ -44,6 +54,7 @@ class FedAvg(FederatedMethod):
                     self._apply(server, self.wanted)
             else:
                 server.aggregate = torch.zeros_like(server.theta)
+            self._record_outcome(server, self._measure_aggregate(server))
 
     def _apply(self, server: Server, clients: int) -> None:
         """Step the server's model along the aggregate of so many clients."""

@@ -157,12 +157,13 @@ class Builder(ServerBuilder):
         servers.rule = self.model_rule(learner, adversary.rule)
         training = self.training(learner)
         recorder._ending = self._ending(training)
+        recording = self.recording(recorder, checkpoints, saved or ModelWriter())
         job = JobParts.of(
             self.nodes(adversary),
             training,
-            replace(self.messaging(learner), own_server=self.own_server(adversary, training)),
+            replace(self.messaging(learner), own_server=self.own_server(adversary, training, recording)),
             self.aggregation(adversary.rule, servers.rule),
-            self.recording(recorder, checkpoints, saved or ModelWriter()),
+            recording,
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
         )
         if job.scores_nodes and (job.node_scoring.held_out or not job.own_models):

@@ -14,7 +14,8 @@ from kuiper import registry
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.own_server import OwnServer
-from kuiper.algorithms.parts import Training
+from kuiper.algorithms.parts import Recording, Training
+from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.bounds import own_server as bounds
 from kuiper.config.instantiate import factory
@@ -34,7 +35,7 @@ class ServerBuilder(ModelBuilder):
     message_sizes: Mapping[str, int] = MappingProxyType({})
     """The fields of `kuiper.config.memory.sizes.Sizes` that the trial rounds have measured."""
 
-    def own_server(self, adversary: Adversary, training: Training) -> OwnServer | None:
+    def own_server(self, adversary: Adversary, training: Training, recording: Recording) -> OwnServer | None:
         """Return the user's server step and messages, after their trial rounds; None for a job without them.
 
         Raises:
@@ -49,7 +50,10 @@ class ServerBuilder(ModelBuilder):
         if not (isinstance(method := self.factory("algorithm").func, type) and issubclass(method, FedAvg)):
             raise SpecError("algorithm: is not derived from FedAvg, which calls the server's functions", "derive it")
         reads = bounds.scoring_reads(conf, takes)
-        messages.per_client, messages.read_in_scoring = bool(message and "client" in message.takes), bool(reads)
+        messages.per_client, messages.read_in_scoring = (
+            bool(message and "client" in message.function.takes),
+            bool(reads),
+        )
         aggregator = conf.get("aggregator") or registry.chosen("aggregator", "average")
         server = OwnServer(
             ServerCode(learner.model, learner.private, message, update),
@@ -57,8 +61,10 @@ class ServerBuilder(ModelBuilder):
             adversary,
             Rule(aggregator, self.values.pre_aggregator, self.f, self.seed, partial(factory, allow=self._allow)),
             partial(registry.cohort_f, self.f, self.n),
+            ServerAudit(self._audited(method, adversary, training), recording.recorder),
             scores_at_clients="state" in reads or ("received" in reads and isinstance(learner.data, ClientData)),
         )
+        recording.saved.server_tensors = server.code.trained
         cohort = min(self.n, conf["algorithm"][conf["algorithm"]["_cohort_"]])
         rounds = TrialRounds(server, learner, training.theta, cohort)
         serves = self.loads_test_set
@@ -66,6 +72,7 @@ class ServerBuilder(ModelBuilder):
         if serves and update and self.values.self_check and (name := first_difference(found, rounds.run(True))):
             self.unchecked = f"two trial rounds do not repeat their own result for the server's {name}"
             log.warning("self_check: %s; keep in `state` all that must last from round to round", self.unchecked)
+        server.audit.state = {}
         self.message_sizes = {
             "messages": messages.message_format.size * (cohort if messages.per_client else 1),
             "upload": messages.upload_format.size,
@@ -77,6 +84,30 @@ class ServerBuilder(ModelBuilder):
             self._report_unused(server, takes, adversary)
             self._report_defence(found["recorded"], training)
         return server
+
+    def _audited(self, method: type[FedAvg], adversary: Adversary, training: Training) -> AuditedJob:
+        conf, learner = self.conf, training.learner
+
+        def chosen(key: str) -> list[str]:
+            names = [choice["_name_"] for choice in registry.as_list(conf.get(key) or [])]
+            return [f"{key} {name}" for name in names if name != "average"]
+
+        hooks = ("weights", "mean_update", "correct", "server_step")
+        has_own_step = any(getattr(method, hook) is not getattr(FedAvg, hook) for hook in hooks)
+        aggregation = [*chosen("pre_aggregator"), *chosen("aggregator")]
+        return AuditedJob(
+            rounds=training.steps,
+            parameters=learner.parameters,
+            aggregation=aggregation,
+            stepping=[
+                *chosen("server_optimizer"),
+                *[f"the server's step of {conf['algorithm']['_name_']}"] * has_own_step,
+            ],
+            attack=conf["attack"]["_name_"] if adversary.alters_messages else "",
+            is_adaptive=adversary.alters_messages and "rule" in adversary.takes,
+            averages_statistics=not aggregation and learner.size - learner.model.flags > learner.parameters,
+            self_check=self.values.self_check,
+        )
 
     def _takes(self) -> bounds.Takes:
         takes: dict[str, set[str]] = {key: set() for key in bounds.ARGUMENTS}

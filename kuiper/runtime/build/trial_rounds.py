@@ -59,6 +59,8 @@ class TrialRounds:
             The final `model` and `state`, and the values that the rounds would have `recorded`.
         """
         server, theta, recorded = self._server, self._theta, dict[str, Any]()
+        if update := server.code.update_function if updates else None:  # An instance must not remember these rounds.
+            untouched, update.function = update.function, update.function.copy()
         with eager(), exact_kernels(theta.device), _restoring(self._learner.model), self._learner._rehearsal():
             for step in (1, 2):
                 self._send(step, theta)
@@ -68,6 +70,8 @@ class TrialRounds:
                     theta, values = server.call(step, theta, theta, self._clients(step, theta, upload))
                     recorded |= values
             self._send(3, theta)
+        if update:
+            update.function = untouched
         state, server.code.values = server.code.values, {}
         server.begin(1, self._theta)
         return {"model": theta, "state": state, "recorded": recorded}

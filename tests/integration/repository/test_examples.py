@@ -24,9 +24,12 @@ from kuiper import random
 from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.files.caveats import caveats_in
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
+from tests.emulated_gpu import emulated_gpu
 from tests.support.jobs import ROOT, events
+from tests.support.pages import blocks
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted({source.parent.name for source in EXAMPLES.glob("*/*.py")})
@@ -41,7 +44,7 @@ FEDERATED = ["num_workers=4", "rounds=3", "selector=round_robin", "algorithm.cli
 def own_imports(monkeypatch):
     """Forget the examples' modules, whose names other tests use too."""
     monkeypatch.setattr(sys, "path", list(sys.path))
-    names = [source.stem for source in EXAMPLES.glob("*/*.py")]
+    names = [source.stem for source in EXAMPLES.glob("*/*.py")] + ["mine"]
     for name in names:
         monkeypatch.delitem(sys.modules, name, raising=False)
     yield
@@ -49,16 +52,21 @@ def own_imports(monkeypatch):
         sys.modules.pop(name, None)
 
 
+def simulate(spec, folder, overrides):
+    """Run a spec in this process, and return its resolved configuration."""
+    config = compose(load(spec, list(overrides), simulate=True), True, "run")
+    (folder / "ps").mkdir(parents=True)
+    process = Process(config, folder, 0)
+    with process.recorder:
+        process.run()
+    return config
+
+
 class Job:
     """A finished simulation of an example's own spec."""
 
     def __init__(self, name, folder, overrides=()):
-        config = compose(load(EXAMPLES / name / f"{name}.yml", list(overrides), simulate=True), True, "run")
-        (folder / "ps").mkdir()
-        process = Process(config, folder, 0)
-        with process.recorder:
-            process.run()
-        builder = Builder(config)
+        builder = Builder(simulate(EXAMPLES / name / f"{name}.yml", folder, overrides))
         self.batches = builder.learner(builder.adversary(), "cpu").batches
         self.folder, self.scores = folder, events(folder, "evaluation")[-1]
         [source] = (EXAMPLES / name).glob("*.py")
@@ -463,3 +471,43 @@ def test_the_attack_of_the_method_example_hurts_only_fedavg(tmp_path):
         (tmp_path / name).mkdir()
         accuracy[name] = Job("method", tmp_path / name, [*shared, *functions]).scores["top_1"]
     assert accuracy["FedAvg"] < 60 and accuracy["Mine"] > 80
+
+
+BATCH_NORM = ["model={_target_: tests.laws.own_servers.digits_net}", "buffers=aggregate"]
+TEMPLATE = ["~study", "local_update={_target_: method.client}", "aggregator={_target_: method.clipped_mean}"]
+
+
+def shipped(name, folder):
+    """Return the spec of an example or of the README, and the overrides that give it BatchNorm if its model is built in."""
+    spec = EXAMPLES / name / f"{name}.yml"
+    if name == "README":
+        for _, text in blocks("README.md"):
+            if text.startswith(("# mine.py", "# conf.yml")):
+                (folder / text.split()[1]).write_text(text)
+        spec = folder / "conf.yml"
+    written = yaml.safe_load(spec.read_text())
+    overrides = [f"allow={[*written['allow'], 'tests.laws']}", *BATCH_NORM] if written["job_conf"]["model"] == "mlp" else []
+    return spec, overrides + TEMPLATE * (name == "method"), "rounds" if "rounds" in written["job_conf"] else "steps"
+
+
+@pytest.mark.parametrize("name", ["README", "method"])
+def test_the_defences_that_we_teach_cover_batch_norm(name, tmp_path):
+    spec, overrides, _ = shipped(name, tmp_path)
+    simulate(spec, tmp_path / "run", [*overrides, "attack={gaussian: {scale: 3}}", "rounds=8", "eval_interval=8", "self_check=false"])
+    assert events(tmp_path / "run", "evaluation")[-1]["top_1"] > 80 and not caveats_in(tmp_path / "run")
+
+
+IN_CI = ("README", "zeno", "fedproto")
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.slow if name in IN_CI else pytest.mark.exhaustive) for name in ["README", *NAMES]])
+def test_the_emulated_gpu_gives_the_losses_of_the_cpu(name, tmp_path):
+    spec, overrides, unit = shipped(name, tmp_path)
+    overrides += [f"{unit}={2 if unit == 'rounds' else 10}", "self_check=false"]
+    overrides += ["algorithm.local_steps=2"] * (unit == "rounds")
+    simulate(spec, tmp_path / "cpu", overrides)
+    with emulated_gpu():
+        simulate(spec, tmp_path / "gpu", overrides)
+    assert json.loads((tmp_path / "gpu" / "environment.json").read_text())["device"] == "cuda: emulated"
+    on_cpu, on_gpu = ([step["loss"] for step in events(tmp_path / each, "step")] for each in ("cpu", "gpu"))
+    assert on_gpu == pytest.approx(on_cpu, rel=1e-4) and not caveats_in(tmp_path / "gpu")
