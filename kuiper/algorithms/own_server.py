@@ -20,6 +20,7 @@ from kuiper.algorithms.rejection import rejected_percentages
 from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack
+from kuiper.boundary.calling import stored
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.learner.user_code.messages import NodeMessages, Tensors
@@ -183,7 +184,7 @@ class OwnServer:
                 f"server_update: `aggregate` got {len(rows)} tensors in round {step}, and {error.message}",
                 "call it only if enough clients have a value, and keep the previous one otherwise",
             ) from error
-        if rule.state:
+        if stored(rule.state):
             raise _unsuitable(rule, "keeps state between calls")
         self.has_aggregated = True
         self.audit.note_aggregate()

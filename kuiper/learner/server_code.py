@@ -24,8 +24,8 @@ from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.messages import Tensors
-from kuiper.learner.user_code.step import frozen_copy
 from kuiper.optim.layout import shaped_views
 
 log = logging.getLogger(__name__)
