@@ -198,12 +198,13 @@ class Process:
             self._start.parent.set_model(job.theta)
         if self.device != "cpu":
             start_on_gpu(builder, learner.parameters, (self.folder if self.rank else self.run_dir) / "environment.json")
-        self.recorder.set_caveats({UNCHECKED: builder.unchecked, BYPASSED: bypassed_scores(self.conf, learner)})
+        self.recorder.set_caveats({UNCHECKED: builder.unchecked})
         if not self.resume:
             if self._start.kind is Start.FRESH:
                 self.recorder.metrics.cut(0)  # of a run that begins again
             self.start(job)
             self._continuation.record_move(0)
+        self.recorder.set_caveats({BYPASSED: bypassed_scores(self.conf, learner)})
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
