@@ -22,7 +22,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, QuorumLost
-from kuiper.files.caveats import NO_EFFECT, UNCHECKED
+from kuiper.files.caveats import BYPASSED, NO_EFFECT, UNCHECKED
 from kuiper.files.starting import announce
 from kuiper.files.wandb_run import trackers_of_job
 from kuiper.identity.code_digest import imported, running
@@ -41,6 +41,7 @@ from kuiper.record.train_clock import TrainClock
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
+from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
 from kuiper.runtime.continuation import Continuation
@@ -204,6 +205,7 @@ class Process:
                 self.recorder.metrics.cut(0)  # of a run that begins again
             self.start(job)
             self._continuation.record_move(0)
+        self.recorder.set_caveats({BYPASSED: bypassed_scores(self.conf, learner)})
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
