@@ -68,6 +68,7 @@ class Training(_Part):
             d is the width of a row, here and in all algorithms.
         own_models: True if nodes keep models of their own, which differ.
         local_statistics: True if peers do not send BatchNorm's statistics, where rows hold them.
+        own_update_rule: True if the optimizer or the schedule may be the user's, and draw from the global generators.
     """
 
     seed: int
@@ -78,6 +79,7 @@ class Training(_Part):
     schedule: Callable[[int, int], float]
     own_models: bool = False
     local_statistics: bool = False
+    own_update_rule: bool = field(default=True, kw_only=True)
 
 
 @dataclass(frozen=True)

@@ -17,6 +17,7 @@ _THOROUGH_EVERY = 64
 """Checks between two that read all values."""
 _SAMPLE_EVERY = 13
 """A prime, so that the sampled calls are not always those of the same node."""
+_COMPARED_AS_BYTES = 1 << 16  # up to this size, two copies and a memcmp are faster than a comparison of arrays
 _ROUNDING = 1e-4
 """The part of the weights' norm by which a step may miss them when it restores them."""
 _UNFREEZE = "construct the model with `requires_grad` on for it, and turn that off in steps where it must not train"
@@ -29,14 +30,22 @@ def is_sampled(call: int) -> bool:
 
 
 class WeightGuard:
-    """Detects a `train_step` that has moved the weights, which its gradient cannot carry."""
+    """Detects a `train_step` that has moved the weights, which its gradient cannot carry.
+
+    Attributes:
+        found_same_bits: True if the last call has shown that the weights need not be restored.
+    """
 
     def __init__(self) -> None:
-        self._calls = 0
+        self._calls, self.found_same_bits = 0, False
 
     def has_moved(self, weights: Tensor, before: Tensor) -> bool:
         """Return True if weights (d,) differ from those before by more than rounding. On a GPU, calls are sampled."""
         self._calls += 1
+        is_small = weights.is_cpu and weights.nbytes <= _COMPARED_AS_BYTES
+        self.found_same_bits = is_small and weights.numpy().tobytes() == before.numpy().tobytes()
+        if self.found_same_bits:
+            return False
         if (weights.numpy() == before.numpy()).all() if weights.is_cpu else not is_sampled(self._calls):
             return False
         return bool(torch.dist(weights, before) > _ROUNDING * before.norm())

@@ -15,6 +15,7 @@ import torch
 from torch.utils._pytree import tree_map, tree_map_only
 
 from kuiper import random
+from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper._base.memory.transfer import upload
 from kuiper._base.reading_time import READING
 from kuiper.attacks.adversary import Adversary
@@ -162,7 +163,8 @@ class Batches:
         """The fast path for tensors in memory: samples are copied for many batches at once."""
         inputs, size = self.data.train_x, self.batch_size
         index, labels = self._with_labels(nodes, numbers)
-        at_once = size * max(1, _VALUES // (size * inputs[0].numel()))
+        values = inputs.shape[1:].numel()
+        at_once = size * max(1, _VALUES // (size * values))
 
         def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
             if len(numbers) == 1:
@@ -172,7 +174,14 @@ class Batches:
                 x = upload(inputs.index_select(0, part), self.device)
                 yield from zip(x.split(size), y.split(size), strict=True)
 
-        return map(walk, index, labels)
+        def one_batch_each() -> Iterator[Iterator[Batch]]:
+            for part, y in zip(index.split(at_once // size), labels.split(at_once // size), strict=True):
+                x = upload(inputs.index_select(0, part.flatten()), self.device)
+                yield from (iter([batch]) for batch in zip(x.split(size), y.unbind(), strict=True))
+
+        # The bits of a node's gradient could otherwise depend on its place among the others.
+        stays_aligned = size * values * inputs.element_size() % ALIGNMENT == 0
+        return READING.timed(one_batch_each()) if len(numbers) == 1 and stays_aligned else map(walk, index, labels)
 
     def _source_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         source, plan = self.data.train, self._plan(nodes, numbers)

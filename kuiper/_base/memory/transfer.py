@@ -14,6 +14,8 @@ _MOST_PINNED = 1 << 28
 
 def upload(tensor: Tensor, device: torch.device | str) -> Tensor:
     """Return a tensor on a device. From the host to a GPU it goes through pinned memory, and the host does not wait."""
+    if tensor.device == device:
+        return tensor
     if torch.device(device).type != "cuda" or not tensor.is_cpu:
         return tensor.to(device)
     if type(tensor) is not Tensor or tensor.layout is not torch.strided or tensor.nbytes > _MOST_PINNED:

@@ -132,14 +132,16 @@ class SynchronousMethod(ServerAlgorithm):
         return job.in_process and unread and job.learner.batches.adversary.acts_on == "gather"
 
     def _honest_gradients(self, request: Request, honest: np.ndarray) -> tuple[torch.Tensor, np.ndarray]:
-        """Compute the gradients and losses of a request's honest nodes. An attacker gets those of the next node.
+        """Compute the gradients and losses of a request's honest nodes. An attacker gets those of a neighbour.
 
-        The last node is always computed: it keys the global generator, from which a user's attack may draw.
+        The last node is computed too where that could change bits: it keys the global generators, from which the
+        user's optimizer may draw, and it is part of a batched call.
         """
-        computed = np.append(honest[:-1], True)
+        computed = honest.copy()
+        computed[-1] |= self.job.own_update_rule or self.job.learner.engine != "sequential"
         rows, losses = self.job.learner.gradients(request.row, request.nodes[computed], batch=request.step)
         if computed.all():
             return rows, losses
-        source = computed.cumsum() - computed
+        source = np.minimum(computed.cumsum() - computed, len(rows) - 1)
         out = empty((len(source), rows.shape[1]), rows)
         return torch.index_select(rows, 0, upload(torch.from_numpy(source), rows.device), out=out), losses[source]

@@ -158,7 +158,7 @@ def first_pass(batches: Batches, nodes: np.ndarray, numbers: range) -> np.ndarra
 def join(gradients: Gradients, row: torch.Tensor) -> None:
     """Write the gradients of all parts to row (d,)."""
     if not is_large(len(row)):
-        torch.cat([to_flat(gradient, 0) for gradient in gradients], out=row)
+        torch.cat([each if each.dim() == 1 else to_flat(each, 0) for each in gradients], out=row)
         return
     for gradient, part in zip(gradients, row.split([each.numel() for each in gradients]), strict=True):
         _copy_to_flat(gradient, part)

@@ -36,16 +36,20 @@ class StepEngine(Sequential):
         model, losses = self.model, []
         overwritten = thetas.data_ptr() == model.theta.data_ptr()
         thetas = thetas.clone() if overwritten else thetas
+        is_shared, in_place = thetas.dim() == 1, False
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
             if self._step.inner is not None and "global_model" in self._step.facts.takes:
                 model.theta.copy_(self._step.inner.received)
                 model.refresh()
                 self._step.freeze_global_model()
-            theta = thetas if thetas.dim() == 1 else thetas[index]
-            model.theta.copy_(theta)
+                in_place = False
+            theta = thetas if is_shared else thetas[index]
+            if not in_place:
+                model.theta.copy_(theta)
             loss, gradients = model.gradients(*batch)
             if self._guard.has_moved(model.theta, theta):
                 raise self._moved(theta)
+            in_place = is_shared and self._guard.found_same_bits
             join(gradients, rows[index])
             losses.append(loss)
         if overwritten:

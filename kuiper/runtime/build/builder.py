@@ -219,6 +219,9 @@ class Builder(ServerBuilder):
             schedule=reported(self.conf, self.schedule(learner, optimizer), self.steps(learner)),
             own_models=bool(self.conf["algorithm"].get("_own_models_")),
             local_statistics=self.values.buffers == "local",
+            own_update_rule=not all(
+                self.conf[key]["_target_"].startswith("kuiper.") for key in ("optimizer", "schedule")
+            ),
         )
 
     def messaging(self, learner: Learner) -> Messaging:
