@@ -159,6 +159,15 @@ def copied(tree: Any, device: torch.device, name: str = "state", key: str = "") 
     return unflatten(outline, lambda *_: next(remaining).clone(memory_format=torch.contiguous_format), device)
 
 
+def version_of(tree: Any) -> object:
+    """Return a value that changes with any entry of a tree, without reading its tensors."""
+    try:
+        outline, tensors = flatten(tree)
+    except JobFailed:
+        return object()
+    return json.dumps(outline), [(each.data_ptr(), each._version) for each in tensors]
+
+
 def encode(tree: Any, name: str = "state", key: str = "", strict: bool = False) -> bytearray:
     """Return the outline's length in 8 bytes, the outline, and the tensors, each aligned to 8 bytes. See `flatten`."""
     outline, tensors = flatten(tree, name, key, strict)

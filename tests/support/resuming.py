@@ -53,6 +53,18 @@ def simulate(spec: Path, run_dir: Path, resume: bool = False) -> Path:
     return run_dir
 
 
+def run_config(config: dict[str, Any], run_dir: Path, resume: bool = False) -> Path:
+    """Simulate a composed job in this process. An error of one of its roles is raised as it is."""
+    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
+    process = Process(config, run_dir, 0, resume=resume)
+    try:
+        with process.recorder:
+            process.run()
+    except BaseExceptionGroup as group:
+        raise group.exceptions[0] from None
+    return run_dir
+
+
 def forget_last_checkpoint(run_dir: Path) -> None:
     """Delete the checkpoints of a finished run's last step, so that a resume has steps to repeat."""
     [end] = events(run_dir, "end")

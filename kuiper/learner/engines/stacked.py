@@ -90,7 +90,7 @@ class Stacked(Sequential):
         return len(nodes) > 1 and type(self.batches) is Batches  # not those of a backdoor
 
     def _blocks(self, nodes: np.ndarray, numbers: range) -> Iterator[tuple[slice, Iterator[Batch]]]:
-        """Return `Batches.stacks`. Like `_walks`, this keys the global generator, which a user's attack may read."""
+        """Return `Batches.stacks`. Like `_walks`, this keys the global generator, which a user's algorithm may read."""
         self.model.seed(int(random.keys(self.batches.seed, "dropout", int(nodes[-1]), numbers.start)))
         return self.batches.stacks(nodes, numbers, self.chunk_size)
 

@@ -148,12 +148,10 @@ class DataBuilder:
                 "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
             )
         rng = random.numpy_generator(self.seed, "partition")
+        function = UserFunction("partition", self.factory("partition"), seed=self.seed)  # seeded with the dataset
 
         def split(nodes: int) -> list[np.ndarray]:
-            # It may sort its labels in place. As released, it continues the global generators of the dataset.
-            shards = UserFunction("partition", self.factory("partition"), seed=self.seed)(
-                by.cpu().numpy().copy(), nodes, rng
-            )
+            shards = function(by.cpu().numpy().copy(), nodes, rng)  # It may sort its labels in place.
             return shards if partition["_target_"].startswith("kuiper.") else checked_shards(shards, nodes, len(by))
 
         if self.values.partition_among == "all":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -16,6 +17,7 @@ from kuiper._base.score.names import BUILT_IN, is_from, is_minimized, label_of, 
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.sandbox import sandbox
+from kuiper.boundary.state import version_of
 from kuiper.config.instantiate import factory, offer
 from kuiper.data.source import Batch, to_device
 from kuiper.learner import FlatModel
@@ -25,6 +27,8 @@ from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
+
+log = logging.getLogger(__name__)
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
@@ -74,6 +78,7 @@ class OwnEvaluate:
 
     def __init__(self, function: UserFunction, messages: NodeMessages, step: Step | None) -> None:
         self._function, self._messages, self._step, self.takes = function, messages, step or Step(), function.takes
+        self._has_warned = False
 
     def __call__(self, module: nn.Module, batches: Any) -> Any:
         messages, node, states = self._messages, self._messages.scored, self._step.states
@@ -82,7 +87,12 @@ class OwnEvaluate:
             offered["state"] = states.get(node, messages.device).get("state", {})
         if "received" in self.takes:
             offered["received"] = messages.received(node or 0)
-        return self._function(module, batches, **offered)
+        before = version_of(offered["state"])
+        result = self._function(module, batches, **offered)
+        if not self._has_warned and version_of(offered["state"]) != before:
+            self._has_warned = True
+            log.warning("evaluate: its changes to `state` are dropped; make them in train_step or local_update")
+        return result
 
 
 def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:

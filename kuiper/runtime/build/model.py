@@ -13,7 +13,7 @@ import torch
 from kuiper import random, registry
 from kuiper._base.score import Score
 from kuiper.boundary.facts import TRAIN_STEP
-from kuiper.boundary.seeding import seed_with_gpu
+from kuiper.boundary.seeding import seed_globals
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.personal import scores_held_out
@@ -163,7 +163,8 @@ class ModelBuilder(DataBuilder):
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
         """Build the model with its initial weights, which are random or loaded from `init_from`."""
-        seed_with_gpu(int(random.keys(self.seed, "initial weights")))
+        seed_globals(int(random.keys(self.seed, "initial weights")))
+        random.seed_torch(self.seed, "initial weights")
         module = call(self.conf["model"], self.factory("model"), {"shape": shape, "classes": classes}, **offered)
         if not isinstance(module, torch.nn.Module):
             raise SpecError(f"model: the function returns {type(module).__name__}", "return a torch.nn.Module")
@@ -195,9 +196,7 @@ class ModelBuilder(DataBuilder):
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.values.clip_grad_norm
-        if (
-            learner.model.step.facts.gives_update
-        ):  # It has no state and takes no step: algorithms only read its learning rate.
+        if model.step.facts.gives_update:  # It has no state and takes no step: algorithms only read its learning rate.
             made: Optimizer = SGD(self._learning_rates(learner)[0])
             return SplitOptimizer(made, model.parameters) if model.keeps_statistics else made
         if torch_objects.is_torch_optimizer(group):
@@ -225,11 +224,8 @@ class ModelBuilder(DataBuilder):
             return stretched(self.factory("schedule"), per_epoch if step_every(group) == "epoch" else step_every(group))
         in_rounds = registry.unit(self.conf) == "round"
         inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
-        rates = (
-            self._learning_rates(learner)
-            if learner.model.step.facts.gives_update
-            else getattr(inner, "learning_rates", [inner.lr])
-        )
+        updates = learner.model.step.facts.gives_update
+        rates = self._learning_rates(learner) if updates else getattr(inner, "learning_rates", [inner.lr])
         if of_lightning:
             found = torch_objects.lightning_schedule(learner.model, rates, steps, None if in_rounds else per_epoch)
             made = found or self.factory("schedule")
