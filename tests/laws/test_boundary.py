@@ -58,7 +58,7 @@ def test_a_write_to_global_model_does_not_reach_the_next_client(tmp_path):
 def test_an_evaluation_without_a_loss_needs_no_task(tmp_path):
     found = events(run(tmp_path / "a", TRAINED | {"evaluate": own("accuracy")}), "evaluation")[-1]
     expected = events(run(tmp_path / "b", {}), "evaluation")[-1]
-    assert found["score"] == expected["score"] and found["top_1"] == pytest.approx(expected["top_1"])
+    assert found["score"]["name"] == "top_1" and found["top_1"] == pytest.approx(expected["top_1"])
 
 
 @pytest.mark.parametrize(("conf", "says"), [
@@ -106,7 +106,7 @@ def test_a_compressor_may_not_keep_what_decode_needs(tmp_path):
 
 
 @pytest.mark.parametrize(("change", "keeps"), [({"optimizer": {"sgd": {"lr": 0.1}}}, True), ({"local_update": own("counting_too")}, False)])
-def test_a_fork_keeps_the_state_of_clients_unless_their_function_changes(change, keeps, tmp_path, caplog):
+def test_a_fork_keeps_the_state_of_clients_unless_their_function_changes(change, keeps, tmp_path, capsys):
     conf = {"local_update": own("counting"), "checkpoint_interval": 3}
     old, new = configure(tmp_path / "parent", conf), configure(tmp_path / "fork", conf | {"rounds": 4} | change)
     (run_config(old, tmp_path / "parent") / "config.yaml").write_text(dump(old))
@@ -114,7 +114,7 @@ def test_a_fork_keeps_the_state_of_clients_unless_their_function_changes(change,
     new["job"]["parent"] = parent_record(RunState(tmp_path / "parent"), old, new, None, tmp_path / "inherited")
     forked = run_config(new, tmp_path / "fork")
     assert mine.STARTS[-4:] == 4 * [3 * keeps] and bool(events(forked, "not_inherited")) != keeps
-    assert ("restores the parent's learning rate" in caplog.text) == keeps
+    assert ("restores the parent's learning rate" in capsys.readouterr().err) == keeps
 
 
 @pytest.mark.parametrize("name", registry.table("algorithm"))
