@@ -56,7 +56,7 @@ ATTACKED = JOB | {"algorithm": "parameter_server", "aggregator": "median", "atta
 ], ids=["omniscient", "last node", "own optimizer", "only attackers", "at the sender", "momentum", "compressed"])
 def test_gradients_that_an_attack_replaces_are_not_computed(conf: dict[str, Any], computed: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked, gradients = [], Learner.gradients
-    monkeypatch.setattr(Learner, "gradients", lambda self, at, nodes, **more: asked.append(nodes.tolist()) or gradients(self, at, nodes, **more))
+    monkeypatch.setattr(Learner, "gradients", lambda self, at, nodes, *rest, **more: asked.append(nodes.tolist()) or gradients(self, at, nodes, *rest, **more))
     skipped = simulate(tmp_path / "skipped", ATTACKED | conf)
     assert asked[-1] == computed
     monkeypatch.setattr(ParameterServer, "skips_attackers", False)
