@@ -227,7 +227,7 @@ class Learner:
             return self._evaluate_on(theta, scored_set(cast(ClientData, self.data), client))
 
     def _evaluate_on(self, theta: torch.Tensor, data: Dataset) -> dict[str, Any]:
-        return evaluate(self.model, theta, data, self._trusted, self.by_class, self.batches.poisoning)
+        return evaluate(self.model, theta, data, self.trusted, self.by_class, self.batches.poisoning)
 
     def evaluate_nodes(self, theta: torch.Tensor, nodes: np.ndarray) -> tuple[str, list[float]]:
         """Return the leading score of theta (d,) on each node's own samples, see `local_samples`.
@@ -237,12 +237,12 @@ class Learner:
         """
         part, index, _ = local_samples(self.data, self.batches, nodes)
         shards = list(index.values())
-        return part, evaluate_nodes(self.model, theta, self.data, self._trusted, part, shards, self.batches.seed)
+        return part, evaluate_nodes(self.model, theta, self.data, self.trusted, part, shards, self.batches.seed)
 
     def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> dict[str, torch.Tensor]:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""
         self.model.guard.check_all_values()
-        put(self.model, theta, self.data, self._trusted)
+        put(self.model, theta, self.data, self.trusted)
         state = {
             name: each.detach().cpu().clone(memory_format=torch.contiguous_format) if is_dense(each) else each
             for name, each in self.model.module.state_dict().items()
@@ -255,7 +255,7 @@ class Learner:
         return state
 
     @cached_property
-    def _trusted(self) -> list[torch.Tensor]:
+    def trusted(self) -> list[torch.Tensor]:
         """Batches of indices; equal in every process, with the true labels: no attack acts on them."""
         labels = self.data.labels
         index = torch.from_numpy(self.data.trainable).to(labels.device)

@@ -74,9 +74,9 @@ class NodeScorer:
         if self._settings.fine_tune_steps:
             return self.summary([self.of_own(model, node) for node in self._samples])
         if self._whole.model.messages.read_in_scoring:
-            trusted = self._whole._trusted
+            trusted = self._whole.trusted
             return self.summary([self._evaluate_node(model, trusted, node) for node in self._samples])
-        return self.summary(self._evaluate(model, self._whole._trusted, list(self._samples.values())))
+        return self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
 
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""
@@ -126,4 +126,4 @@ class NodeScorer:
         batches = self._whole.batches
         shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
         own = trusted_batches(batches.data.labels.cpu()[shard], batches.seed)
-        return [shard[batch] for batch in own] or self._whole._trusted
+        return [shard[batch] for batch in own] or self._whole.trusted

@@ -63,7 +63,7 @@ class StepTask(Task):
 
     def __init__(self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None) -> None:
         self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
-        self._scores_nothing = test_loss is None and scored_as is None
+        self.scores_nothing = test_loss is None and scored_as is None
         self._shifts = False
         self._ignored: set[int] = set()
         self.leading = Custom.leading if scored_as is None else scored_as.leading
@@ -107,7 +107,7 @@ class StepTask(Task):
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
         if self._task is not None:
-            logits, scored = self._predictions(outputs, targets), self._scored_targets(targets)
+            logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self._task, Language):
                 scored = self._counted(outputs, whole_batch(*cloned((outputs.inputs, targets))), scored)
             sums = self._task.sums(logits, scored)
@@ -121,7 +121,7 @@ class StepTask(Task):
         scores = {} if self._task is None else self._task.scores(sums)
         return scores if self._test_loss is None else scores | {"loss": sums["step loss"] / sums["step samples"]}
 
-    def _scored_targets(self, targets: Any) -> Any:
+    def scored_targets(self, targets: Any) -> Any:
         """Return the targets that predictions are compared with."""
         return functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
 

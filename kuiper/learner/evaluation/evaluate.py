@@ -171,7 +171,7 @@ def _scores(
     task, batches = model.task, partial(_batches, model, data, source)
     own: UserMetrics = getattr(task, "_user_metrics", _NO_METRICS)
     own = own if only is None else own.only(only)
-    task_scores = not (isinstance(task, StepTask) and task._scores_nothing)
+    task_scores = not (isinstance(task, StepTask) and task.scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
     needs_outputs = task_scores or own.metrics or confusion is not None
@@ -180,7 +180,7 @@ def _scores(
             if task_scores:
                 total = _added(total, task.sums(outputs, held))
             if own.metrics:
-                own.update(predictions(outputs), task._scored_targets(held) if isinstance(task, StepTask) else held)
+                own.update(predictions(outputs), task.scored_targets(held) if isinstance(task, StepTask) else held)
             if confusion is not None:
                 _count(confusion, _by_class(model, outputs), class_of(held))
     scores = task.scores(total) if task_scores else {}

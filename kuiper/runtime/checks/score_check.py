@@ -90,7 +90,7 @@ def plainly(builder: Builder, module: nn.Module, like: Scored) -> Scores:
         if layers:
             estimate_statistics(module, layers, scoring_passes(task, module, read, samples, len(samples)))
             module.eval()
-        if not (isinstance(task, StepTask) and task._scores_nothing):
+        if not (isinstance(task, StepTask) and task.scores_nothing):
             inputs, targets = samples.take()
             scores = task.scores(task.sums(task.forward(module, inputs), targets))
         if (own := getattr(task, "_user_metrics", None)) is not None:
