@@ -19,6 +19,7 @@ from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module, predictions
 from kuiper.tasks.custom import Custom
 from kuiper.tasks.language import Language, counted_targets
+from kuiper.tasks.shared_forward import SharedForward
 from kuiper.tasks.task import Task
 
 Forward = Callable[[nn.Module, Any], Any]
@@ -66,6 +67,7 @@ class StepTask(Task):
         self.scores_nothing = test_loss is None and scored_as is None
         self._shifts = False
         self._ignored: set[int] = set()
+        self._shared = SharedForward()
         self.leading = Custom.leading if scored_as is None else scored_as.leading
 
     @property
@@ -106,6 +108,7 @@ class StepTask(Task):
 
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
+        loss = self._loss_with_predictions(outputs, targets)
         if self._task is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self._task, Language):
@@ -114,8 +117,25 @@ class StepTask(Task):
         if self._test_loss is not None:
             batch = whole_batch(*cloned((outputs.inputs, targets)))
             count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
-            sums |= {"step loss": float(self._test_loss(outputs.module, batch)) * count, "step samples": count}
+            loss = self._test_loss(outputs.module, batch) if loss is None else loss
+            sums |= {"step loss": float(loss) * count, "step samples": count}
         return sums
+
+    def _loss_with_predictions(self, call: _Call, targets: Any) -> Tensor | None:
+        """Return the step's loss and give the call its outputs, if one forward pass may serve both."""
+        test_loss, inputs = self._test_loss, model_inputs(call.inputs)
+        if test_loss is None or self._task is None or self._outputs or isinstance(self._task, Language):
+            return None
+        if (
+            not self._shared.is_possible
+            or type(inputs) is not Tensor
+            or isinstance(call.module, torch.jit.ScriptModule)
+        ):
+            return None
+        call.outputs, loss = self._shared.run(
+            call.module, inputs, lambda: test_loss(call.module, whole_batch(*cloned((call.inputs, targets))))
+        )
+        return loss
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         scores = {} if self._task is None else self._task.scores(sums)
