@@ -27,14 +27,14 @@ def client(model, batches, optimizer, received, upload, proximal=1.0):
 def server(model, clients, state):
     """Keep each client's latest model."""
     for each in clients:
-        state[str(each.id)] = each.upload["model"]
+        state[each.id] = each.upload["model"]
 
 
 def message(model, client, state, alpha=0.1, sigma=1.0):
     """Mix the models with the weights alpha * A'(||w_i - w_j||^2), where A(x) = 1 - exp(-x / sigma)."""
-    if str(client) not in state:
+    if client not in state:
         return {}
-    own = state[str(client)]
+    own = state[client]
     mixture = own.clone()
     for other in state.values():
         difference = other - own

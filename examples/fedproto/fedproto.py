@@ -22,39 +22,36 @@ class Net(nn.Module):
 
 def client(model, batches, optimizer, received, upload, weight=1.0):
     """Pull each representation towards the global prototype of its class, and upload this client's prototypes."""
-    sums, counts, losses = 0, 0, []
+    seen, losses = [], []
     for x, y in batches:
         z = model.body(x)
-        loss = F.cross_entropy(model.head(z), y)
-        if received:
-            targets = torch.where(received["known"][y, None], received["prototypes"][y], z.detach())
-            loss = loss + weight * F.mse_loss(z, targets)
+        targets = torch.stack([received.get(label, own) for label, own in zip(y.tolist(), z.detach(), strict=True)])
+        loss = F.cross_entropy(model.head(z), y) + weight * F.mse_loss(z, targets)
         optimizer.zero_grad()
         loss.backward()
         optimizer.step()
-        members = F.one_hot(y, model.head.out_features).to(z.dtype)
-        sums, counts = sums + members.T @ z.detach(), counts + members.sum(0)
+        seen.append((z.detach(), y))
         losses.append(loss.detach())
-    upload["prototypes"], upload["known"] = sums / counts.clamp(min=1)[:, None], counts > 0
+    z, y = map(torch.cat, zip(*seen, strict=True))
+    upload.update({label: z[y == label].mean(0) for label in y.unique().tolist()})
     return torch.stack(losses).mean()
 
 
 def server(model, clients, state, aggregate):
     """Aggregate each class over the clients that have it."""
-    state["prototypes"] = torch.zeros_like(clients[0].upload["prototypes"])
-    state["known"] = torch.stack([one.upload["known"] for one in clients]).any(0)
-    for c in state["known"].nonzero()[:, 0].tolist():
-        state["prototypes"][c] = aggregate([one.upload["prototypes"][c] for one in clients if one.upload["known"][c]])
+    state.clear()
+    for label in sorted({label for one in clients for label in one.upload}):
+        state[label] = aggregate([one.upload[label] for one in clients if label in one.upload])
 
 
 def message(model, state):
-    return dict(state)
+    return state
 
 
 def evaluate(model, batches, received):
     """Classify by the nearest global prototype, or by the head before there are any."""
     z, y = map(torch.cat, zip(*((model.body(x), y) for x, y in batches), strict=True))
-    scores = model.head(z)
+    predicted = model.head(z).argmax(1)
     if received:
-        scores = -torch.cdist(z, received["prototypes"]).masked_fill(~received["known"], math.inf)
-    return {"top_1": 100 * (scores.argmax(1) == y).float().mean()}
+        predicted = y.new_tensor(list(received))[torch.cdist(z, torch.stack(list(received.values()))).argmin(1)]
+    return {"top_1": 100 * (predicted == y).float().mean()}

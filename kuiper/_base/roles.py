@@ -12,3 +12,5 @@ ATTACK_COUNTS = {
     SERVER: ("server_attack_messages", "server_attack_altered"),
 }
 """Keys of a step's record, by the role of the attackers: their accepted messages, and those that the attack altered."""
+MISSED_UPLOADS = "attack_missed_uploads"
+"""Key of a step's record: uploaded values of attackers that an omniscient attack had no honest ones to work from."""

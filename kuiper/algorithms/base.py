@@ -164,10 +164,12 @@ class Algorithm(ABC):
         """Return these columns (k,) for nodes of this process, since they were last asked for."""
         return self._training_step.take_numbers(nodes)
 
-    def _honest_numbers(self, gathered: Gathered) -> dict[str, float]:
-        """Return the mean of each of these columns over the honest nodes that have a value."""
+    def _honest_numbers(self, gathered: Gathered, names: Collection[str] = ()) -> dict[str, float]:
+        """Return the mean of each of these columns, or of those named, over the honest nodes that have a value."""
         honest = self.honest(gathered.nodes)
-        found = {name: gathered.columns[name][honest] for name in self._number_columns if name in gathered.columns}
+        found = {
+            name: gathered.columns[name][honest] for name in names or self._number_columns if name in gathered.columns
+        }
         return {name: float(np.nanmean(each)) for name, each in found.items() if not np.isnan(each).all()}
 
     def _known_loss(self, loss: Any) -> Any:

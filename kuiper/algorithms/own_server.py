@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from numbers import Real
 from typing import Any
 
@@ -13,19 +13,22 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper._base.roles import ATTACK_COUNTS, MISSED_UPLOADS, WORKER
 from kuiper._base.score.names import SERVER_NUMBERS
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
 from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
-from kuiper.attacks.uploads import UploadAttack
+from kuiper.attacks.uploads import UploadAttack, floating
 from kuiper.boundary.calling import stored
+from kuiper.boundary.messages import MAX_BYTES, check
+from kuiper.boundary.state import leaves_by_path
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
-from kuiper.learner.user_code.messages import NodeMessages, Tensors
-from kuiper.link import Channel, Gathered
-from kuiper.link.channel import ATTACHED
+from kuiper.learner.user_code.messages import NodeMessages, packed_message
+from kuiper.link import Channel, Gathered, Link
+from kuiper.link.answer_sizes import AnswerSizes
 from kuiper.tasks.calling import is_number
 
 log = logging.getLogger(__name__)
@@ -38,9 +41,12 @@ class OwnServer:
         rule: the spec's pre-aggregators and aggregator, for `aggregate`.
         tolerated: returns the f for so many clients.
         scores_at_clients: True if scores need what only the process of a client has.
+        scales_weights: True if the attack boosts the change of the weights.
+        optimizer_has_state: tells that of the server's optimizer.
 
     Attributes:
-        has_aggregated: True once the user's function has called `aggregate`.
+        sizes: of the uploads, for the virtual clock.
+        first_bytes: of the first message and the trial call's upload together, for a selector that expects times.
     """
 
     def __init__(
@@ -52,27 +58,44 @@ class OwnServer:
         tolerated: Callable[[int], int],
         audit: ServerAudit,
         scores_at_clients: bool,
+        scales_weights: bool,
+        optimizer_has_state: Callable[[], bool],
     ) -> None:
-        self.code, self.scores_at_clients, self.has_aggregated = code, scores_at_clients, False
-        self.audit = audit
+        self.code, self.audit, self.scores_at_clients = code, audit, scores_at_clients
+        self.sizes = AnswerSizes(8 + messages.trial_upload if messages.trial_upload else 0)
         self._messages, self._rule, self._tolerated = messages, rule, tolerated
         self._byzantine, self._attack = adversary.byzantine, UploadAttack(adversary, rule)
-        self._uploads: dict[int, Tensors] = {}
-        self._unrecorded: set[str] = set()
+        self._scales_weights, self._optimizer_has_state = scales_weights, cache(optimizer_has_state)
+        self.first_bytes = sum(self.typical_bytes())
+        self._uploads: dict[int, dict[Any, Any]] = {}
+        self._reported: set[str] = set()
 
     @property
     def stateful_parts(self) -> dict[str, Any]:
         """The parts that the server's checkpoint holds, by prefix."""
-        return {"server_update ": self.code, "upload attack ": self._attack, "audit of server_update ": self.audit}
+        return {
+            "server_update ": self.code,
+            "upload attack ": self._attack,
+            "sizes of uploads ": self.sizes,
+            "audit of server_update ": self.audit,
+        }
 
     def with_message(self, channel: Channel) -> Channel:
-        """Return the channel of the requests, with room for the server's message."""
-        messages = self._messages
-        return replace(channel, attached=messages.message_format.size, attached_per_receiver=messages.per_client)
+        """Return a channel from the server, which carries its message if it has one."""
+        if self.code.message_function is None:
+            return channel
+        per_receiver = self._messages.per_client and channel.shared
+        return replace(channel, attached=MAX_BYTES, check_attached=check, attached_per_receiver=per_receiver)
+
+    def typical_bytes(self) -> tuple[int, int]:
+        """Return the bytes of the current message for client 0, and of its upload as the virtual clock assumes it."""
+        from_server = self._messages.from_server
+        return len(from_server(0)) if from_server else 0, int(self.sizes.of(np.zeros(1, np.int64))[0])
 
     def begin(self, step: int, theta: Tensor) -> None:
         """Make the messages from now on for a round that starts from the model theta (d,)."""
         self._step, self._theta, self._last = step, theta, dict[int, np.ndarray]()
+        self._messages.is_first = step == 1
         if self.code.message_function is not None:
             self._messages.from_server = self._message
 
@@ -80,7 +103,7 @@ class OwnServer:
         """Return the bytes of the message for each of some clients, in order of ids."""
         ids = np.sort(clients).tolist()
         made = self.code.messages(self._step, self._theta, ids if self._messages.per_client else ids[:1])
-        packed = list(map(self._messages.message_format.pack, made))
+        packed = list(map(packed_message, made))
         return dict(zip(ids, packed if self._messages.per_client else packed * len(ids), strict=True))
 
     def _message(self, client: int) -> np.ndarray:
@@ -90,22 +113,53 @@ class OwnServer:
             self._last = self.messages(np.array([client]))
         return self._last[client]
 
-    def take_uploads(self, step: int, answers: Gathered, checked: bool) -> Gathered:
-        """Keep the uploads of a round for `update`, after the attack. Return the answers without them.
+    def take_uploads(
+        self, link: Link, step: int, answers: Gathered, uploads: Sequence[dict[Any, Any]], checked: bool
+    ) -> Gathered:
+        """Attack the uploads of a round, and keep them for `update`. Return the answers.
 
         Args:
             checked: True to add the column UPLOAD for `on_nan`.
         """
-        if ATTACHED not in answers.columns:
-            return answers
-        format_, device = self._messages.upload_format, self._messages.device
-        uploads = [format_.unpack(packed, device, copy=False) for packed in answers.columns.pop(ATTACHED)]
-        self._attack.apply(step, answers.nodes, uploads)
-        self._uploads = dict(zip(answers.nodes.tolist(), uploads, strict=True))
+        self._report_unused(answers.nodes, uploads)
+        self.audit.note_misjudged(self.sizes.misjudged)
+        misses = self._attack.apply(step, answers.nodes, uploads)
+        if misses.leaves:
+            link.traffic.add(**{MISSED_UPLOADS: misses.leaves})
+        if misses.uploads and not answers.rows.shape[1]:  # The link has counted these messages as altered.
+            link.traffic.add(**{ATTACK_COUNTS[WORKER][1]: -misses.uploads})
+        if self.code.update_function is not None:
+            self._uploads = dict(zip(answers.nodes.tolist(), uploads, strict=True))
         if not checked:
             return answers
-        finite = [all(each.isfinite().all() for each in upload.values()) for upload in uploads]
+        values = ([floating(leaf) for _, leaf in leaves_by_path(upload)] for upload in uploads)
+        finite = [all(each is None or each.isfinite().all() for each in own) for own in values]
         return replace(answers, columns=answers.columns | {UPLOAD: np.where(finite, 0.0, np.nan)})
+
+    def _report_unused(self, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]]) -> None:
+        """Warn of uploads that nothing reads, and of uploaded tensors that the attack does not reach."""
+        if any(uploads) and self.code.update_function is None:
+            self._warn_once(
+                "unread", "local_update: its `upload` only adds bytes, because the job has no server_update"
+            )
+        if "spared" in self._reported or not (self._attack.forges or self._scales_weights):
+            return
+        spared = {
+            "/".join(map(str, path)): None
+            for index in np.flatnonzero(np.isin(nodes, self._byzantine))
+            for path, leaf in leaves_by_path(uploads[index])
+            if isinstance(leaf, Tensor | np.ndarray) and 0 not in leaf.shape
+            if self._scales_weights or floating(leaf) is None
+        }
+        if spared:
+            reason = "attack.boost scales only the weights" if self._scales_weights else "they are not floating-point"
+            names = f"{str(list(spared))[1:-1]:.200}"
+            self._warn_once("spared", f"attack: it does not alter the uploads {names}, because {reason}")
+
+    def _warn_once(self, subject: str, text: str) -> None:
+        if subject not in self._reported:
+            self._reported.add(subject)
+            log.warning("%s", text)
 
     def update(self, step: int, before: Tensor, theta: Tensor, updates: Gathered) -> tuple[Tensor, dict[str, Any]]:
         """Apply `server_update` after the algorithm has moved the model from `before` to theta, both (d,).
@@ -124,14 +178,14 @@ class OwnServer:
         aggregate = partial(self._aggregate, step, len(clients))
         rehearsal = partial(self.code.rehearse, step, before, clients=clients, aggregate=aggregate)
         self.audit.rehearse(step, before, theta, rehearsal)
-        result, recorded = self.call(step, before, theta, clients)
+        result, returned = self.code.update(step, before, theta, clients, aggregate)
         self.audit.judge(step, before, theta, result, self.code.trained)
-        return result, recorded
+        self.begin(step + 1, result)
+        return result, self._recorded(returned, clients)
 
-    def call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client]) -> tuple[Tensor, dict[str, Any]]:
-        """Call `server_update`; arguments and result as of `update`."""
+    def _recorded(self, result: Any, clients: list[Client]) -> dict[str, Any]:
+        """Return the values for the record from what `server_update` has returned."""
         ids = [client.id for client in clients]
-        theta, result = self.code.update(step, before, theta, clients, partial(self._aggregate, step, len(ids)))
         names = result.keys() & clients[0].weights.keys() if isinstance(result, Mapping) else ()
         has_weights = any(isinstance(result[name], Tensor) and result[name].numel() > 1 for name in names)
         if has_weights or not isinstance(result, Mapping | None):
@@ -145,10 +199,11 @@ class OwnServer:
                 recorded |= self._rejected(value, ids)
             elif is_number(value):
                 recorded[f"{SERVER_NUMBERS}{name}"] = float(value.detach() if isinstance(value, Tensor) else value)
-            elif value is not None and name not in self._unrecorded:
-                self._unrecorded.add(name)
-                log.warning("server_update: %s is not recorded, because it is not one number", name)
-        return theta, recorded
+            elif value is not None:
+                self._warn_once(
+                    f"number {name}", f"server_update: {name} is not recorded, because it is not one number"
+                )
+        return recorded
 
     def _rejected(self, value: Any, ids: list[int]) -> dict[str, Any]:
         """Return the rejected ids and, in a job with attackers, the detection rates."""
@@ -158,6 +213,12 @@ class OwnServer:
             raise JobFailed(
                 f"server_update: it returns {value!r:.80} as rejected, and the clients of this round are {ids!r:.80}",
                 "return a list of `client.id`",
+            )
+        if self._optimizer_has_state():
+            self._warn_once(
+                "rejected",
+                "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
+                "write `server_optimizer: average`, and keep momentum in `state`",
             )
         rejected, honest = sorted(set(map(int, listed))), ~np.isin(ids, self._byzantine)
         return {f"{SERVER_NUMBERS}rejected": rejected, **rejected_percentages(np.isin(ids, rejected), honest)}
@@ -186,7 +247,6 @@ class OwnServer:
             ) from error
         if stored(rule.state):
             raise _unsuitable(rule, "keeps state between calls")
-        self.has_aggregated = True
         self.audit.note_aggregate()
         return result.reshape(tensors[0].shape)
 

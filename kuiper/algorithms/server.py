@@ -155,7 +155,7 @@ class ServerAlgorithm(Algorithm):
         """Send the rows of a request's nodes with error feedback, and record their loss."""
         channel, nodes = self.model.reply, request.nodes
         assert channel is not None
-        columns = columns | {name: each for name, each in self._numbers(nodes).items() if name in channel.columns}
+        columns = {name: each for name, each in self._numbers(nodes).items() if name in channel.columns} | columns
         with self.job.recorder.phase("communicate"):
             rows = feedback.corrected(nodes, rows)
             sent = await link.send(channel, request.step, nodes, rows, along=request.back, columns=columns)

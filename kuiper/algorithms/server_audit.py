@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,8 +13,10 @@ from torch import Tensor
 
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.score import REJECTED
-from kuiper.files.caveats import UNADAPTED, UNCHECKED, UNDEFENDED, UNUSED, Caveats
+from kuiper.files.caveats import MISJUDGED, UNADAPTED, UNCHECKED, UNDEFENDED, UNUSED, Caveats
 from kuiper.record import Recorder
+
+log = logging.getLogger(__name__)
 
 Outcome = tuple[Tensor, dict[str, Tensor]]
 """The model (d,) and the other tensors that a call of `server_update` leaves."""
@@ -83,6 +86,14 @@ class ServerAudit:
         """Note that the function has called `aggregate`."""
         self._found.add("aggregates")
 
+    def note_misjudged(self, rounds: int) -> None:
+        """Take the number of rounds whose cohort the true sizes of the uploads would have changed."""
+        text = (
+            f"in {rounds} of the rounds, other clients would have answered first with the true sizes of the uploads; "
+            "the virtual clock chooses by each client's last upload; `overcommit: 1` without a deadline avoids that"
+        )
+        self._recorder.set_caveats({MISJUDGED: text if rounds else ""})
+
     def rehearse(self, step: int, before: Tensor, stepped: Tensor, call: Callable[[Tensor], Outcome]) -> None:
         """Make the extra calls of a round, ahead of the real one.
 
@@ -120,9 +131,10 @@ class ServerAudit:
         caveats = self._caveats(step)
         self._recorder.set_caveats(caveats)
         for label, text in caveats.items():
-            if text and label not in self._warned:
+            may_be_withdrawn = not self._job.parameters and label != UNCHECKED and step < self._job.rounds
+            if text and label not in self._warned and not may_be_withdrawn:
                 self._warned.add(label)
-                self._recorder.log.warning("%s", text)
+                log.warning("%s", text)
 
     def _compare(self, step: int, before: Tensor, stepped: Tensor, result: Tensor, kept: Kept) -> None:
         count = self._job.parameters
@@ -160,6 +172,11 @@ class ServerAudit:
                 f"parameters (seen in round {', '.join(rounds)}); start from `model`, or leave that out of the spec"
             )
         is_outside = "aggregates" not in found and step >= min(2, job.rounds)
+        if job.aggregation and is_outside and not job.parameters:
+            caveats[UNUSED] = (
+                f"no weights travel, and server_update did not call `aggregate`, so {' and '.join(job.aggregation)} "
+                "had no effect; call it on the uploads"
+            )
         if job.is_adaptive and is_outside and ("changes model" in found or not job.parameters):
             caveats[UNADAPTED] = (
                 f"attack {job.attack} searches against the aggregator and does not see server_update, so a defence "

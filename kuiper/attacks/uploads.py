@@ -1,58 +1,120 @@
-"""Attacks on updates, applied to the tensors that clients upload beside their updates."""
+"""Attacks on updates, applied to the values that clients upload beside their updates."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 import torch
 
 from kuiper import random
 from kuiper.attacks.adversary import Adversary
+from kuiper.boundary.state import leaves_by_path
 
 if TYPE_CHECKING:
     from kuiper.aggregation import Rule
 
+Path = tuple[Any, ...]
+
+
+class Misses(NamedTuple):
+    """The parts of the attackers' uploads that one round's attack has left as they were.
+
+    Attributes:
+        leaves: floating-point values for which an omniscient attack found no honest ones.
+        uploads: those without any altered value, in a round with an honest client or with an attack that needs none.
+    """
+
+    leaves: int = 0
+    uploads: int = 0
+
 
 class UploadAttack:
-    """Attacks each floating-point tensor of the uploads separately, with its own state and random draws.
+    """Attacks the floating-point leaves of the uploads. Each path and shape has its own state and random draws.
 
     Args:
         rule: the aggregator that an attack may search against.
 
     Attributes:
-        state: of the attack, for all names.
+        forges: True if the job's attack acts on uploads.
     """
 
     def __init__(self, adversary: Adversary, rule: Rule | None) -> None:
         self._adversary, self._rule = adversary, rule
-        self.state: dict[str, torch.Tensor] = {}
+        self.forges = adversary.acts_on in ("rows", "gather")
+        self.state = {}
 
-    def apply(self, step: int, nodes: np.ndarray, uploads: Sequence[dict[str, torch.Tensor]]) -> None:
-        """Replace the tensors of attackers among the uploads of some nodes (m,)."""
-        adversary = self._adversary
-        is_attacker = np.isin(nodes, adversary.byzantine)
-        if adversary.acts_on not in ("rows", "gather") or not is_attacker.any():
-            return
-        for name in sorted({name for upload in uploads for name in upload}):
-            senders = [index for index, upload in enumerate(uploads) if name in upload]
-            like = uploads[senders[0]][name]
-            if like.is_floating_point() and like.numel():
-                rows = torch.stack([uploads[index][name].reshape(-1) for index in senders])
-                for index, row in zip(senders, self._attacked(name, step, nodes[senders], rows), strict=True):
+    @property
+    def state(self) -> dict[str, Any]:
+        """That of the attack, for all paths."""
+        return self._restored | {
+            prefix + name: each for prefix, own in self._states.items() for name, each in own.items()
+        }
+
+    @state.setter
+    def state(self, stored: dict[str, Any]) -> None:
+        self._restored, self._states = dict(stored), dict[str, dict[str, Any]]()
+
+    def apply(self, step: int, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]]) -> Misses:
+        """Replace the values of attackers among the uploads of some nodes (m,)."""
+        is_attacker = np.isin(nodes, self._adversary.byzantine)
+        if not self.forges or not is_attacker.any():
+            return Misses()
+        alike: dict[tuple[Path, torch.Size], dict[int, torch.Tensor]] = defaultdict(dict)
+        for index, upload in enumerate(uploads):
+            for path, leaf in leaves_by_path(upload):
+                if (values := floating(leaf)) is not None:
+                    alike[path, values.shape][index] = values
+        is_omniscient, missed, altered = self._adversary.acts_on == "gather", 0, set[int]()
+        for (path, shape), by_sender in alike.items():
+            senders = list(by_sender)
+            if is_omniscient and is_attacker[senders].all():
+                missed += len(senders)
+            elif is_attacker[senders].any():
+                device = by_sender[senders[0]].device
+                rows = torch.stack([each.reshape(-1).to(device) for each in by_sender.values()])
+                for index, row in zip(senders, self._attacked(path, shape, step, nodes[senders], rows), strict=True):
                     if is_attacker[index]:
-                        uploads[index][name] = row.view(like.shape).clone()
+                        _with_leaf(uploads[index], path, row.view(shape))
+                        altered.add(index)
+        return (
+            Misses() if is_omniscient and is_attacker.all() else Misses(missed, int(is_attacker.sum()) - len(altered))
+        )
 
-    def _attacked(self, name: str, step: int, nodes: np.ndarray, rows: torch.Tensor) -> torch.Tensor:
-        adversary = copy.copy(self._adversary)
+    def _attacked(
+        self, path: Path, shape: torch.Size, step: int, nodes: np.ndarray, rows: torch.Tensor
+    ) -> torch.Tensor:
+        adversary, name = copy.copy(self._adversary), path[0] if len(path) == 1 else path
         adversary.seed = int(random.keys(adversary.seed, f"upload {name}")) >> 33
         if adversary.acts_on == "rows":
             return self._adversary._compared(rows, adversary.leaving(nodes, rows, step))
-        prefix = f"{name!r} "
-        state = {key.removeprefix(prefix): each for key, each in self.state.items() if key.startswith(prefix)}
+        prefix = f"{list(shape)} {name!r} "
+        if prefix not in self._states:
+            self._states[prefix] = self._take(prefix) or self._take(f"{name!r} ")  # 0.5.0 had one shape per name.
         adversary.rule = self._rule
-        rows = adversary.replaced(nodes, rows, state, step)
-        self.state |= {prefix + key: each for key, each in state.items()}
-        return rows
+        return adversary.replaced(nodes, rows, self._states[prefix], step)
+
+    def _take(self, prefix: str) -> dict[str, Any]:
+        names = [name for name in self._restored if name.startswith(prefix)]
+        return {name.removeprefix(prefix): self._restored.pop(name) for name in names}
+
+
+def floating(leaf: Any) -> torch.Tensor | None:
+    """Return a floating-point tensor, array or number as a tensor; None for any other leaf, and for an empty one."""
+    if isinstance(leaf, float | np.floating | np.ndarray):
+        leaf = torch.from_numpy(np.asarray(leaf))
+    return leaf if isinstance(leaf, torch.Tensor) and leaf.is_floating_point() and leaf.numel() else None
+
+
+def _with_leaf(tree: Any, path: Path, values: torch.Tensor) -> Any:
+    """Give the leaf at a path other values of its own type, and return the tree. Only tuples are made anew."""
+    if not path:
+        if isinstance(tree, torch.Tensor):
+            return values.to(tree, copy=True)
+        return values.cpu().numpy().astype(tree.dtype) if isinstance(tree, np.ndarray) else type(tree)(values.item())
+    changed: Any = tree if isinstance(tree, Mapping | list) else list(tree)
+    changed[path[0]] = _with_leaf(tree[path[0]], path[1:], values)
+    return tree if changed is tree else tuple(changed)

@@ -174,7 +174,7 @@ def encode(tree: Any, name: str = "state", key: str = "", strict: bool = False) 
     text = json.dumps(outline, separators=(",", ":")).encode()
     data = bytearray(8 + _aligned(len(text)) + sum(_aligned(each.nbytes) for each in tensors))
     data[: 8 + len(text)] = len(text).to_bytes(8, "little") + text
-    view = _viewer(data, 8 + len(text))
+    view = viewer(data, 8 + len(text))
     for each in tensors:
         view(each.dtype, each.shape).copy_(each)
     return data
@@ -188,7 +188,7 @@ def decode(data: bytearray, device: torch.device) -> Any:
         outline = _from_old_outline(json.loads(tensors["structure"].numpy().tobytes()))
         return unflatten(outline, lambda *_: next(ordered), device)
     end = 8 + int.from_bytes(data[:8], "little")
-    view = _viewer(data, end)
+    view = viewer(data, end)
     return unflatten(json.loads(data[8:end]), lambda dtype, shape: view(dtype, shape).clone(), device)
 
 
@@ -196,7 +196,7 @@ def _aligned(size: int) -> int:
     return -(-size // 8) * 8
 
 
-def _viewer(data: bytearray, offset: int) -> Callable[[torch.dtype, Any], Tensor]:
+def viewer(data: bytearray | np.ndarray, offset: int) -> Callable[[torch.dtype, Any], Tensor]:
     """Return a function that returns views of consecutive tensors in `data`."""
 
     def view(dtype: torch.dtype, shape: Any) -> Tensor:

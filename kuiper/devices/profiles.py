@@ -38,12 +38,12 @@ class Profiles:
         """Return the seconds (k,) that each node needs to train on so many samples, a number for all or (k,)."""
         return 3.0 * samples * self.ms_per_sample[nodes] / 1000.0
 
-    def download(self, nodes: np.ndarray, size: int) -> np.ndarray:
+    def download(self, nodes: np.ndarray, size: int | np.ndarray) -> np.ndarray:
         """Return the seconds (k,) that each node needs to receive `size` bytes while all of `nodes` do so."""
         share = self.server_kbit_per_s / max(len(nodes), 1)
         return self.latency[nodes] + transfer(size, np.minimum(self.kbit_per_s[nodes], share))
 
-    def upload(self, nodes: np.ndarray, ready: np.ndarray, size: int) -> np.ndarray:
+    def upload(self, nodes: np.ndarray, ready: np.ndarray, size: int | np.ndarray) -> np.ndarray:
         """Return when each node's `size` bytes have arrived, given when each is ready (k,), both in seconds.
 
         The server's port serves transfers in order of arrival, at full rate: the last byte arrives
@@ -51,17 +51,17 @@ class Profiles:
         """
         rate = np.minimum(self.kbit_per_s[nodes], self.server_kbit_per_s)
         arrival = ready + self.latency[nodes] + transfer(size, rate)
-        service = transfer(size, np.asarray(self.server_kbit_per_s))
-        if not service > 0:
+        if self.server_kbit_per_s == np.inf:
             return arrival
+        service = transfer(size, np.full(len(nodes), self.server_kbit_per_s))
         port_free = -np.inf
         for index in np.argsort(arrival, kind="stable"):
-            port_free = max(arrival[index], port_free + service)
+            port_free = max(arrival[index], port_free + service[index])
             arrival[index] = port_free
         return arrival
 
 
-def transfer(size: float, kbit_per_s: np.ndarray) -> np.ndarray:
+def transfer(size: float | np.ndarray, kbit_per_s: np.ndarray) -> np.ndarray:
     """Return the seconds that `size` bytes take at a bandwidth."""
     return 8.0 * size / (1000.0 * kbit_per_s)
 

@@ -17,10 +17,10 @@ MISSED, PARTLY_MISSED, NO_EFFECT = "attack missed", "attack partly missed", "att
 UNCHECKED = "unchecked"
 UNCHANGED = "model unchanged"
 UNUSED, UNADAPTED, UNDEFENDED = "settings unused", "attack not adapted", "statistics undefended"
-BYPASSED = "evaluate bypassed"
+BYPASSED, MISJUDGED = "evaluate bypassed", "cohorts estimated"
 LABELS = (
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
-    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED),
+    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED),
 )
 
 Caveats = dict[str, str]

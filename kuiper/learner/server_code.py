@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
+import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -25,11 +26,11 @@ from kuiper.boundary.state import copied, decode, encode, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.user_code.global_model import frozen_copy
-from kuiper.learner.user_code.messages import Tensors
 from kuiper.optim.layout import shaped_views
 
 log = logging.getLogger(__name__)
 
+Tensors = dict[str, Tensor]
 SERVER_MESSAGE, SERVER_UPDATE = "server_message", "server_update"
 _OFFERED = {SERVER_MESSAGE: ("client", "step", "state"), SERVER_UPDATE: ("step", "state", "global_model", "aggregate")}
 _KEEP_IT = "change only shared tensors, and keep others in `state`; `kuiper check SPEC --build` lists the kinds"
@@ -47,7 +48,7 @@ class Client:
 
     id: int
     samples: int
-    upload: Tensors
+    upload: dict[Any, Any]
     weights: Tensors
 
 
@@ -179,7 +180,7 @@ class ServerCode:
         assert function is not None
         if "global_model" in function.function.takes:
             earlier = self._load(self._global_model, before, trains=False)
-        with self._guarding_frozen_parameters():
+        with self._guarding_frozen_parameters(), _explaining_loads():
             result = function(module, clients, step=step, global_model=earlier, **more)
         if earlier is not None and self._watches_global_model and is_sampled(step):
             self._report_write(earlier, before)
@@ -212,6 +213,8 @@ class ServerCode:
         for name, each in self._model.statistics.items():
             if isinstance(each, nn.Parameter):  # It needs no gradient, but `forward` changes it.
                 setattr(*owner(module, name), nn.Parameter(each.clone(), requires_grad=False))
+        if self._slices:
+            module.register_load_state_dict_post_hook(partial(_require_only, frozenset(self._slices)))
         return module
 
     @cached_property
@@ -261,6 +264,28 @@ class ServerCode:
             if now.dtype == view.dtype or not torch.equal(now, self._converted(name, view)):  # else it would round
                 view.copy_(now)
         return theta
+
+
+def _require_only(shared: Collection[str], module: nn.Module, keys: Any) -> None:
+    """Let `load_state_dict` accept a client's weights, which lack the tensors that no client sends."""
+    keys.missing_keys[:] = [name for name in keys.missing_keys if name in shared]
+
+
+@contextmanager
+def _explaining_loads() -> Iterator[None]:
+    """Add a remedy to an error of `load_state_dict` itself."""
+    try:
+        yield
+    except RuntimeError as error:
+        *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+        if frame.f_code is not nn.Module.load_state_dict.__code__:
+            raise
+        raise JobFailed(
+            " ".join(str(error).split())[:300],
+            "`client.weights` has only the tensors that clients share, and none under local_only: load it into "
+            "copy.deepcopy(model) or pass strict=False, and send other tensors in `upload`",
+            key=SERVER_UPDATE,
+        ) from error
 
 
 def _is_dense(tensor: Tensor) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -20,7 +21,7 @@ sum over several senders for one receiver alone, in a frame that names them."""
 STEP = "step"
 """Column that a gather adds to the rows of a channel whose newest ones count: the step that each was sent at."""
 ATTACHED = "attached"
-"""Column (m, `Channel.attached`) uint8 with the bytes that travel beside each sender's row."""
+"""Column (m,) of objects: the bytes (size,) uint8 that travel beside each sender's row."""
 
 
 @dataclass(frozen=True)
@@ -51,8 +52,9 @@ class Channel:
         unit: what one iteration is called, step or round; for logs and errors.
         work_after: samples that a node processes after it has sent a reply, while the reply and the next request
             travel. On the virtual clock, it begins its next reply only after them.
-        attached: bytes that travel unchanged beside each row, a multiple of 8. They are the column ATTACHED, or
-            `Request.attached` on a channel with a reply.
+        attached: the most bytes that may travel unchanged beside each row; 0 for none. Each attachment is a multiple of
+            8 bytes. They are the column ATTACHED, or `Request.attached` on a channel with a reply.
+        check_attached: raises ProtocolError for an attachment from another process that is malformed.
         attached_per_receiver: True if each receiver of a request gets other attached bytes.
         _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
         _stays_encoded: True if a gather returns the compressor's bytes, for a receiver that decodes them itself.
@@ -78,6 +80,7 @@ class Channel:
     unit: str = "step"
     work_after: float = field(default=0.0, compare=False)
     attached: int = field(default=0, kw_only=True)
+    check_attached: Callable[[np.ndarray], object] | None = field(default=None, compare=False, kw_only=True)
     attached_per_receiver: bool = field(default=False, kw_only=True)
     _acknowledged: bool = field(default=False, repr=False)
     _stays_encoded: bool = field(default=False, repr=False)
@@ -104,11 +107,6 @@ class Channel:
     def wire_width(self) -> int:
         """Elements of a row in a frame: its values, or the bytes that a compressor makes of them."""
         return self.width if self.compressor is None else self.compressor.row_bytes(self.width)
-
-    @property
-    def column_width(self) -> int:
-        """The float64 values that hold one sender's columns and attached bytes in a frame."""
-        return len(self.columns) + self.attached // 8
 
     @cached_property
     def row_bytes(self) -> int:

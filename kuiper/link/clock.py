@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from functools import cached_property
 
 import numpy as np
@@ -15,6 +16,9 @@ from kuiper.devices.profiles import Profiles, transfer
 from kuiper.link.channel import Channel
 from kuiper.link.transport.wire import frame_bytes, node_bytes
 from kuiper.topology import Exchange
+
+AttachedBytes = Callable[[np.ndarray], tuple[np.ndarray, np.ndarray]]
+"""Returns the bytes (k,) that are attached to the request of each node, and those attached to its answer."""
 
 
 class WallClock:
@@ -40,7 +44,7 @@ class WallClock:
     async def wait_until(self, nodes: np.ndarray, time: float) -> None:
         await asyncio.sleep(max(0.0, time - self.now()))
 
-    def expected(self, model: Channel, nodes: np.ndarray) -> np.ndarray:
+    def expected(self, model: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
         return np.ones(len(nodes))
 
     def charge(self, nodes: np.ndarray, samples: float) -> None:
@@ -134,7 +138,9 @@ class VirtualClock:
         """Let nodes wait; those that are further stay there."""
         self.times[nodes] = np.maximum(self.times[nodes], time)
 
-    def answers(self, model: Channel, askers: np.ndarray, nodes: np.ndarray) -> np.ndarray:
+    def answers(
+        self, model: Channel, askers: np.ndarray, nodes: np.ndarray, attached: AttachedBytes | None = None
+    ) -> np.ndarray:
         """Return when the answer of each node to each asker arrives (e,), in seconds, if all ask now.
 
         A node that is asked by several answers one after the other, in the order in which their rows reach it.
@@ -143,14 +149,16 @@ class VirtualClock:
             model: the channel of the requests.
             askers: (e,) ascending.
             nodes: (e,) of each asker in the order in which its port serves those that come at one instant.
+            attached: of a single server's requests and their answers.
         """
         assert model.reply is not None
         if (askers < self.workers).all():
             return self._answers_among_peers(model, Exchange(askers, nodes))
         down, up = frame_bytes(model, 1), node_bytes(model.reply)
+        more_down, more_up = attached(nodes) if attached else (0, 0)
         parts, times = runs(askers), np.empty(len(nodes))
         for asker, part in parts:
-            times[part] = self.times[asker] + self.profiles.download(nodes[part], down)
+            times[part] = self.times[asker] + self.profiles.download(nodes[part], down + more_down)
         if len(parts) == 1:
             times = np.maximum(times, self._busy_until[nodes]) + self._work(model.reply, nodes)
         else:
@@ -158,15 +166,15 @@ class VirtualClock:
         if model.reply.work_after:
             self._busy_until[nodes] = times + self.profiles.compute(nodes, model.reply.work_after)
         for _, part in parts:
-            times[part] = self.profiles.upload(nodes[part], times[part], up)
+            times[part] = self.profiles.upload(nodes[part], times[part], up + more_up)
         return times
 
-    def expected(self, model: Channel, nodes: np.ndarray) -> np.ndarray:
+    def expected(self, model: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
         """Return the seconds (m,) from a request to its answer, for each worker as if it were asked alone."""
         assert model.reply is not None
         profiles = self.profiles
         rate = np.minimum(profiles.kbit_per_s[nodes], profiles.server_kbit_per_s)
-        moved = transfer(frame_bytes(model, 1) + node_bytes(model.reply), rate)
+        moved = transfer(frame_bytes(model, 1) + node_bytes(model.reply) + attached, rate)
         return 2 * profiles.latency[nodes] + moved + self._work(model.reply, nodes)
 
     def _work(self, answer: Channel, nodes: np.ndarray) -> np.ndarray:
@@ -247,7 +255,9 @@ class InstantClock(VirtualClock):
     def __init__(self, workers: int, others: int = 1) -> None:
         super().__init__(Profiles(np.zeros(workers), np.full(workers, np.inf), np.zeros(workers), np.inf), others)
 
-    def answers(self, model: Channel, askers: np.ndarray, nodes: np.ndarray) -> np.ndarray:
+    def answers(
+        self, model: Channel, askers: np.ndarray, nodes: np.ndarray, attached: AttachedBytes | None = None
+    ) -> np.ndarray:
         return np.zeros(len(nodes))
 
     def arriving(self, channel: Channel, departed: np.ndarray, exchange: Exchange) -> np.ndarray:

@@ -21,7 +21,12 @@ _BATCH_VALUES = 1 << 17  # floats of an edge batch
 Tamper = Callable[[int, np.ndarray, torch.Tensor], torch.Tensor]
 """(receiver, senders (m,), rows (m, d)) -> the rows that an omniscient attack lets it receive."""
 Attached = Mapping[int, np.ndarray]
-"""The bytes (`Channel.attached`,) uint8 that travel beside a request, by receiver."""
+"""The bytes (size,) uint8 that travel beside a request, by receiver."""
+
+
+def attached_column(attachments: Sequence[np.ndarray]) -> np.ndarray:
+    """Return arrays of any sizes as the column ATTACHED."""
+    return np.fromiter(attachments, object, len(attachments))
 
 
 @dataclass(frozen=True)
@@ -33,7 +38,7 @@ class Request:
         asker: the node that sent the row, and gets the answers.
         nodes: (k,) int64, the cohort: the nodes of the block whose answers will count.
         row: (d,) the model.
-        attached: has at least these nodes, on a channel with attached bytes.
+        attached: has at least these nodes; None if nothing is attached.
     """
 
     step: int

@@ -16,8 +16,9 @@ from kuiper._base.memory.buffers import empty
 from kuiper._base.memory.pieces import Sink, into
 from kuiper._base.node_sets import among
 from kuiper._base.roles import WORKER
+from kuiper.link.answer_sizes import AnswerSizes
 from kuiper.link.attack_counts import AttackCounter
-from kuiper.link.channel import EDGE, NODE, STEP, SUM, Channel
+from kuiper.link.channel import ATTACHED, EDGE, NODE, STEP, SUM, Channel
 from kuiper.link.clock import VirtualClock
 from kuiper.link.coordination import Group
 from kuiper.link.gathered import Attached, Gathered, Received, Request, Tamper
@@ -25,7 +26,7 @@ from kuiper.link.reduction import Reduction
 from kuiper.link.schedule.base import Schedule
 from kuiper.link.schedule.waiting import Quorum
 from kuiper.link.transport.base import ANY, Message, NativeReduce, Traffic
-from kuiper.link.transport.wire import node_bytes
+from kuiper.link.transport.wire import attachment_bytes, node_bytes
 from kuiper.topology import Exchange
 
 AsReceived = Callable[[], torch.Tensor]
@@ -125,12 +126,15 @@ class Link:
         """
         return self.in_flight.free(nodes, concurrency)
 
-    def expected_seconds(self, channel: Channel, nodes: np.ndarray) -> np.ndarray:
+    def expected_seconds(self, channel: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
         """Return the seconds (m,) from a request on a channel to the answer of each node, by the device profiles.
 
         The wall clock has none: nothing is known of a device before it answers, and 1 stands for each.
+
+        Args:
+            attached: the bytes that are attached to a request and its answer.
         """
-        return self.clock.expected(channel, nodes)
+        return self.clock.expected(channel, nodes, attached)
 
     async def send(
         self,
@@ -142,6 +146,7 @@ class Link:
         columns: dict[str, np.ndarray] | None = None,
         keep: int | None = None,
         attached: Attached | None = None,
+        answer_sizes: AnswerSizes | None = None,
     ) -> AsReceived:
         """Send the row of each node along its edges.
 
@@ -154,6 +159,7 @@ class Link:
                 of all nodes, for the one receiver that `along` has.
             keep: newest steps whose rows are kept for a receiver that does not read; None: all.
             attached: for each receiver of a request, see `Channel.attached`.
+            answer_sizes: of the attachments of a request's answers, for the virtual clock; None to assume none.
         Returns:
             A function that decodes the rows that were sent, for who needs them. They may be `rows` themselves. With
             layout SUM it is the sum.
@@ -162,14 +168,15 @@ class Link:
         if channel.charged and channel.layout != SUM:
             rows = self._adversary.of(channel.sender).leaving(senders, rows, step)
         if channel.charged and self._schedule.simulated:
-            self.traffic.add(bytes_out=along.transfers * node_bytes(channel))
+            more = int(attachment_bytes(list(attached.values())).sum()) if attached else 0
+            self.traffic.add(bytes_out=along.transfers * node_bytes(channel) + more)
         encoded = channel.encoded(rows, senders, step)
         decode = partial(channel.decoded, encoded, senders, step, rows.device)
         sent = decode() if self.transport.in_process else encoded  # once for all receivers
         as_received: AsReceived = (lambda: sent) if self.transport.in_process else decode
         if channel.among_equals and channel.layout == NODE and self._tampers(channel):
             self._own[channel.number] = (nodes, as_received)
-        message = Message(channel, step, nodes, sent, along, columns, keep, attached)
+        message = Message(channel, step, nodes, sent, along, columns, keep, attached, answer_sizes)
         if channel.reply is not None:
             self._attendance.readmit(step)
             self._requests[channel.reply.number] = message
@@ -228,6 +235,9 @@ class Link:
         rows = await self._schedule.answers(request, along, wanted)
         counted, late = sum(len(got.nodes) for got in rows.values()), sum(got.late for got in rows.values())
         self._count(channel, request.along.transfers, counted, late)
+        for got in rows.values() if channel.attached and self._schedule.simulated else ():
+            assumed = request.answer_sizes.of(got.missing).sum() if request.answer_sizes else 0  # never computed
+            self.traffic.add(bytes_in=int(attachment_bytes(got.columns.get(ATTACHED, [])).sum() + assumed))
         apart = {node: self._attacked(channel, step, node, got) for node, got in rows.items()}
         return Received(next(iter(apart.values())), along, apart=apart)
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from itertools import chain
 from typing import Any
 
-from kuiper._base.roles import ATTACK_COUNTS
+from kuiper._base.roles import ATTACK_COUNTS, MISSED_UPLOADS
 from kuiper.files.caveats import MISSED, PARTLY_MISSED, Caveats
 
 
@@ -24,7 +25,8 @@ class AttackTotals:
 
     def add(self, values: Mapping[str, Any]) -> None:
         """Add the values of a step."""
-        self.totals.update({name: values[name] for names in ATTACK_COUNTS.values() for name in names if name in values})
+        names = (*chain(*ATTACK_COUNTS.values()), MISSED_UPLOADS)
+        self.totals.update({name: values[name] for name in names if name in values})
 
     def caveats(self, ended: bool) -> Caveats:
         """Return the misses so far. An attack without any message is a miss only once the run has `ended`."""
@@ -36,4 +38,7 @@ class AttackTotals:
                 found[PARTLY_MISSED if altered else MISSED].append(text)
             elif ended and not messages:
                 found[MISSED].append(f"no honest node accepted a message that {attack} could alter")
+        if count := self.totals[MISSED_UPLOADS]:
+            text = f"{count:,} uploaded values were not attacked, because no honest client sent the same path and shape"
+            found[MISSED if found[MISSED] else PARTLY_MISSED].append(text)
         return {label: "; ".join(texts) for label, texts in found.items()}

@@ -43,7 +43,7 @@ from kuiper.runtime.build.torch_objects import is_torch_optimizer
 from kuiper.runtime.calibration import coding_ns, forward_ms, optimizer_ms
 from kuiper.runtime.checks.self_check import checked_learner
 from kuiper.runtime.trial_memory import MemoryMeter
-from kuiper.runtime.trial_run import extrapolate
+from kuiper.runtime.trial_run import extrapolate, first_round
 
 SCORED = 1000  # test samples
 BATCHED = 16  # nodes that a batched engine is timed with
@@ -159,6 +159,10 @@ class _Trial:
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
         }
         self.built["sizes"] |= builder.message_sizes
+        is_simulated_here = self.config["job"]["mode"] == "simulate" and builder.loads_test_set
+        has_all_data = is_simulated_here or not builder.values.client_dataset
+        if builder.message_sizes and has_all_data and not self.problems:
+            self.built["sizes"] |= self.attempt("algorithm", partial(first_round, self.config)) or {}
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
 
     def run_model(self) -> None:

@@ -1,4 +1,4 @@
-"""Time and bytes of a whole job, extrapolated from a simulation of its first steps."""
+"""Simulations of the first steps of a job, for its time, its bytes and the sizes of its messages."""
 
 from __future__ import annotations
 
@@ -20,6 +20,8 @@ from kuiper.runtime.process import Process
 
 FEWEST, SECONDS = 2, 1.0
 """Steps that are always taken, and the time for more of them."""
+ROUND_SECONDS = 20.0
+"""CPU time after which `first_round` gives up."""
 
 
 @contextmanager
@@ -36,6 +38,26 @@ def compute_limit(seconds: float) -> Iterator[None]:
 
     with torch.nn.modules.module.register_module_forward_pre_hook(check):
         yield
+
+
+def first_round(config: Mapping[str, Any]) -> dict[str, int]:
+    """Simulate the first round of a job with the user's server, and return `message_sizes`; {} if it takes too long."""
+    job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": 1, "parent": None}
+    conf = config["conf"] | {"tracker": [], "pool": None, "save_model": "none", "eval_interval": 1, "stop_at": None}
+    here = config["processes"][0] | {"device": "cpu", "nodes": []}
+    with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
+        Path(folder, here["name"]).mkdir()
+        process = Process({**config, "job": job, "conf": conf, "processes": [here]}, Path(folder), 0)
+        try:
+            with process.recorder, compute_limit(ROUND_SECONDS):
+                process.run()
+        except Exception as error:
+            while isinstance(error, ExceptionGroup):
+                error = error.exceptions[0]
+            if isinstance(error, TimeoutError):
+                return {}
+            raise error from error.__cause__
+    return process.builder.message_sizes
 
 
 def extrapolate(config: Mapping[str, Any], steps: int) -> dict[str, float]:

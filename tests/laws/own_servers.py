@@ -2,6 +2,7 @@
 
 import copy
 
+import numpy as np
 import torch
 from torch.nn import functional as F
 from torch.utils.data import TensorDataset
@@ -101,10 +102,59 @@ def constant_upload(model, batches, optimizer, node, upload, nan_at=None):
 
 
 def faulty_client(model, batches, optimizer, upload, step, fault):
-    upload["a"] = torch.zeros(2)
     if step == 3:
-        upload |= {"shape": {"a": torch.zeros(3)}, "dtype": {"a": torch.zeros(2).double()}, "name": {"b": torch.zeros(2)}, "number": {"a": 1.0}}[fault]
+        upload["a"] = {"module": [model], "key": {(1, 2): 3}, "set": {1}, "long": [0] * 500_000}[fault]
     return train(model, batches, optimizer)
+
+
+def tree_client(model, batches, optimizer, upload, node, step):
+    """Upload a tree whose keys and shapes depend on the client and the round."""
+    upload[7] = {"pair": (torch.full((2,), node + 1.0), np.full(3, node + 1.0)), "number": node + 1.0, "text": "a" * step, "none": None}
+    upload["rows"] = [torch.ones(1 + step * (node == 2), 2)]
+    return train(model, batches, optimizer)
+
+
+def varying_client(model, batches, optimizer, received, upload, node, step):
+    upload[node] = [torch.ones(3000 * ((node + step) % 3)), "text", np.arange(step)]
+    return client(model, batches, optimizer, received, upload, {})
+
+
+def sized_client(model, batches, optimizer, upload, node, step, sizes):
+    upload["bytes"] = torch.zeros(sizes[step - 1][node], dtype=torch.uint8)
+    return train(model, batches, optimizer)
+
+
+def drifting(honest, count, state):
+    """An attack that is ten times as far off in each round."""
+    state["offset"] = 10 * state.get("offset", torch.ones(()))
+    return (honest.mean(0) + state["offset"]).expand(count, -1)
+
+
+def rated_client(model, batches, optimizer, received, step):
+    if step > 1:
+        optimizer.param_groups[0]["lr"] = received["lr"]
+    return {"loss": train(model, batches, optimizer), **({"late": step} if step > 2 else {})}
+
+
+def rated_step(model, batch, received, step):
+    return F.cross_entropy(model(batch[0]), batch[1]) * (received["lr"] if step > 1 else 1)
+
+
+def rating_server(model, clients, state, step):
+    CALLS.append([each.samples for each in clients])
+    state["lr"] = 0.1 / step
+
+
+def whole_state(model, state):
+    return state
+
+
+def loading(model, clients, fresh=False):
+    (net() if fresh else model).load_state_dict(clients[-1].weights)
+
+
+def loading_loosely(model, clients):
+    model.load_state_dict(clients[-1].weights, strict=False)
 
 
 def faulty_server(model, clients, fault, aggregate, state):

@@ -16,6 +16,7 @@ from kuiper.config.load import load
 from kuiper.config.memory.peaks import peaks, together
 from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import KuiperError
+from kuiper.files.caveats import caveats_in
 from kuiper.runtime.build.builder import Builder
 from kuiper.runtime.trial import trial
 from tests.laws import own_servers as mine
@@ -106,7 +107,7 @@ def test_local_only_with_a_message_per_client_equals_a_plain_loop(tmp_path, run,
 
 
 def test_a_class_keeps_its_module_and_optimizer_over_a_resume_and_they_are_saved(tmp_path, run):
-    conf = METHOD | {"server_update": fn("Head", lr=0.1), "checkpoint_interval": 2, "self_check": True}
+    conf = METHOD | {"server_update": fn("Head", lr=0.1), "eval_interval": 2, "self_check": True}
     run(conf, "paused", pause_at=2)
     run_dir, server = run(conf, "paused", resume=True), mine.Head(0.1)
     model, _, _ = plain_loop(tmp_path, conf, True, lambda model, state, _: mine.message(model, state), mean, server=server)
@@ -142,13 +143,65 @@ def test_a_train_step_gets_the_message_without_a_server_update(run):
     torch.testing.assert_close(weights(sent), weights(run(conf | {"train_step": fn("step_of_round_one")})), rtol=0, atol=0)
 
 
-def test_messages_count_in_full_in_the_bytes_and_on_the_clock(run):
-    devices = {"devices": {"uniform": {"ms_per_sample": 0, "kbit_per_s": 8, "latency": 0}}}
-    plain, sent = (events(run(devices | conf), "step") for conf in ({"local_update": fn("plain_update")}, METHOD))
-    down, up = 4 * 16 + 8, 4 * 16 + 8 * 4 + 8 + 8  # tensors, flags rounded up to 8 bytes, and the column of `pulled`
-    for before, now in zip(plain, sent, strict=True):
-        assert (now["bytes_out"] - before["bytes_out"], now["bytes_in"] - before["bytes_in"]) == (4 * down, 4 * up)
-        assert now["clock"] - before["clock"] == pytest.approx(now["step"] * (down + up) / 1000, rel=1e-3)
+SLOW_LINKS = {"devices": {"uniform": {"ms_per_sample": 0, "kbit_per_s": 8, "latency": 0}}}
+"""A byte takes a millisecond."""
+
+
+def test_uploads_count_by_their_real_size_in_the_bytes_and_on_the_clock(run):
+    sizes = [[1000, 2000, 3000, 4000], [8000, 1000, 1000, 1000], [1000, 1000, 1000, 1000]]
+    plain, sent = (run(SLOW_LINKS | {"local_update": each}) for each in (fn("plain_update"), fn("sized_client", sizes=sizes)))
+    around, waited = 8 + 8 + len('["dict","upload",["dict","bytes",["cpu","uint8",[1000]]]]') + 7, 0  # two lengths, the outline, padding
+    for of_round, before, now in zip(sizes, events(plain, "step"), events(sent, "step"), strict=True):
+        assert (now["bytes_out"] - before["bytes_out"], now["bytes_in"] - before["bytes_in"]) == (0, sum(of_round) + 4 * around)
+        waited += (max(of_round) + around) / 1000
+        assert now["clock"] - before["clock"] == pytest.approx(waited)
+    assert not caveats_in(sent)
+
+
+def test_the_clock_chooses_by_the_last_upload_also_after_a_resume_and_says_when_that_misled_it(run):
+    sizes = [[1000] * 4, [1000] * 4, [1000] * 4]
+    conf = SLOW_LINKS | {"algorithm": algorithm("fedavg", clients_per_round=3, overcommit=1.3), "eval_interval": 2}
+    even = run(conf | {"local_update": fn("sized_client", sizes=sizes)})
+    slow = sizes[1][events(even, "step")[1]["clients"][0]] = 9000
+    conf |= {"local_update": fn("sized_client", sizes=sizes)}
+    run(conf, "paused", pause_at=2)
+    uneven = run(conf, "paused", resume=True)
+    first, second, third = events(uneven, "step")
+    assert second["clients"] == events(even, "step")[1]["clients"] and third["stragglers"] == [sizes[1].index(slow)]
+    assert second["clock"] - first["clock"] == pytest.approx(first["clock"] + 8)
+    assert not caveats_in(even) and caveats_in(uneven)["cohorts estimated"].startswith("in 1 of the rounds")
+
+
+def test_a_tree_arrives_with_its_types_and_an_attack_reaches_the_leaves_that_have_honest_peers(run):
+    run_dir = run(RECORDED | ALONE | {"local_update": fn("tree_client"), "attack": {"ipm": {"eps": 3}}, "num_byzantine": 1, "byzantine": [2]})
+    for client, value in zip(mine.CALLS[-1]["clients"], (1, 2, -7, 4), strict=True):
+        tensor, array = pair = client.upload[7].pop("pair")
+        assert (type(pair), type(tensor), type(array)) == (tuple, torch.Tensor, np.ndarray)
+        assert [*tensor.tolist(), *array] == pytest.approx([value] * 5)
+        assert client.upload[7] == {"number": pytest.approx(value), "text": "aaa", "none": None}
+        assert client.upload["rows"][0].tolist() == [[1, 1]] * (4 if client.id == 2 else 1)
+    assert caveats_in(run_dir)["attack partly missed"].startswith("3 uploaded values were not attacked")
+
+
+def test_a_resume_continues_the_state_of_an_attack_on_uploads(run):
+    conf = METHOD | ALONE | {"rounds": 4, "eval_interval": 2, "num_byzantine": 1, "attack": fn("drifting")}
+    run(conf, "paused", pause_at=2)
+    norms = [[each["server_norm"] for each in events(one, "step")] for one in (run(conf, "paused", resume=True), run(conf))]
+    assert norms[0] == norms[1] and norms[0][-1] > 2 * norms[0][1]
+
+
+@pytest.mark.parametrize("step", [{"local_update": fn("rated_client")}, {"train_step": fn("rated_step"), "task": "classification"}])
+def test_no_call_gets_a_message_of_another_round_and_the_server_sees_only_real_rounds(run, step):
+    conf = step | {"server_update": fn("rating_server"), "server_message": fn("whole_state")}
+    run_dir = run(conf)
+    assert mine.CALLS == [[30] * 4] * 3
+    assert trajectory(run(conf | {"self_check": True})) == trajectory(run_dir)
+    assert [each.get("train_late") for each in events(run_dir, "step")] == [None, None, 3 if "local_update" in step else None]
+
+
+def test_a_clients_weights_load_without_the_frozen_and_private_tensors(run):
+    conf = ALONE | {"algorithm": algorithm("fedper"), "model": fn("counting_net"), "rounds": 1}
+    assert trajectory(run(conf | {"server_update": fn("loading")})) == trajectory(run(conf | {"server_update": fn("loading_loosely")}))
 
 
 @pytest.mark.parametrize(("attack", "value"), [("sign_flip", -3), ({"ipm": {"eps": 2}}, -2 * (1 + 2 + 4) / 3), ("label_flip", 3)])
@@ -201,7 +254,9 @@ def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, e
 
 @pytest.mark.parametrize(("conf", "text"), [
     *(({"local_update": fn("faulty_client", fault=fault)}, text) for fault, text in {
-        "shape": "upload['a'] is float32[3], and was float32[2]", "dtype": "is float64[2]", "name": "with zeros", "number": "is a float"}.items()),
+        "module": "upload['a'][0] is a Sequential", "key": "neither a string nor", "set": "holds a set", "long": "more than 500,000 entries"}.items()),
+    ({"server_update": fn("loading"), **ALONE}, "none under local_only"),
+    ({"server_update": fn("loading", fresh=True), "model": fn("frozen_net")}, "copy.deepcopy(model)"),
     ({"server_update": fn("faulty_server", fault="head"), **ALONE, "algorithm": algorithm("fedper")}, "4.weight, a private tensor"),
     ({"server_update": fn("faulty_server", fault="first"), "model": fn("frozen_net")}, "frozen parameter (model: 0.weight"),
     ({"server_update": fn("faulty_server", fault="rejected")}, "[99] as rejected"),
@@ -243,11 +298,11 @@ def test_check_refuses_with_the_reason(tmp_path, conf, text):
 
 @pytest.mark.parametrize(("conf", "text"), [
     (RECORDED | FLIPPED, "does not alter the uploads 'id', 'odd'"),
-    (RECORDED | ALONE | FLIPPED, "did not call `aggregate`"),
+    (RECORDED | ALONE | FLIPPED | {"rounds": 1}, "did not call `aggregate`"),
     (METHOD | {"server_optimizer": "fedadam"}, "its state includes the updates of clients"),
     ({"server_message": fn("shift")}, "no function takes `received`"),
     ({"local_update": fn("constant_upload")}, "has no server_update"),
-    ({"server_update": fn("faulty_server", fault="global"), "self_check": True}, "do not repeat their own result"),
+    ({"server_update": fn("faulty_server", fault="global"), "self_check": True, "rounds": 1}, "called again on the same inputs"),
     (METHOD | {"self_check": True}, None),
     (METHOD | ALONE | FLIPPED | {"attack": "optimal_ipm"}, "does not alter the uploads 'counts'"),
 ])
@@ -257,13 +312,18 @@ def test_check_build_reports_what_has_no_effect(tmp_path, conf, text):
     assert any(text in line for line in found["warnings"]) if text else not found["warnings"], found["warnings"]
 
 
-def test_check_build_shows_the_messages_and_counts_them_in_the_memory(tmp_path):
+def test_check_build_finds_an_error_of_the_server_in_a_real_round(tmp_path):
+    [problem] = trial(configure(tmp_path, {"server_update": fn("faulty_server", fault="rejected")}))["problems"]
+    assert problem["key"] == "server_update" and "[99] as rejected" in problem["message"]
+
+
+def test_check_build_counts_the_messages_in_the_memory(tmp_path):
     config = configure(tmp_path, METHOD | {"server_message": fn("message_for")})
     built = trial(config)["job"]
-    assert "server_message takes 72 bytes per client: means float32[4, 4]" in built["inferred"]
     sizes = Sizes(**built["sizes"])
     with_them, without = (together(peaks(config, each), False) for each in (sizes, replace(sizes, messages=0, upload=0, server_state=0)))
-    assert with_them - without == 2 * (4 * 72 + 4 * 104 + 64)
+    assert (sizes.messages, sizes.upload, sizes.server_state) == (4 * (72 + 64), 8 + 96 + 64 + 32, 64)  # outlines and tensors
+    assert with_them - without == 2 * (sizes.messages + 4 * sizes.upload + 64)
 
 
 def test_without_the_new_keys_a_parameter_of_such_a_name_keeps_its_default(run):

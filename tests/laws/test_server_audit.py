@@ -43,10 +43,10 @@ def test_a_run_gets_exactly_the_caveats_that_apply(tmp_path, conf, expected):
 
 
 def test_a_defence_that_starts_late_loses_the_rates_from_then_on_also_after_a_resume(tmp_path):
-    conf = DEFENDED | {"server_update": fn("overwriting", start=5), "rounds": 9, "eval_interval": 9, "checkpoint_interval": 7}
+    conf = DEFENDED | {"server_update": fn("overwriting", start=5), "rounds": 9, "eval_interval": 7}
     run(tmp_path, conf, pause_at=7)
     run_dir = run(tmp_path, conf, resume=True)
-    assert rated(run_dir) == [1, 2, 3, 4]
+    assert rated(run_dir) == [1, 2, 3, 4] and events(run_dir, "resumed")[0]["step"] == 7
     assert "(seen in round 6, 8, 9)" in caveats_in(run_dir)["settings unused"]
 
 

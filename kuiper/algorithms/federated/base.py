@@ -19,6 +19,7 @@ from kuiper._base.memory.buffers import empty_like
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
+from kuiper.algorithms.federated.attachments import opened
 from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.federated.private_rounds import PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient
@@ -26,7 +27,9 @@ from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import Server
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Learner
+from kuiper.learner.user_code.steps import NUMBERS
 from kuiper.link import SHARED, Channel, Gathered, Link
+from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.in_place import is_elementwise
 from kuiper.record.privacy import EPSILON_COVERS
@@ -212,10 +215,22 @@ class FederatedMethod(Clients):
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
         if self.guided:
             self.report(server.step, answers)
-        if self.job.own_server is not None:
-            answers = self.job.own_server.take_uploads(server.step, answers, checked=self.job.on_nan is not None)
-        with super().aggregating(server, answers) as updates:
+        with super().aggregating(server, self._opened(server, answers)) as updates:
             yield updates
+
+    def _opened(self, server: Server, answers: Gathered) -> Gathered:
+        """Return answers without their attachments. Their uploads go to the user's server."""
+        if ATTACHED not in answers.columns:
+            return answers
+        answers, uploads = opened(answers, self.job.theta.device)
+        if self.job.own_server is None:
+            return answers
+        return self.job.own_server.take_uploads(server.link, server.step, answers, uploads, self.job.on_nan is not None)
+
+    def _honest_numbers(self, gathered: Gathered, names: Collection[str] = ()) -> dict[str, float]:
+        if self.update.attached:  # Numbers may also first appear in a later round.
+            names = [name for name in gathered.columns if name.startswith(NUMBERS)]
+        return super()._honest_numbers(gathered, names)
 
     def _user_step(self, server: Server, measured: dict[str, Any]) -> dict[str, Any]:
         """Apply the user's `server_update` to the server's model. Return `measured` as it holds for the result."""
@@ -286,9 +301,10 @@ class FederatedMethod(Clients):
     ) -> Gathered:
         """Send a row (d,) along a star, with the user's messages, and return the answers."""
         rows, more = self._with_factor(step, row[None]), dict[str, Any]()
-        if self.job.own_server is not None and self.model.attached:
+        if (own := self.job.own_server) is not None:
             with self.job.recorder.phase("communicate"):
-                more["attached"] = self.job.own_server.messages(star.receivers)
+                more = {"attached": own.messages(star.receivers)} if self.model.attached else {}
+            more |= {"answer_sizes": own.sizes} if self.update.attached else {}
         received = await self.send_and_gather(link, self.model, step, rows, star, quorum, minimum, **more)
         return received.of(int(link.nodes[0]))
 
@@ -320,7 +336,9 @@ class FederatedMethod(Clients):
         clients, learner = self.job.senders, self.job.learner
         samples = np.minimum(learner.samples(clients), self.steps_of[clients] * learner.batch_size)
         self.expected = np.zeros(len(self.job.nodes))
-        self.expected[clients] = link.expected_seconds(self.model, clients)
+        own = self.job.own_server
+        attached = {"attached": own.first_bytes} if own and own.first_bytes else {}
+        self.expected[clients] = link.expected_seconds(self.model, clients, **attached)
         self.selector.register(clients, samples, self.expected[clients])
 
     def report(self, step: int, answers: Gathered) -> None:

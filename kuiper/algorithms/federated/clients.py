@@ -20,10 +20,12 @@ import torch
 
 from kuiper._base.memory.buffers import empty
 from kuiper._base.roles import SERVER
+from kuiper.algorithms.federated.attachments import attached
 from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.federated.scoring import ClientScoring
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import ServerAlgorithm
+from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
 from kuiper.learner.engines.training import LocalTraining
@@ -153,7 +155,8 @@ class Clients(ServerAlgorithm):
         columns = ("loss", "samples", *(["utility"] if self.guided else []), *self._number_columns)
         layout, work = SUM if self.sums else EDGE, (self.steps_of - self._repeated_steps) * self.job.learner.batch_size
         channel = self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
-        return replace(channel, attached=self.job.learner.model.messages.upload_format.size)
+        is_users = self.job.learner.model.step.facts.key  # It may have an upload, or return more numbers later.
+        return replace(channel, attached=MAX_BYTES, check_attached=check) if is_users else channel
 
     @property
     def stateful(self) -> bool:
@@ -252,7 +255,9 @@ class Clients(ServerAlgorithm):
         with self.job.learner.model.messages.training(request.nodes, request.attached) as uploads:
             rows, columns = self.train(request.row, request.nodes, request.step, own)
         if self.update.attached:
-            columns = columns | {ATTACHED: uploads}
+            numbers = self.job.learner.model.step.take_numbers(request.nodes, late=True)
+            known = {name: numbers.pop(name) for name in self._number_columns}
+            columns = columns | known | {ATTACHED: attached(list(uploads.values()), numbers)}
         self.update._check(rows, len(request.nodes))  # a partial sum would hide another width
         rows = self.local_dp.privatise(rows, self.job.seed, request.nodes, request.step)
         self.learn_from(self.counted(rows, request) if own else rows, request.row, request.step, own)

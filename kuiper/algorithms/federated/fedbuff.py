@@ -51,7 +51,7 @@ class FedBuff(FedAvg):
 
     @cached_property
     def update(self) -> Channel:
-        return replace(super().update, collected=True)
+        return replace(super().update, collected=True, attached=0)
 
     @cached_property
     def model(self) -> Channel:

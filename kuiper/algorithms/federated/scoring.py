@@ -22,6 +22,7 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.personal import PersonalLearner
 from kuiper.link import EDGE, SHARED, Channel, Link
 from kuiper.link.channel import ATTACHED
+from kuiper.link.gathered import attached_column
 from kuiper.optim import State
 from kuiper.topology import Exchange
 
@@ -71,10 +72,11 @@ class ClientScoring:
         self._clients, self._star = nodes.nodes, Exchange.complete(nodes.servers, nodes.nodes)
         self.model = Channel("evaluated model", 100, learner.size, SERVER, WORKER, SHARED, charged=False)
         self._messages = learner.model.messages
-        size = self._messages.message_format.size if self._messages.read_in_scoring else 0
-        self._own_server = own_server if size else None
+        sends = own_server and own_server.code.message_function and self._messages.read_in_scoring
+        self._own_server = own_server if sends else None
         layout = EDGE if self._messages.per_client else SHARED
-        self._message = Channel("evaluated message", 102, 0, SERVER, WORKER, layout, charged=False, attached=size)
+        message = Channel("evaluated message", 102, 0, SERVER, WORKER, layout, charged=False)
+        self._message = own_server.with_message(message) if own_server else message
         readers = self._clients if isinstance(learner.data, ClientData) else np.sort(self._scorer.nodes)
         self._to_readers = Exchange.complete(nodes.servers, readers) if layout == EDGE else self._star
 
@@ -120,14 +122,14 @@ class ClientScoring:
 
     async def _send_messages(self, link: Link, step: int, server: OwnServer) -> None:
         readers = self._to_readers.receivers[: None if self._message.to_one else 1]
-        columns = {ATTACHED: np.stack(list(server.messages(readers).values()))}
+        columns = {ATTACHED: attached_column(list(server.messages(readers).values()))}
         await link.send(self._message, step, link.nodes, torch.empty(len(readers), 0), self._to_readers, columns)
 
     async def _receive_messages(self, link: Link, step: int) -> None:
         link.expect(self._message, lambda step: self._to_readers, step)
         received = await link.gather(self._message, step, self._to_readers)
         readers = np.intersect1d(link.nodes, self._to_readers.receivers).tolist()
-        self._messages.keep({node: received.of(node).columns[ATTACHED][0] for node in readers})
+        self._messages.keep({node: received.of(node).columns[ATTACHED][0] for node in readers}, is_first=not step)
 
     async def answer(self, link: Link, step: int, states: ClientStates, verdict: Callable[[], Awaitable[None]]) -> None:
         """Score the clients of a block after a step, and save their private tensors if the run is finished then.

@@ -149,14 +149,6 @@ class UserStep(Step):
     def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
         return self._gradients(next(batches))
 
-    def trial_round(self, step: int, batches: Iterator[Any]) -> dict[str, Any]:
-        """Make one more trial call, which may return more numbers because of its `received`. Return its upload."""
-        with self.at_node(0, step):
-            self._trial_call(batches, self.facts.trial_batches)
-        self.facts = replace(self.facts, numbers=tuple(sorted({*self.facts.numbers, *self._kept.numbers.get(0, ())})))
-        upload: dict[str, Any] = self._arguments["upload"]
-        return upload
-
     def _first_calls(self, call: Callable[[], Tensor | None]) -> tuple[Tensor, StepFacts]:
         """Make the first calls of node 0, and return the last loss and the facts about their results."""
         repeats = self.facts.takes & {"state", "step"} and not self.first_round_only
@@ -253,6 +245,8 @@ class UserStep(Step):
         self._arguments = {"node": 0, "step": self._last_step, "state": {}, "label_counts": self._equal_counts}
         if "received" in self.facts.takes:
             self._arguments["received"] = self._messages.received(self._messages.scored or 0)
+        if self.first_round_only and self._messages.is_first:  # A later step would expect a later message.
+            self._arguments["step"] = 1
         self.freeze_global_model()
         flags = Flags(module)
         try:

@@ -9,7 +9,7 @@ from kuiper._base.node_sets import among, runs
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
 from kuiper.link.channel import Channel
-from kuiper.link.clock import VirtualClock
+from kuiper.link.clock import AttachedBytes, VirtualClock
 from kuiper.link.schedule.waiting import Quorum
 from kuiper.topology import Exchange
 
@@ -19,7 +19,13 @@ _NODE_BITS = 32
 
 
 def answers(
-    clock: VirtualClock, adversary: Adversary, model: Channel, step: int, back: Exchange, all_count: bool = False
+    clock: VirtualClock,
+    adversary: Adversary,
+    model: Channel,
+    step: int,
+    back: Exchange,
+    all_count: bool = False,
+    attached: AttachedBytes | None = None,
 ) -> dict[int, tuple[np.ndarray, np.ndarray]]:
     """Return the nodes that each asker asks now, (m,), and when their answers arrive, (m,) in seconds.
 
@@ -37,7 +43,7 @@ def answers(
     is_ordered = not all_count or clock.profiles.server_kbit_per_s < np.inf
     if is_ordered:
         nodes = nodes[np.lexsort((_ties(adversary.seed, back, step), askers))]
-    arrival = clock.answers(model, askers, nodes)
+    arrival = clock.answers(model, askers, nodes, attached)
     early = among(nodes, adversary.early)
     arrival[early] = clock.times[askers[early]]
     if is_ordered:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import replace
-from functools import reduce
+from functools import partial, reduce
 
 import numpy as np
 import torch
@@ -12,7 +13,8 @@ import torch
 from kuiper._base.node_sets import among
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import QuorumLost
-from kuiper.link.channel import SUM, Channel
+from kuiper.link.answer_sizes import AnswerSizes
+from kuiper.link.channel import ATTACHED, SUM, Channel
 from kuiper.link.clock import Clock, VirtualClock
 from kuiper.link.gathered import Attached, Gathered
 from kuiper.link.schedule import choice
@@ -20,6 +22,7 @@ from kuiper.link.schedule.base import Rows, Schedule
 from kuiper.link.schedule.tasks import VirtualTasks
 from kuiper.link.schedule.waiting import Quorum
 from kuiper.link.transport.base import ANY, Message, Transport
+from kuiper.link.transport.wire import attachment_bytes
 from kuiper.topology import Exchange
 
 DEPARTED = "departed"
@@ -69,8 +72,12 @@ class VirtualSchedule(Schedule):
             rows = await self.receive_each(model.reply, step, askers, Quorum(minimum=quorum.minimum), request)
             live = among(along.senders, reduce(np.intersect1d, (got.nodes for got in rows.values())))
         adversary = self.adversary.of(model.reply.sender)
-        arrivals = choice.answers(self._timeline, adversary, model, step, along.where(live), quorum.size is None)
-        for asker, (nodes, times) in (dict.fromkeys(askers, _NO_ANSWERS) | arrivals).items():
+        sizes = request.answer_sizes or AnswerSizes()
+        attached = partial(_attached_bytes, request.attached, sizes) if model.attached or model.reply.attached else None
+        back = along.where(live)
+        arrivals = partial(choice.answers, self._timeline, adversary, model, step, back, quorum.size is None, attached)
+        for asker, (nodes, times) in (dict.fromkeys(askers, _NO_ANSWERS) | arrivals()).items():
+            asked_at = self._timeline.times[asker]
             chosen, seconds, dropped = choice.first(self._timeline, model, step, asker, nodes, times, quorum)
             if asker not in askers:
                 continue
@@ -80,12 +87,44 @@ class VirtualSchedule(Schedule):
                 got = await self._compute(model, step, chosen, row, asker, quorum.minimum, request.attached)
             else:
                 got = rows[asker].only(among(rows[asker].nodes, chosen))
+            if ATTACHED in got.columns and self.simulated:
+                true_sizes = attachment_bytes(got.columns[ATTACHED])
+                if (true_sizes != sizes.of(got.nodes)).any():
+                    sizes.note(got.nodes, true_sizes)
+                    self._timeline.times[asker] = asked_at
+                    seconds = self._retimed(request, asker, chosen, *arrivals()[asker], quorum, sizes)
             if self.clock is not self._timeline:
                 seconds = np.full(len(chosen), time.monotonic() - begun)
             asked = along.senders_of(asker)
             seconds, missing = seconds[chosen.searchsorted(got.nodes)], asked[~among(asked, got.nodes)]
             rows[asker] = replace(got, seconds=seconds, missing=missing, dropped=dropped)
         return rows
+
+    def _retimed(
+        self,
+        request: Message,
+        asker: int,
+        chosen: np.ndarray,
+        nodes: np.ndarray,
+        arrival: np.ndarray,
+        quorum: Quorum,
+        sizes: AnswerSizes,
+    ) -> np.ndarray:
+        """Advance the asker's clock again, by arrivals with the true sizes. Return the seconds of the chosen nodes.
+
+        The choice stands, because these nodes have trained. It is only counted if the true sizes give another one.
+        """
+        timeline, model, step = self._timeline, request.channel, request.step
+        asked_at = timeline.times[asker]
+        with suppress(QuorumLost):
+            again, seconds, _ = choice.first(timeline, model, step, asker, nodes, arrival, quorum)
+            if np.array_equal(again, chosen):
+                return seconds
+        sizes.misjudged += 1
+        order = np.argsort(nodes)
+        arrived = arrival[order][np.searchsorted(nodes[order], chosen)]
+        timeline.times[asker] = max(timeline.times[asker], arrived.max())
+        return arrived - asked_at
 
     async def _compute(
         self,
@@ -151,6 +190,11 @@ class VirtualSchedule(Schedule):
         )
         timeline._decode(channel, along.receivers[in_time])
         return rows, in_time
+
+
+def _attached_bytes(sent: Attached | None, sizes: AnswerSizes, nodes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    down = attachment_bytes([sent[node] for node in nodes.tolist()]) if sent else np.zeros(len(nodes), np.int64)
+    return down, sizes.of(nodes)
 
 
 def needs_departures(channel: Channel) -> bool:

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 
 from kuiper._base.memory.pieces import Sink
+from kuiper.link.answer_sizes import AnswerSizes
 from kuiper.link.channel import Channel
 from kuiper.link.gathered import Attached, Gathered, Request
 from kuiper.link.transport.attendance import Attendance
@@ -44,6 +45,7 @@ class Message(NamedTuple):
     columns: dict[str, np.ndarray] | None = None
     keep: int | None = None
     attached: Attached | None = None
+    answer_sizes: AnswerSizes | None = None
 
 
 class Traffic:

@@ -8,13 +8,14 @@ from itertools import cycle
 import numpy as np
 
 from kuiper._base.roles import OBSERVER, SERVER
+from kuiper.errors import ProtocolError
 from kuiper.link.channel import Channel
 from kuiper.link.transport.attendance import LEFT, Attendance
 from kuiper.link.transport.base import ANY, Traffic
 from kuiper.link.transport.mailbox import Mailbox, StepMailbox
 from kuiper.link.transport.newest import CollectedMailbox, NewestMailbox
 from kuiper.link.transport.requests import Requests
-from kuiper.link.transport.wire import Header, byte_view, frame_bytes
+from kuiper.link.transport.wire import HEADER_BYTES, Header, announced_attachments, byte_view, decode_attachments
 
 
 class Inbox:
@@ -40,6 +41,8 @@ class Inbox:
                 receivers = attendance.blocks[rank].tolist() if channel.to_one else [ANY]
                 self.mailboxes[channel.number] = {receiver: kind(channel) for receiver in receivers}
         self._all = [mailbox for each in self.mailboxes.values() for mailbox in each.values()]
+        self._attaching: dict[int, np.ndarray] = {}
+        """By peer, the memory for the attachments of the frame that is arriving."""
         attendance.on_reassign.append(self._forget)
 
     def mailbox(self, channel: Channel, receiver: int) -> Mailbox:
@@ -49,35 +52,51 @@ class Inbox:
     def buffers(
         self, sender: int, header: Header, nodes: np.ndarray, columns: np.ndarray | None
     ) -> list[memoryview] | None:
-        """Return memory for the rows of a frame. Blocks while the sender is too far ahead.
+        """Return memory for the attachments and rows of a frame. Blocks while the sender is too far ahead.
 
         Returns:
-            Writable byte views whose sizes add up to its rows, in order; they belong to the caller until `arrived`
+            Writable byte views whose sizes add up to these, in order; they belong to the caller until `arrived`
             or `gone`. None if the frame is not wanted (it is late, say); it is then read and thrown away.
 
         Raises:
             ProtocolError: the sender should not have sent it; this ends the peer.
         """
         channel = self.channels[header.channel]
+        attached = announced_attachments(header, channel) if channel.attached else 0
+        views: list[memoryview] | None
         if channel.reply is not None:
-            return [byte_view(self.requests[channel.number].buffer(header.other))]
-        views = self.mailbox(channel, header.other).buffers(header, _senders(channel, header, nodes))
+            views = [byte_view(self.requests[channel.number].buffer(header.other))]
+        else:
+            views = self.mailbox(channel, header.other).buffers(header, _senders(channel, header, nodes))
         if views is None and channel.charged:  # a late row has been transferred all the same
-            self.traffic.add(bytes_in=frame_bytes(channel, header.nodes))
-        return views
+            self.traffic.add(bytes_in=HEADER_BYTES + header.length)
+        if views is None or not attached:
+            return views
+        try:
+            self._attaching[sender] = np.empty(attached, np.uint8)  # Its pages take memory only as the bytes arrive.
+        except MemoryError:
+            raise ProtocolError(f"channel {channel.name}: {attached:,} attached bytes do not fit in memory") from None
+        return [self._attaching[sender].data, *views]
 
     def arrived(self, sender: int, header: Header, nodes: np.ndarray, columns: np.ndarray | None) -> None:
-        """Take the frame whose rows are complete, in the memory that `buffers` gave."""
-        channel = self.channels[header.channel]
+        """Take the frame whose rows are complete, in the memory that `buffers` gave.
+
+        Raises:
+            ProtocolError: an attachment is malformed; this ends the peer.
+        """
+        channel, data = self.channels[header.channel], self._attaching.pop(sender, None)
+        attachments = [] if data is None else decode_attachments(data, channel, header.nodes)
         if channel.charged:
-            self.traffic.add(bytes_in=frame_bytes(channel, header.nodes))
+            self.traffic.add(bytes_in=HEADER_BYTES + header.length)
         if channel.reply is not None:
-            attached = None
-            if channel.attached and columns is not None:
-                attached = dict(zip(nodes.tolist(), cycle(columns.view(np.uint8))))
+            attached = dict(zip(nodes.tolist(), cycle(attachments))) or None
             self.requests[channel.number].put(header.step, header.other, nodes.astype(np.int64), attached)
-        else:
-            self.mailbox(channel, header.other).arrived(header, _senders(channel, header, nodes), columns)
+            return
+        mailbox, senders = self.mailbox(channel, header.other), _senders(channel, header, nodes)
+        if attachments:
+            assert isinstance(mailbox, StepMailbox)
+            mailbox.attach(header.step, senders, attachments)
+        mailbox.arrived(header, senders, columns)
 
     def joined(self, rank: int, attempt: int) -> None:
         """Note that a peer has joined at an attempt; called before its frames, and after `gone` of an older one."""
@@ -88,6 +107,7 @@ class Inbox:
         """Note that a peer is gone; the reason is LEFT after a goodbye."""
         attendance = self.attendance
         self.on_gone(rank, reason)
+        self._attaching.pop(rank, None)
         self._forget(attendance.blocks[rank])
         if not attendance.gone(rank, reason):
             return

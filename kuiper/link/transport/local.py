@@ -31,7 +31,7 @@ class LocalTransport(Transport):
         self._board = switchboard
 
     async def send(self, message: Message, ranks: Iterable[int] | None = None) -> None:
-        channel, step, nodes, rows, along, columns, _, attached = message
+        channel, step, nodes, rows, along, columns, _, attached, _ = message
         if channel.reply is not None:
             [asker] = nodes.tolist()  # a simulation serves one asker at a time
             self._board.requests[channel.number].put_nowait(Request(step, asker, along.receivers, rows[0], attached))

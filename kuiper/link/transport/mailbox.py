@@ -11,7 +11,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import numpy as np
 import torch
@@ -19,7 +19,7 @@ import torch
 from kuiper._base.node_sets import among
 from kuiper.errors import ProtocolError
 from kuiper.link.channel import ATTACHED, SUM, Channel
-from kuiper.link.gathered import Gathered
+from kuiper.link.gathered import Gathered, attached_column
 from kuiper.link.transport.signal import Signal
 from kuiper.link.transport.slots import ABSENT, ARRIVING, Slot, SumSlot
 from kuiper.link.transport.wire import Header
@@ -143,6 +143,12 @@ class StepMailbox(Mailbox):
         ahead = _AHEAD if self.channel.width or self.channel.attached else _AHEAD_WITHOUT_ROWS
         return self._expected is not None and step <= max(self.closed_step + ahead, self._reached)
 
+    def attach(self, step: int, nodes: np.ndarray, attachments: Sequence[np.ndarray]) -> None:
+        """Take the attachments of a frame that is about to have `arrived`."""
+        with self._changed:
+            if (slot := self._slots.get(step)) is not None:
+                slot.attached[np.searchsorted(slot.senders, nodes)] = attached_column(attachments)
+
     def arrived(self, header: Header, nodes: np.ndarray, columns: np.ndarray | None) -> None:
         with self._changed:
             slot = self._slots.get(header.step)
@@ -196,7 +202,7 @@ class StepMailbox(Mailbox):
         columns = slot.columns if counted.all() else slot.columns[counted]
         named = {name: columns[:, index] for index, name in enumerate(self.channel.columns)}
         if self.channel.attached:
-            named = {name: each.copy() for name, each in named.items()}  # Views would keep the attached bytes alive.
-            named[ATTACHED] = columns[:, len(named) :].view(np.uint8)
+            named[ATTACHED] = slot.attached[counted]
+            slot.attached = slot.attached[:0]  # The slot outlives this step.
         seconds = np.empty(0) if self.asked_step is None else slot.time[counted] - self._asked_at
         return Gathered(slot.senders[counted], slot.counted(counted), named, seconds, slot.senders[~counted])

@@ -17,7 +17,7 @@ from kuiper.link.channel import ATTACHED, EDGE, STEP, Channel
 from kuiper.link.gathered import Gathered, Request
 from kuiper.link.transport.base import ANY, Message, Select, Transport
 from kuiper.link.transport.inbox import Inbox
-from kuiper.link.transport.wire import frame_bytes
+from kuiper.link.transport.wire import frame_bytes, senders_of, with_attachments
 from kuiper.topology import Exchange
 
 
@@ -75,10 +75,7 @@ class NetworkTransport(Transport):
             role = self.attendance.placement.roles[rank]
             frames = list(_frames(message, self.attendance.blocks[rank])) if channel.receiver in (role, None) else []
             if idle and role == WORKER and not frames:
-                nobody = message.nodes[:0]
-                frames = [
-                    Content(channel, step, nobody, message.rows, _attached(message, nobody), int(message.nodes[0]))
-                ]
+                frames = [Content(channel, step, message.nodes[:0], message.rows, None, int(message.nodes[0]))]
             for content in frames:
                 self._deliver(rank, content, keep)
 
@@ -87,7 +84,9 @@ class NetworkTransport(Transport):
         channel, step, nodes, rows, columns, other = content
         if rank != self.rank:
             if channel.charged:
-                self.traffic.add(bytes_out=frame_bytes(channel, len(nodes)))
+                values = senders_of(channel, len(nodes)) * len(channel.columns)
+                attached = 8 * (columns.size - values) if channel.attached and columns is not None else 0
+                self.traffic.add(bytes_out=frame_bytes(channel, len(nodes)) + attached)
             self.post(rank, content._replace(rows=rows.contiguous()), keep)
         elif channel.reply is not None:
             requests = self.inbox.requests[channel.number]
@@ -111,24 +110,18 @@ class NetworkTransport(Transport):
                 yield replace(request, nodes=request.nodes[start : start + chunk_size], row=row)
 
 
-def _attached(request: Message, receivers: np.ndarray) -> np.ndarray | None:
-    """Return the attached bytes of a request's frame that names these receivers, as its columns."""
-    channel, attached = request.channel, request.attached
-    if attached is None:
-        return None
-    nodes = receivers.tolist() if channel.attached_per_receiver else list(attached)[:1]
-    return np.array([attached[node] for node in nodes], np.uint8).reshape(-1, channel.attached).view(np.float64)
-
-
 def _frames(message: Message, receivers: np.ndarray) -> Iterator[Content]:
     """Split off the frames of a message that the receivers of one process need."""
     channel, step, nodes, rows, along, columns, *_ = message
 
     def frame(named: np.ndarray, index: np.ndarray | slice, other: int) -> Content:
-        if not columns:
-            return Content(channel, step, named, rows[index], _attached(message, named), other)
-        values = [columns[name][index] for name in channel.columns]
-        table = np.column_stack([*values, columns[ATTACHED][index].view(np.float64)] if channel.attached else values)
+        values = [columns[name][index] for name in channel.columns] if columns else []
+        table = np.column_stack(values) if values else None
+        if columns and ATTACHED in columns:
+            table = with_attachments(table, columns[ATTACHED][index].tolist())
+        elif message.attached is not None:
+            each = named.tolist() if channel.attached_per_receiver else named[:1].tolist()
+            table = with_attachments(table, [message.attached[node] for node in each])
         return Content(channel, step, named, rows[index], table, other)
 
     if channel.shared:

@@ -9,6 +9,7 @@ import torch
 
 from kuiper._base.memory.buffers import empty
 from kuiper.link.channel import Channel
+from kuiper.link.gathered import attached_column
 from kuiper.link.transport.wire import byte_view
 
 ABSENT, ARRIVING, ARRIVED = range(3)
@@ -22,6 +23,7 @@ class Slot:
         senders: (m,) ascending ids of the nodes expected.
         rows: (m, d).
         columns: (m, c) float64.
+        attached: (m,) the attachments, on a channel that allows them.
         state: (m,) absent, arriving or arrived.
         frame: (m,) number of the frame that a row came in, in order of arrival, from 1; 0 before.
         time: (m,) when it came, in seconds of the monotonic clock.
@@ -30,7 +32,8 @@ class Slot:
     def __init__(self, channel: Channel, senders: np.ndarray, rows: torch.Tensor) -> None:
         self.senders = senders
         self.rows = rows
-        self.columns = np.zeros((len(senders), channel.column_width))
+        self.columns = np.zeros((len(senders), len(channel.columns)))
+        self.attached = attached_column([np.empty(0, np.uint8)] * len(senders) if channel.attached else ())
         self.state = np.zeros(len(senders), np.int8)
         self.frame = np.zeros(len(senders), np.int64)
         self.time = np.zeros(len(senders))

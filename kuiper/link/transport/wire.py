@@ -2,8 +2,9 @@
 
     header   32 bytes   magic "kpr2", channel u16, flags u16, step i64, nodes u32, other u32, length u64
     nodes               u32 x nodes, strictly increasing
-    columns             f64 x senders x len(channel.columns), a sender's values side by side, each followed by the
-                        channel's attached bytes; with `attached_per_receiver`, once for each of `nodes`
+    columns             f64 x senders x len(channel.columns), a sender's values side by side
+    attachments         only if the channel allows them and one is not empty: u64 x count sizes, then their bytes. There
+                        is one for each sender, or with `attached_per_receiver` for each of `nodes`
     rows                rows x width elements of the channel's dtype, as they lie in memory; or rows x the bytes that
                         its compressor makes of a row, always as many
 
@@ -17,6 +18,7 @@ any memory is taken for it.
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -87,22 +89,72 @@ def rows_of(channel: Channel, nodes: int) -> int:
 
 def senders_of(channel: Channel, nodes: int) -> int:
     """Return how many senders a frame that names `nodes` nodes has, each with its columns."""
-    return 1 if channel.shared and not channel.attached_per_receiver else nodes
+    return 1 if channel.shared else nodes
 
 
 def index_bytes(channel: Channel, nodes: int) -> int:
     """Return the bytes of the node ids and columns of a frame that names `nodes` nodes."""
-    return 4 * nodes + 8 * senders_of(channel, nodes) * channel.column_width
+    return 4 * nodes + 8 * senders_of(channel, nodes) * len(channel.columns)
 
 
 def frame_bytes(channel: Channel, nodes: int) -> int:
-    """Return the bytes of a whole frame that names `nodes` nodes, header included: a link charges these."""
+    """Return the bytes of a whole frame that names `nodes` nodes, with its header and without attachments."""
     return HEADER_BYTES + index_bytes(channel, nodes) + rows_of(channel, nodes) * channel.row_bytes
 
 
 def node_bytes(channel: Channel) -> int:
     """Return the bytes of the frame in which one node sends its row alone, as each simulated device does."""
     return frame_bytes(replace(channel, layout=EDGE) if channel.layout == SUM else channel, 1)
+
+
+def attachment_bytes(attachments: Sequence[np.ndarray]) -> np.ndarray:
+    """Return the bytes (k,) that each attachment adds to a frame of its own."""
+    return np.array([len(each) and 8 + len(each) for each in attachments], np.int64)
+
+
+def with_attachments(columns: np.ndarray | None, attachments: Sequence[np.ndarray]) -> np.ndarray | None:
+    """Return the columns of a frame followed by its attachments, as float64 for `encode`."""
+    if not any(map(len, attachments)):
+        return columns
+    parts = [np.array(list(map(len, attachments)), "<u8"), *attachments]
+    return np.concatenate([np.ravel(() if columns is None else columns), *(each.view("<f8") for each in parts)])
+
+
+def announced_attachments(header: Header, channel: Channel) -> int:
+    """Return the bytes of a frame's attachments, with their sizes.
+
+    Raises:
+        ProtocolError: the frame's length does not fit its channel.
+    """
+    length, count = frame_bytes(channel, header.nodes) - HEADER_BYTES, _attachments_of(channel, header.nodes)
+    more, most = header.length - length, count * (8 + channel.attached) if channel.attached else 0
+    if more and (more % 8 or not 8 * count < more <= most):
+        rows, allowed = rows_of(channel, header.nodes), f" and at most {most} attached" if most else ""
+        raise ProtocolError(
+            f"channel {channel.name}: {header.length} bytes announced, expected {length} for {rows} rows{allowed}"
+        )
+    return more
+
+
+def decode_attachments(data: np.ndarray, channel: Channel, nodes: int) -> list[np.ndarray]:
+    """Return views of the attachments in the bytes that `announced_attachments` has allowed.
+
+    Raises:
+        ProtocolError: their sizes do not add up, or the channel refuses one.
+    """
+    count = _attachments_of(channel, nodes)
+    sizes = data[: 8 * count].view("<u8").tolist()
+    if 8 * count + sum(sizes) != len(data) or any(size % 8 or size > channel.attached for size in sizes):
+        raise ProtocolError(f"channel {channel.name}: the sizes of the attachments do not fit their {len(data)} bytes")
+    attachments = np.split(data[8 * count :], np.cumsum(sizes[:-1], dtype=np.int64))
+    for each in attachments:
+        if len(each) and channel.check_attached is not None:
+            channel.check_attached(each)
+    return attachments
+
+
+def _attachments_of(channel: Channel, nodes: int) -> int:
+    return nodes if channel.attached_per_receiver else senders_of(channel, nodes)
 
 
 def dtype_code(channel: Channel) -> int:
@@ -144,10 +196,7 @@ def check(header: Header, channel: Channel, allowed: np.ndarray, others: np.ndar
     fewest = 0 if channel.shared else 1  # a model may come without a node to work on it
     if not fewest <= header.nodes <= len(allowed):
         raise ProtocolError(f"{where}: names {header.nodes} nodes, expected {fewest} to {len(allowed)}")
-    length = frame_bytes(channel, header.nodes) - HEADER_BYTES
-    if header.length != length:
-        rows = rows_of(channel, header.nodes)
-        raise ProtocolError(f"{where}: {header.length} bytes announced, expected {length} for {rows} rows")
+    announced_attachments(header, channel)
 
 
 def check_nodes(nodes: np.ndarray, channel: Channel, allowed: np.ndarray) -> None:
@@ -166,12 +215,13 @@ def check_nodes(nodes: np.ndarray, channel: Channel, allowed: np.ndarray) -> Non
 def encode(
     channel: Channel, step: int, nodes: np.ndarray, rows: torch.Tensor, columns: np.ndarray | None, other: int = 0
 ) -> bytes:
-    """Encode the bytes of a frame before its rows: header, node ids, columns.
+    """Encode the bytes of a frame before its rows: header, node ids, columns, attachments.
 
     Args:
         nodes: (m,) strictly increasing ids.
         rows: (m, d), or (1, d) or (d,) on a shared channel and of a sum; only shape and dtype are read.
-        columns: (m, channel.column_width) float64, of each sender, or None where the channel has none.
+        columns: (m, len(channel.columns)) float64, of each sender, or None where the channel has none; or the result
+            of `with_attachments`.
         other: the node at the other end, where the channel's layout has one.
 
     Raises:
@@ -184,25 +234,24 @@ def encode(
             f"channel {channel.name}: rows {tuple(rows.shape)} {rows.dtype} to send,"
             f" declared {(count, channel.wire_width)} {channel.wire_dtype}, contiguous and on the CPU"
         )
-    senders = senders_of(channel, len(nodes))
-    values = np.empty((senders, 0)) if columns is None else np.asarray(columns, "<f8")
-    if values.size != senders * channel.column_width:
-        raise ProtocolError(
-            f"channel {channel.name}: columns {values.shape} to send, declared {(senders, channel.column_width)}"
-        )
-    length = index_bytes(channel, len(nodes)) + count * channel.row_bytes
+    declared = senders_of(channel, len(nodes)), len(channel.columns)
+    values = np.empty(0) if columns is None else np.ascontiguousarray(columns, "<f8")
+    attached = values.size - declared[0] * declared[1]
+    if attached < 0 or (attached and not channel.attached):
+        raise ProtocolError(f"channel {channel.name}: columns {values.shape} to send, declared {declared}")
+    length = index_bytes(channel, len(nodes)) + 8 * attached + count * channel.row_bytes
     header = Header(channel.number, dtype_code(channel), step, len(nodes), other, length)
-    return header.pack() + np.asarray(nodes, "<u4").tobytes() + values.tobytes()
+    return b"".join((header.pack(), np.asarray(nodes, "<u4").tobytes(), values.ravel().data))
 
 
 def decode_index(data: bytearray, channel: Channel, nodes: int) -> tuple[np.ndarray, np.ndarray | None]:
     """Decode node ids (m,) uint32 and the columns of each sender, float64 (None without columns), of a frame."""
     ids = np.frombuffer(data, "<u4", nodes)
-    if not channel.column_width:
+    if not channel.columns:
         return ids, None
     senders = senders_of(channel, nodes)
-    values = np.frombuffer(data, "<f8", senders * channel.column_width, offset=4 * nodes)
-    return ids, values.reshape(senders, channel.column_width).copy()  # a copy, because they may lie unaligned
+    values = np.frombuffer(data, "<f8", senders * len(channel.columns), offset=4 * nodes)
+    return ids, values.reshape(senders, len(channel.columns)).copy()  # a copy, because they may lie unaligned
 
 
 def byte_view(tensor: torch.Tensor) -> memoryview:

@@ -69,8 +69,8 @@ class ModelBuilder(DataBuilder):
 
     @cached_property
     def _messages(self) -> NodeMessages:
-        message, update = self._server_functions
-        return NodeMessages(bool(message or update), message.first_message if message else None)
+        message, _ = self._server_functions
+        return NodeMessages(message.first_message if message else None)
 
     @cached_property
     def _evaluate(self) -> OwnEvaluate | None:

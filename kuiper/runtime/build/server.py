@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from functools import partial
-from types import MappingProxyType
-from typing import Any
-
-from torch.utils._pytree import tree_leaves
 
 from kuiper import registry
 from kuiper.aggregation.rule import Rule
@@ -24,7 +19,6 @@ from kuiper.errors import SpecError
 from kuiper.learner.server_code import ServerCode
 from kuiper.runtime.build import torch_objects
 from kuiper.runtime.build.model import ModelBuilder
-from kuiper.runtime.build.trial_rounds import TrialRounds, announce, first_difference
 
 log = logging.getLogger(__name__)
 
@@ -32,11 +26,24 @@ log = logging.getLogger(__name__)
 class ServerBuilder(ModelBuilder):
     """Builds the `OwnServer` of a job, in addition to its data and model."""
 
-    message_sizes: Mapping[str, int] = MappingProxyType({})
-    """The fields of `kuiper.config.memory.sizes.Sizes` that the trial rounds have measured."""
+    _server: OwnServer | None = None
+
+    @property
+    def message_sizes(self) -> dict[str, int]:
+        """The fields of `kuiper.config.memory.sizes.Sizes` for the user's server, as far as it has run."""
+        if self._server is None:
+            return {}
+        (message, upload), algorithm = self._server.typical_bytes(), self.conf["algorithm"]
+        copies = min(self.n, algorithm[algorithm["_cohort_"]]) if self._messages.per_client else 1
+        kept = self._server.code.trained() if self._server.code.values else {}
+        return {
+            "messages": message * copies,
+            "upload": upload,
+            "server_state": sum(each.nbytes for each in kept.values()),
+        }
 
     def own_server(self, adversary: Adversary, training: Training, recording: Recording) -> OwnServer | None:
-        """Return the user's server step and messages, after their trial rounds; None for a job without them.
+        """Return the user's server step and messages; None for a job without them.
 
         Raises:
             SpecError: another setting cannot go with them.
@@ -55,7 +62,7 @@ class ServerBuilder(ModelBuilder):
             bool(reads),
         )
         aggregator = conf.get("aggregator") or registry.chosen("aggregator", "average")
-        server = OwnServer(
+        server = self._server = OwnServer(
             ServerCode(learner.model, learner.private, message, update),
             messages,
             adversary,
@@ -63,26 +70,12 @@ class ServerBuilder(ModelBuilder):
             partial(registry.cohort_f, self.f, self.n),
             ServerAudit(self._audited(method, adversary, training), recording.recorder),
             scores_at_clients="state" in reads or ("received" in reads and isinstance(learner.data, ClientData)),
+            scales_weights=conf["attack"].get("boost") not in (None, 1),
+            optimizer_has_state=partial(self._server_optimizer_has_state, training),
         )
         recording.saved.server_tensors = server.code.trained
-        cohort = min(self.n, conf["algorithm"][conf["algorithm"]["_cohort_"]])
-        rounds = TrialRounds(server, learner, training.theta, cohort)
-        serves = self.loads_test_set
-        found = rounds.run(updates=bool(message) or serves)
-        if serves and update and self.values.self_check and (name := first_difference(found, rounds.run(True))):
-            self.unchecked = f"two trial rounds do not repeat their own result for the server's {name}"
-            log.warning("self_check: %s; keep in `state` all that must last from round to round", self.unchecked)
-        server.audit.state = {}
-        self.message_sizes = {
-            "messages": messages.message_format.size * (cohort if messages.per_client else 1),
-            "upload": messages.upload_format.size,
-            "server_state": sum(getattr(leaf, "nbytes", 0) for leaf in tree_leaves(found["state"])),
-        }
-        if serves:
-            announce("server_message", messages.message_format)
-            announce("upload", messages.upload_format)
-            self._report_unused(server, takes, adversary)
-            self._report_defence(found["recorded"], training)
+        if self.loads_test_set:
+            self._report_unused(takes, training)
         return server
 
     def _audited(self, method: type[FedAvg], adversary: Adversary, training: Training) -> AuditedJob:
@@ -115,53 +108,22 @@ class ServerBuilder(ModelBuilder):
             takes[step.facts.key] = {"received", "upload"} & step.facts.takes
         return takes | ({"evaluate": set(self._evaluate.takes)} if self._evaluate else {})
 
-    def _report_unused(self, server: OwnServer, takes: bounds.Takes, adversary: Adversary) -> None:
-        """Warn of messages that nothing reads, and of settings that do not reach them.
-
-        Raises:
-            SpecError: the attack has nothing to act on.
-        """
-        conf, uploaded = self.conf, self._messages.upload_format.tensors
-        readers = [key for key, names in takes.items() if "received" in names]
+    def _report_unused(self, takes: bounds.Takes, training: Training) -> None:
+        """Warn of messages that nothing reads, and of a server that gets blank statistics."""
+        conf, readers = self.conf, [key for key, names in takes.items() if "received" in names]
         if conf["server_message"] and not readers:
             log.warning("server_message: it only adds bytes, because no function takes `received`")
         if readers and not conf["server_message"]:
             log.warning("%s: `received` is always empty, because the job has no server_message", readers[0])
-        if uploaded and not conf["server_update"]:
-            log.warning("local_update: its `upload` only adds bytes, because the job has no server_update")
-        forges = adversary.acts_on in ("rows", "gather")
-        scales = conf["attack"].get("boost") not in (None, 1)
-        spared = [name for name, (_, dtype) in uploaded.items() if scales or (forges and not dtype.is_floating_point)]
-        if bounds.shares_no_weights(conf["algorithm"]):
-            if forges and len(spared) == len(uploaded):
-                raise SpecError(
-                    f"attack: is {conf['attack']['_name_']}, and clients send no weights and no floating-point upload",
-                    "fill `upload` in local_update, or choose an attack on data",
-                )
-            chosen = conf.get("aggregator", {}).get("_name_", "average") != "average" or conf["pre_aggregator"]
-            if chosen and not server.has_aggregated:
-                log.warning(
-                    "aggregator: no weights travel, and server_update did not call `aggregate` in the trial rounds"
-                )
-        if spared:
-            reason = "attack.boost scales only the weights" if scales else "they are not floating-point"
-            log.warning("attack: it does not alter the uploads %s, because %s", str(spared)[1:-1], reason)
-
-    def _report_defence(self, recorded: Mapping[str, Any], training: Training) -> None:
-        """Warn of settings with which a `server_update` cannot judge or exclude clients as its author may expect."""
-        if self.conf["server_update"] and training.learner.model.reestimated:
+        if conf["server_update"] and training.learner.model.reestimated:
             log.warning(
                 "buffers: is reestimate, so the models that server_update gets have the initial BatchNorm statistics; "
                 "write `buffers: aggregate`"
             )
-        rejects = "server_rejected" in recorded and "server_optimizer" in self.conf
-        if rejects and self._server_optimizer_has_state(training):
-            log.warning(
-                "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
-                "write `server_optimizer: average`, and keep momentum in `state`"
-            )
 
     def _server_optimizer_has_state(self, training: Training) -> bool:
+        if "server_optimizer" not in self.conf:
+            return False
         if torch_objects.is_torch_optimizer(conf := self.conf["server_optimizer"]):
             return torch_objects.server_optimizer(conf, self._allow, training.learner, training.theta).keeps_state
         return bool(self.make("server_optimizer").init(training.theta))

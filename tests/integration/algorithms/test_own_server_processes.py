@@ -20,6 +20,8 @@ JOBS = {
     # Some processes host none of a round's clients, and the slowest client does not count.
     "a message per client": {"algorithm": {"local_only": {"clients_per_round": 3, "local_steps": 2}}, "server_message": fn("message_for"),
                              "attack": "sign_flip", "client_holdout": 0.25, "scored_clients": 2, "devices": "lognormal"},
+    "trees of varying size": {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "local_update": fn("varying_client"),
+                              "server_message": fn("message"), "attack": "ipm", "devices": "lognormal", "evaluate": None},
     "clients with their own data": {"algorithm": {"fedavg": {"clients_per_round": 5, "local_steps": 2}}, "server_message": fn("message"), "clock": "wall",
                                     "attack": "ipm", "dataset": None, "client_dataset": fn("own_data"), "evaluate": fn("without_state"), "compressor": "qsgd"},
 }
@@ -31,6 +33,6 @@ def test_real_processes_equal_a_simulation(tmp_path, name):
     simulated = simulate(tmp_path / "simulated", conf, allow=ALLOW)
     real = forked.follow(write_spec(tmp_path, "real", conf, 3, allow=ALLOW))
     assert trajectory(real) == trajectory(simulated)
-    names = ("server_norm", "server_rejected", *(("clock", "bytes_in", "bytes_out") if conf["clock"] == "virtual" else ()))
-    steps = [[[step[name] for name in names] for step in events(each, "step")] for each in (real, simulated)]
+    names = ("server_norm", "server_rejected", "train_pulled", *(("clock", "bytes_in", "bytes_out") if conf["clock"] == "virtual" else ()))
+    steps = [[[step.get(name) for name in names] for step in events(each, "step")] for each in (real, simulated)]
     assert steps[0] == steps[1]

@@ -231,7 +231,7 @@ def test_fedproto(attacked, tmp_path):
 
     def server(model, clients, state):
         for each in clients:
-            each.upload["prototypes"] *= -1 if attacked and each.id == 1 else 1
+            each.upload = {label: -one if attacked and each.id == 1 else one for label, one in each.upload.items()}
         code.server(model, clients, state, lambda each: torch.stack(each).quantile(0.5, 0) if attacked else torch.stack(each).mean(0))
 
     models, state = exchange(job, initial(code.Net, **DIGITS), code.client, server, lambda model, _, state: code.message(model, state))
@@ -301,6 +301,25 @@ def test_fedamp_follows_the_rules_of_pfllib(proximal, tmp_path):
                 nn.utils.vector_to_parameters(own - 0.1 * (gradient + pull), model.parameters())
     assert (mixtures - w).abs().max() > 1e-3
     assert_private(job, models)
+
+
+def test_heterofl(tmp_path):
+    """Each client has a network of its own width, and the server averages unit by unit."""
+    job, widths = Job("heterofl", tmp_path, FEDERATED), [64, 32, 16, 64]
+    server = initial(job.code.network, **DIGITS)
+    for number, cohort in enumerate(COHORTS):
+        models = [job.code.network(**DIGITS, width=widths[client]) for client in cohort]
+        for client, model in zip(cohort, models):
+            model.load_state_dict({name: server.state_dict()[name][tuple(map(slice, each.shape))] for name, each in model.state_dict().items()})
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
+                descend(optim.SGD(model.parameters(), 0.2), F.cross_entropy(model(x), y))
+        for unit in range(64):
+            for of in (lambda one: one[1].weight.data, lambda one: one[1].bias.data, lambda one: one[3].weight.data.T):
+                of(server)[unit] = torch.stack([of(model)[unit] for model in models if unit < len(of(model))]).mean(0)
+        server[3].bias.data = torch.stack([model[3].bias.data for model in models]).mean(0)
+        by_hand, line = sum(each.nbytes for model in models for each in model.parameters()), events(tmp_path, "step")[number]
+        assert all(by_hand < line[name] < 1.03 * by_hand for name in ("bytes_in", "bytes_out"))
+    job.assert_saved(server.state_dict(prefix="state/"), "server.safetensors")
 
 
 def with_server_update(job, server, update, lr, attackers=()):
@@ -445,6 +464,7 @@ LEARNED = {
     "fedsam": ("top_1", 92, 100),
     "fedproto": ("nodes_mean", 82, 100),
     "fedamp": ("nodes_mean", 88, 100),
+    "heterofl": ("nodes_mean", 85, 100),
     "feddf": ("top_1", 92, 100),
     "zeno": ("top_1", 90, 100),
     "gan": ("energy_distance", -0.1, 0.8),

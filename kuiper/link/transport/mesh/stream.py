@@ -241,7 +241,7 @@ class Receiver(threading.Thread):
         nodes, columns = wire.decode_index(index, channel, header.nodes)
         wire.check_nodes(nodes, channel, allowed)
         self._replay.check(channel, header.step, nodes, header.other)
-        size = wire.rows_of(channel, header.nodes) * channel.row_bytes
+        size = header.length - len(index)
         self.due = math.inf  # memory may have to be waited for, which is not the peer's fault
         views = None if peer.leaving else owner.handler.buffers(peer.rank, header, nodes, columns)
         self.due = _by_when(size)
