@@ -118,9 +118,12 @@ def test_every_verb_goes_the_way_that_ssh_goes(lab: Lab, home: Path, tmp_path: P
         "behind": (lab.hosts[2].known_as, "no", True), "bastion": ("the-bastion", "no", True),
         "piped": (lab.hosts[3].known_as, "no", True)}
     job = submit(path)
-    for verb in ("status", "logs", "stop", "collect"):
+    for verb in ("status", "logs", "stop"):
         done = manager(verb, "ways")
         assert done.returncode == 0 and (verb == "stop" or not done.stderr), done.stderr
+    done = manager("collect", "ways")
+    [note] = done.stderr.splitlines()  # the idle processes never evaluate
+    assert done.returncode == 0 and note.startswith("there is no training_perf of ways: no evaluation was recorded")
     for process in ("ps", "worker_1", "worker_2", "worker_3"):
         assert f"on {process}\n" in Path(job["run_dir"], process, "log").read_text()
 

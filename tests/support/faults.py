@@ -37,7 +37,7 @@ def wait_for(condition: Any, seconds: float = 150) -> None:
     while not condition():
         now = time.monotonic()
         assert now < deadline, "timed out"
-        time.sleep(min(max(now - asked, 0.1), 0.5))
+        time.sleep(min(max(now - asked, 0.1), 2.0))
         asked = time.monotonic()
 
 

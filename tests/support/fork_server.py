@@ -46,6 +46,8 @@ SCRIPT = """#!/bin/sh
 [ "$1" = -P ] && shift
 [ "$1" = -m ] && name=$2 || name=$1
 case "$name" in {names}) exec {python} -I -S {client} {socket} "$@" ;; esac
+# The background watcher is not forked, but the jobs that it starts are.
+case "$1 $2" in "-c "*background_main*) program=$2; shift 2; exec {python} -c "import sys; sys.executable = sys.argv.pop(1); $program" "$0" "$@" ;; esac
 exec {python} "$@"
 """
 
@@ -119,7 +121,7 @@ class Server:
         order = json.loads(request)
         code_digest.__file__ = f"{order['cwd']}/kuiper/identity/code_digest.py"  # what it would run
         if Path(order["cwd"], code_digest.MANIFEST).exists():  # else it may be on a disk that only its host has
-            code_digest.running()  # read once for all that run it
+            code_digest.imported()  # reads it, and looks at the loaded modules, once for all that run it
         [who] = struct.unpack_from("i", client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
         try:
             with on_host_of(who) as namespaces:

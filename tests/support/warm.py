@@ -39,6 +39,7 @@ from kuiper import aggregation
 from kuiper.aggregation.kernels import moments
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
+from kuiper.config.tree import choice
 from kuiper.data.datasets.small import digits, iris
 from kuiper.identity.environment import environment
 
@@ -47,6 +48,11 @@ JOBS = [
     {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "iris", "steps": 2},
     {"algorithm": "all_reduce", "model": "mlp", "dataset": "digits", "steps": 2, "engine": "sequential", "compressor": "top_k"},
 ]
+COMMON_CHOICES = {
+    "algorithm": ("fedavg", "d_psgd", "byzsgd"), "aggregator": ("median", "multi_krum"), "attack": ("alie", "sign_flip"),
+    "dataset": ("synthetic", "table"), "optimizer": ("adam",), "partition": ("dirichlet",),
+}
+"""Hydra composes each of these in most tests."""
 
 
 def call(folder: str, *words: str) -> None:
@@ -76,6 +82,9 @@ rows = torch.from_numpy(np.arange(30, dtype=np.float32).reshape(5, 6))
 for rule in ("average", "multi_krum", "median", "trimmed_mean"):
     aggregation.make(rule, f=1)(rows)
 moments(rows)
+for group, names in COMMON_CHOICES.items():
+    for name in names:
+        choice(group, name, None)
 ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 kuiper.cli.app.command()
 digits(0), iris(0), environment()
