@@ -46,8 +46,9 @@ FLOODS = {
 
 
 @pytest.fixture
-def told(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
-    """The lines that the mesh has logged so far."""
+def told(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Callable[[], list[str]]:
+    """The lines that the mesh has logged so far. Their number does not depend on how long the test takes."""
+    monkeypatch.setattr(rate_limit, "PAUSE", float("inf"))
     caplog.set_level(logging.INFO, logger="kuiper.link")
     return lambda: [record.getMessage() for record in caplog.records]
 
@@ -92,7 +93,7 @@ def test_who_was_cut_cannot_come_back_for_ever(mesh, tls: Path, told) -> None:
             Raw(server, 2, tls, attempt)
     await_greetings()
     refusals = [line for line in told() if line.startswith("refused worker_2")]
-    assert server.refused == 40 and rate_limit.BURST <= len(refusals) < 30
+    assert server.refused == 40 and len(refusals) == rate_limit.BURST
     send_small(first, server, 1)
     server.close()
     assert f"{40 - len(refusals)} more like the last one" in told()
@@ -144,7 +145,7 @@ def test_a_flood_of_connections_keeps_nobody_out(kind: str, mesh, tls: Path, tol
             knocker.join()
     assert greeting < 100
     refusals = [line for line in told() if line.startswith("refused a connection")]
-    assert rate_limit.BURST <= len(refusals) < rate_limit.BURST + 10 and server.handler.lost == []
+    assert len(refusals) == rate_limit.BURST and server.handler.lost == []
 
 
 def test_a_handshake_has_its_time(mesh, tls: Path, told, monkeypatch: pytest.MonkeyPatch) -> None:
