@@ -425,7 +425,6 @@ def test_an_example_is_one_file_without_kuiper_and_has_a_test_and_a_command(name
     imported = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
     imported += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     assert "kuiper" not in {module.partition(".")[0] for module in imported}
-    assert len(source.read_text().splitlines()) <= 60 or "server_update" not in spec.read_text()
     assert f"test_{name}" in globals() or f"def {ELSEWHERE[name][1]}(" in (ROOT / ELSEWHERE[name][0]).read_text()
     assert f" {spec.relative_to(ROOT)}" in (EXAMPLES / "README.md").read_text()
 

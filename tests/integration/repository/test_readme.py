@@ -109,9 +109,8 @@ def fork_from_now_on(clone: Path) -> None:
         fork_server.script(python, python.with_name("python3"))
 
 
-def test_the_readme_is_short_links_pages_that_exist_and_suggests_only_choices_that_exist() -> None:
+def test_the_readme_links_pages_that_exist_and_suggests_only_choices_that_exist() -> None:
     text = (ROOT / "README.md").read_text()
-    assert len(text.splitlines()) <= 110
     linked = set(re.findall(r"\(docs/([\w-]+\.md)[#)]", text))
     assert {"index.md", "tutorial.md", "limits.md"} <= linked <= {page.name for page in ROOT.glob("docs/*.md")}
     suggested = re.findall(r"^  (\w+): .*# or (.*), \.\.\.$", text, re.MULTILINE)

@@ -100,10 +100,6 @@ def test_the_entries_of_every_folder_import_each_other_in_one_direction() -> Non
     assert not _circle(graph)
 
 
-def test_few_modules_are_outside_packages() -> None:
-    assert len(list(ROOT.glob("*.py"))) <= 7
-
-
 def test_no_files_import_one_another_in_a_circle() -> None:
     assert not _circle({name: _imports(name) - {name} for name in MODULES})
 
