@@ -70,6 +70,10 @@ def logits(model):
     return {"logits": model(torch.ones(2, 4)).detach()}
 
 
+def late_logits(model, step):
+    return logits(model) if step > 1 else {}
+
+
 def receiving(model, batches, optimizer, received):
     train(model, batches, optimizer)
 

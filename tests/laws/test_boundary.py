@@ -65,9 +65,10 @@ def test_an_evaluation_without_a_loss_needs_no_task(tmp_path):
     ({"local_update": own("sized")}, "local_update: kuiper passes its own `step`, so step=0.01 has no effect"),
     ({"local_update": own("teacher"), "model": own("normalized")}, "so this job aggregates them"),
     ({"local_update": own("receiving"), "server_message": own("logits"), "model": own("normalized")}, "so this job aggregates them"),
+    ({"local_update": own("receiving"), "server_message": own("late_logits"), "model": own("normalized")}, "with its initial statistics"),
     ({"local_update": own("counting"), "evaluate": own("writes_state"), "client_holdout": 0.25}, "its changes to `state` are dropped"),
     ({"server_update": own("writes_global_model")}, "global_model"),
-], ids=["overwritten", "copy in eval mode", "message in eval mode", "state in evaluate", "global_model"])
+], ids=["overwritten", "copy in eval mode", "message in eval mode", "later message", "state in evaluate", "global_model"])
 def test_one_warning_names_what_has_no_effect(conf, says, tmp_path, caplog):
     run(tmp_path, conf)
     [warning] = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]

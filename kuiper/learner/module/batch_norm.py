@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
@@ -11,7 +11,6 @@ from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
 from kuiper.learner.module.probe import eager
-from kuiper.learner.module.tensors import batch_norm_layers
 
 
 def reestimate(module: nn.Module, layers: Sequence[_BatchNorm], passes: Iterable[Callable[[], Any]]) -> list[str]:
@@ -49,16 +48,19 @@ def _set_training_mode(layer: nn.Module, inputs: Any) -> None:
 class EvalModeWatch:
     """Notes the BatchNorm layers that are called in eval mode within its `with` blocks.
 
-    Layers that are in eval mode from the start are not watched. Deep copies are, if they are made within a block.
+    Deep copies of the layers are watched too, if they are made within a block.
+
+    Args:
+        layers: by name.
 
     Attributes:
         found: their names.
     """
 
-    def __init__(self, module: nn.Module | None) -> None:
+    def __init__(self, layers: Mapping[str, nn.Module]) -> None:
         self.found: set[str] = set()
         self._is_active = False
-        for name, layer in batch_norm_layers(module).items() if module is not None else ():
+        for name, layer in layers.items():
             layer.register_forward_pre_hook(partial(self._note, name))
 
     def __enter__(self) -> None:
@@ -68,7 +70,7 @@ class EvalModeWatch:
         self._is_active = False
 
     def __deepcopy__(self, memo: dict[int, Any]) -> EvalModeWatch:
-        return self if self._is_active else EvalModeWatch(None)
+        return self if self._is_active else EvalModeWatch({})
 
     def _note(self, name: str, layer: nn.Module, inputs: Any) -> None:
         if self._is_active and not layer.training:

@@ -35,6 +35,7 @@ class NodeMessages:
         read_in_scoring: True if the score of a node depends on its id, its state or its message.
         is_first: True while scores use the messages of the first round.
         trial_upload: the bytes of the first trial call's upload, which are the same in every process.
+        read_statistics: the BatchNorm layers without running statistics that the first message has run in eval mode.
         scored: the node whose score is being computed; None for the server's model.
     """
 
@@ -43,6 +44,7 @@ class NodeMessages:
         self.trial_upload: int | None = None
         self.from_server: Callable[[int], np.ndarray] | None = None
         self.per_client = self.read_in_scoring = False
+        self.read_statistics: set[str] = set()
         self.scored: int | None = None
         self.device = torch.device("cpu")
         self._arrived: Mapping[int, np.ndarray] = {}

@@ -24,7 +24,7 @@ from kuiper.data.source import cloned
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import SpecError
 from kuiper.learner.module.batch_norm import EvalModeWatch
-from kuiper.learner.module.tensors import fixed_modes
+from kuiper.learner.module.tensors import batch_norm_layers, fixed_modes
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.global_model import GlobalModel
@@ -99,12 +99,15 @@ class UserStep(Step):
 
     def bind(self, module: nn.Module, classes: int, watch: bool = False) -> None:
         self._module, self._device = module, next(module.parameters()).device
-        self._flags, self._watch = Flags(module), EvalModeWatch(module if watch else None)
+        self._flags, self._watch = Flags(module), EvalModeWatch(batch_norm_layers(module) if watch else {})
         self._tensors, self._parameters = list(named_tensors(module).values()), list(module.parameters())
         self._frozen = [each for each in self._parameters if not each.requires_grad]
         self._equal_counts = torch.ones(classes, dtype=torch.int64, device=self._device)
         self._global_model = GlobalModel(module) if "global_model" in self.facts.takes else None
-        self._messages.start(module)
+        with self._watch:  # The first message is computed once, on a copy of the module.
+            self._messages.start(module)
+        self._messages.read_statistics |= self._watch.found
+        self._watch.found |= self._messages.read_statistics if watch else set()
 
     @contextmanager
     def at_node(self, node: int, step: int, label_counts: Tensor | None = None) -> Iterator[dict[str, Any]]:

@@ -103,7 +103,7 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
         log.warning(
             "buffers: %s calls the BatchNorm layer %s in eval mode, which reads its running statistics, so this job "
             "aggregates them instead of re-estimating them; write `buffers: aggregate` to confirm that",
-            *(own.key, own.reads_statistics),
+            *("server_message" if model.messages.read_statistics else own.key, own.reads_statistics),
         )
     if model.reestimated and "global_model" in own.takes:
         log.warning(
