@@ -24,7 +24,7 @@ from kuiper.data.source import cloned
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import SpecError
 from kuiper.learner.module.batch_norm import EvalModeWatch
-from kuiper.learner.module.tensors import fixed_modes
+from kuiper.learner.module.tensors import batch_norm_layers, fixed_modes
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.global_model import GlobalModel
@@ -99,12 +99,15 @@ class UserStep(Step):
 
     def bind(self, module: nn.Module, classes: int, watch: bool = False) -> None:
         self._module, self._device = module, next(module.parameters()).device
-        self._flags, self._watch = Flags(module), EvalModeWatch(module if watch else None)
+        self._flags, self._watch = Flags(module), EvalModeWatch(batch_norm_layers(module) if watch else {})
         self._tensors, self._parameters = list(named_tensors(module).values()), list(module.parameters())
         self._frozen = [each for each in self._parameters if not each.requires_grad]
         self._equal_counts = torch.ones(classes, dtype=torch.int64, device=self._device)
         self._global_model = GlobalModel(module) if "global_model" in self.facts.takes else None
-        self._messages.start(module)
+        with self._watch:  # The first message is computed once, on a copy of the module.
+            self._messages.start(module)
+        self._messages.read_statistics |= self._watch.found
+        self._watch.found |= self._messages.read_statistics if watch else set()
 
     @contextmanager
     def at_node(self, node: int, step: int, label_counts: Tensor | None = None) -> Iterator[dict[str, Any]]:
@@ -148,14 +151,6 @@ class UserStep(Step):
 
     def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
         return self._gradients(next(batches))
-
-    def trial_round(self, step: int, batches: Iterator[Any]) -> dict[str, Any]:
-        """Make one more trial call, which may return more numbers because of its `received`. Return its upload."""
-        with self.at_node(0, step):
-            self._trial_call(batches, self.facts.trial_batches)
-        self.facts = replace(self.facts, numbers=tuple(sorted({*self.facts.numbers, *self._kept.numbers.get(0, ())})))
-        upload: dict[str, Any] = self._arguments["upload"]
-        return upload
 
     def _first_calls(self, call: Callable[[], Tensor | None]) -> tuple[Tensor, StepFacts]:
         """Make the first calls of node 0, and return the last loss and the facts about their results."""
@@ -253,6 +248,8 @@ class UserStep(Step):
         self._arguments = {"node": 0, "step": self._last_step, "state": {}, "label_counts": self._equal_counts}
         if "received" in self.facts.takes:
             self._arguments["received"] = self._messages.received(self._messages.scored or 0)
+        if self.first_round_only and self._messages.is_first:  # A later step would expect a later message.
+            self._arguments["step"] = 1
         self.freeze_global_model()
         flags = Flags(module)
         try:
