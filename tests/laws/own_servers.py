@@ -266,3 +266,7 @@ def own_data(client):
 def digits_net():
     nn = torch.nn
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 32), nn.BatchNorm1d(32), nn.ReLU(), nn.Linear(32, 10))
+
+
+def images():
+    return [TensorDataset(torch.randn(count, 1, 28, 28, generator=torch.Generator().manual_seed(count)), torch.arange(count) % 10) for count in (90, 10)]

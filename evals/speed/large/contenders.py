@@ -18,7 +18,7 @@ import yaml
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 HERE = Path(__file__).parent
-MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps")]
+MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps", "fedkd", "clusters")]
 MODULES += [HERE.parents[2] / "examples" / name / f"{name}.py" for name in ("fedproto", "fedamp")]
 """The modules that a job may name targets in."""
 PATIENCE = 300.0

@@ -1,18 +1,19 @@
-"""FedProto and FedAMP from examples/, against a plain loop over the same three functions."""
+"""FedProto, FedAMP, FedKD and a clustering server, each against a plain loop over the same three functions."""
 
 from __future__ import annotations
 
+import copy
+import inspect
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import torch
-from torch import nn
 
-from evals.speed.large import user_steps
+from evals.speed.large import clusters, fedkd, user_steps
 from evals.speed.methods import Comparison
-from evals.speed.methods.plain import COHORT, FEDERATED, LOCAL_STEPS, LR, ROUND, batch, tensors
+from evals.speed.methods.plain import COHORT, FEDERATED, LOCAL_STEPS, LR, ROUND, batch
 from examples.fedamp import fedamp
 from examples.fedproto import fedproto
 
@@ -24,26 +25,21 @@ CONF = FEDERATED | {
 }
 
 
-def federation(rounds: Iterator[int], method: ModuleType, message: Callable[..., Any], **offered: Any) -> None:
-    model, state = user_steps.BodyAndHead((1, 28, 28), 10), dict[str, Any]()
-    local = tensors(model)
-    private = [[each.clone() for each in local] for _ in range(COHORT)]
-    for _ in rounds:
+def call(function: Callable[..., Any], *args: Any, **offered: Any) -> Any:
+    named = inspect.signature(function).parameters
+    return function(*args, **{name: value for name, value in offered.items() if name in named})
+
+
+def federation(rounds: Iterator[int], method: ModuleType) -> None:
+    first, state = user_steps.BodyAndHead((1, 28, 28), 10), dict[str, Any]()
+    models = [copy.deepcopy(first) for _ in range(COHORT)]
+    for step, _ in enumerate(rounds, 1):
         clients = [SimpleNamespace(id=client, upload={}) for client in range(COHORT)]
-        for client, received in zip(clients, message(model, state), strict=True):
-            torch._foreach_copy_(local, private[client.id])
-            batches = (batch() for _ in range(LOCAL_STEPS))
-            method.client(model, batches, torch.optim.SGD(model.parameters(), lr=LR), received, client.upload)
-            torch._foreach_copy_(private[client.id], local)
-        method.server(model, clients, state, **offered)
-
-
-def to_all(model: nn.Module, state: dict[str, Any]) -> list[Any]:
-    return [fedproto.message(model, state)] * COHORT
-
-
-def to_each(model: nn.Module, state: dict[str, Any]) -> list[Any]:
-    return [fedamp.message(model, client, state) for client in range(COHORT)]
+        for client, model in zip(clients, models, strict=True):
+            received = call(method.message, first, state=state, client=client.id)
+            batches, optimizer = (batch() for _ in range(LOCAL_STEPS)), torch.optim.SGD(model.parameters(), lr=LR)
+            call(method.client, model, batches, optimizer, received, client.upload, step=step)
+        call(method.server, first, clients, state, step=step, aggregate=lambda each: torch.stack(each).mean(0))
 
 
 def job(module: str) -> dict[str, Any]:
@@ -51,10 +47,8 @@ def job(module: str) -> dict[str, Any]:
     return CONF | {key: {"_target_": f"{module}.{name}"} for key, name in functions.items()}
 
 
+METHODS = {"FedProto": fedproto, "FedAMP": fedamp, "FedKD": fedkd, "clusters": clusters}
 COMPARISONS = {
-    "`server_update`, FedProto": Comparison(
-        job("fedproto"),
-        partial(federation, method=fedproto, message=to_all, aggregate=lambda each: torch.stack(each).mean(0)),
-    ),
-    "`server_update`, FedAMP": Comparison(job("fedamp"), partial(federation, method=fedamp, message=to_each)),
+    f"`server_update`, {name}": Comparison(job(method.__name__.rpartition(".")[2]), partial(federation, method=method))
+    for name, method in METHODS.items()
 }

@@ -75,7 +75,7 @@ def _shared_with_pool(counter: CopyCounter) -> Copies:
 
 
 def _messages(sizes: Sizes, uploads: int, on_gpu: bool) -> Iterator[Part]:
-    """Yield the user's messages as bytes and as tensors, and the server's state, which the trial rounds build too."""
+    """Yield the user's messages as bytes and as tensors, and the server's state with its copy."""
     if travelling := sizes.messages + uploads * sizes.upload:
         remedy = "lower it, or send smaller tensors"
         yield Part(travelling, "your messages and uploads", "algorithm.clients_per_round", remedy)

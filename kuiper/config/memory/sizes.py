@@ -30,7 +30,7 @@ class Sizes:
         data: samples that every process keeps in memory; None if only loading them tells.
         private: the tensors that one client keeps to itself.
         messages, upload, server_state: the results of `server_message` in a round, one client's upload, and the `state`
-            of `server_update` after two rounds.
+            of `server_update` after one round.
     """
 
     parameters: int | None = None
