@@ -15,7 +15,9 @@ import torch
 from torch.utils._pytree import tree_map, tree_map_only
 
 from kuiper import random
+from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper._base.memory.transfer import upload
+from kuiper._base.reading_time import READING
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import Poisoning
 from kuiper.data import IGNORED, Dataset
@@ -98,6 +100,10 @@ class Batches:
         Raises:
             SpecError: the batches differ in shape.
         """
+        with READING:
+            return self._stacked(nodes, number)
+
+    def _stacked(self, nodes: np.ndarray, number: int) -> Batch:
         source = self.data.train
         if source.independent and not source.lookahead and all(map(torch.is_tensor, self.data.example)):
             index = self.indices(nodes, number)
@@ -136,7 +142,7 @@ class Batches:
             index, labels = self._with_labels(nodes[first : first + at_once], numbers)
             for start in range(0, index.shape[0], count):
                 block = slice(start, start + count)
-                yield slice(first + start, first + start + count), walk(index[block], labels[block])
+                yield slice(first + start, first + start + count), READING.timed(walk(index[block], labels[block]))
 
     def walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         """Iterate over nodes, and for each over its batches of consecutive numbers: inputs and targets (b, ...)."""
@@ -145,7 +151,7 @@ class Batches:
         for start in range(0, len(nodes), at_once):
             block = nodes[start : start + at_once]
             for node, walk in zip(block.tolist(), read(block, numbers), strict=True):
-                yield walk if plain else self._transformed(walk, node, numbers)
+                yield READING.timed(walk if plain else self._transformed(walk, node, numbers))
 
     def _with_labels(self, nodes: np.ndarray, numbers: range) -> tuple[torch.Tensor, torch.Tensor]:
         """Return `indices` into tensors in memory, and their labels as the nodes see them."""
@@ -157,7 +163,8 @@ class Batches:
         """The fast path for tensors in memory: samples are copied for many batches at once."""
         inputs, size = self.data.train_x, self.batch_size
         index, labels = self._with_labels(nodes, numbers)
-        at_once = size * max(1, _VALUES // (size * inputs[0].numel()))
+        values = inputs.shape[1:].numel()
+        at_once = size * max(1, _VALUES // (size * values))
 
         def walk(index: torch.Tensor, labels: torch.Tensor) -> Iterator[Batch]:
             if len(numbers) == 1:
@@ -167,7 +174,14 @@ class Batches:
                 x = upload(inputs.index_select(0, part), self.device)
                 yield from zip(x.split(size), y.split(size), strict=True)
 
-        return map(walk, index, labels)
+        def one_batch_each() -> Iterator[Iterator[Batch]]:
+            for part, y in zip(index.split(at_once // size), labels.split(at_once // size), strict=True):
+                x = upload(inputs.index_select(0, part.flatten()), self.device)
+                yield from (iter([batch]) for batch in zip(x.split(size), y.unbind(), strict=True))
+
+        # The bits of a node's gradient could otherwise depend on its place among the others.
+        stays_aligned = size * values * inputs.element_size() % ALIGNMENT == 0
+        return READING.timed(one_batch_each()) if len(numbers) == 1 and stays_aligned else map(walk, index, labels)
 
     def _source_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
         source, plan = self.data.train, self._plan(nodes, numbers)
