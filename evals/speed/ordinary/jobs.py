@@ -28,10 +28,10 @@ class Job(NamedTuple):
 
 
 JOBS = {
-    "MNIST, your own MLP": Job("Mlp", "mnist", 15),
-    "MNIST, your own CNN": Job("Cnn", "mnist", 32),
-    "The same with a `train_step`": Job("Cnn", "mnist", 32, "step"),
-    "CIFAR-10 with crops and flips, your own CNN": Job("cifar_cnn", "cifar", 45),
+    "MNIST, your own MLP": Job("Mlp", "mnist", 12),
+    "MNIST, your own CNN": Job("Cnn", "mnist", 30),
+    "The same with a `train_step`": Job("Cnn", "mnist", 30, "step"),
+    "CIFAR-10 with crops and flips, your own CNN": Job("cifar_cnn", "cifar", 42),
 }
 before_round: Callable[[int], None]
 
