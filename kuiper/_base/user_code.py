@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 REMEDY = "check that the spec and your code agree; `kuiper run SPEC --pdb` opens a debugger at the exception"
 _CALLED, _KEY = "kuiper called ", "kuiper_key"
-_TRIAL = "in a trial call, before the first step:"
+_TRIAL = "in a trial call"
 _LIBRARIES = Path(__file__).parents[1], Path(sysconfig.get_path("stdlib"))
 _FRAMES, _ITEMS, _WIDTH = 5, 6, 500
 """Limits of a report: frames, items of a container, and characters of a line."""
@@ -86,7 +86,7 @@ def details(error: BaseException) -> str:
     lines = [f"at {each.filename}:{each.lineno} in {each.name}: {each.line}"[:_WIDTH] for each in own_frames(error)]
     lines = list(dict.fromkeys(lines))[:_FRAMES]
     if call := failed_call(error):
-        lines += [*(note for note in error.__notes__ if note == _TRIAL), _CALLED + call]
+        lines.append(_CALLED + call + (f", {_TRIAL}" if _TRIAL in error.__notes__ else ""))
     return "".join(f"\n  {line}" for line in lines)
 
 

@@ -139,8 +139,8 @@ class ServerCode:
                 )
             if self._watch.found and not had_read:
                 log.warning(
-                    "buffers: is reestimate, so server_message runs the BatchNorm layer %s with its initial statistics; "
-                    "write `buffers: aggregate`",
+                    "buffers: is reestimate, so server_message runs the BatchNorm layer %s with its initial "
+                    "statistics; write `buffers: aggregate`",
                     min(self._watch.found),
                 )
             yield message

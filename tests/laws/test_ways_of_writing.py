@@ -23,7 +23,10 @@ from tests.support.resuming import forget_last_checkpoint, run_config
 
 WITH_MODEL = ("train_step", "local_update", "evaluate", "server_update", "server_message")
 KINDS = (*WITH_MODEL, "aggregator", "pre_aggregator", "attack", "selector", "compressor", "partition")
-CELLS = [(kind, way) for kind in KINDS for way in (*ways.IN_STATE, *ways.OTHERS, *(ways.ON_MODEL if kind in WITH_MODEL else ()))]
+WAYS = (*ways.OTHERS, *ways.IN_STATE, *ways.ON_MODEL)
+CELLS = [pytest.param(kind, way, marks=[pytest.mark.exhaustive] * bool(way not in ways.OTHERS and (row + column) % 3))
+         for row, kind in enumerate(KINDS) for column, way in enumerate(WAYS) if kind in WITH_MODEL or way not in ways.ON_MODEL]
+"""The short form has a third of the ways that use `state` or the model, and other ones for each kind."""
 STOPS = {
     "state": {"evaluate": "client_holdout", "server_message": "change `state` in `server_update`", "selector": "subclass of kuiper.selection.Selector",
               "compressor": "'state' that nothing gives", "partition": "'state' that nothing gives"},
