@@ -205,7 +205,9 @@ class Process:
                 self.recorder.metrics.cut(0)  # of a run that begins again
             self.start(job)
             self._continuation.record_move(0)
-        self.recorder.set_caveats({BYPASSED: bypassed_scores(self.conf, learner)})
+        if self.rank == 0 and (bypassed := bypassed_scores(self.conf, learner)):
+            self.recorder.log.warning("%s", bypassed)
+            self.recorder.set_caveats({BYPASSED: bypassed})
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
