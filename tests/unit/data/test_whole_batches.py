@@ -101,7 +101,10 @@ def datasets(draw: Any) -> Any:
 
 def loaded(dataset: Any, indices: list[int], key: int) -> tuple[Any, torch.Tensor]:
     """Return a DataLoader's batch, and the state of torch's generator after it."""
-    batches = iter(tud.DataLoader(dataset, batch_sampler=[indices]))
+    def collate(samples: list[Any]) -> Any:  # the default cannot mix the labels of a TensorDataset with integers
+        return tud.default_collate([tuple(map(torch.as_tensor, sample)) for sample in samples])
+
+    batches = iter(tud.DataLoader(dataset, batch_sampler=[indices], collate_fn=collate))
     torch.manual_seed(key)
     return next(batches), torch.get_rng_state()
 
@@ -128,7 +131,7 @@ CASES = datasets(), st.lists(st.integers(0, 999), min_size=1, max_size=40), st.i
 USUAL = v1.Compose([v1.RandomCrop((HEIGHT, WIDTH), 4), v1.RandomHorizontalFlip(), v1.ToTensor(), v1.Normalize(0.47, 0.25)])
 
 
-@settings(max_examples=60, deadline=None, phases=[Phase.explicit, Phase.generate])
+@settings(max_examples=60, deadline=None, derandomize=True, phases=[Phase.explicit, Phase.generate])
 @given(*CASES)
 @example(images("CIFAR10", USUAL), list(range(1000)), 1)
 def test_random_pipelines_give_the_batches_of_a_dataloader(dataset: Any, picks: list[int], key: int) -> None:
@@ -136,7 +139,7 @@ def test_random_pipelines_give_the_batches_of_a_dataloader(dataset: Any, picks: 
 
 
 @pytest.mark.exhaustive
-@settings(max_examples=600, deadline=None)
+@settings(max_examples=600, deadline=None, phases=[Phase.generate])
 @given(*CASES)
 def test_many_random_pipelines(dataset: Any, picks: list[int], key: int) -> None:
     check_batches(dataset, picks, key)
