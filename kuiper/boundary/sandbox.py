@@ -51,7 +51,7 @@ class Snapshot:
         self._caches = {name for name in tensors if not is_persistent(module, name)}
         self.tensors = {name: each for name, each in tensors.items() if caches or name not in self._caches}
         self._memory = {name: each.data for name, each in self.tensors.items()}  # Writes to these raise no version.
-        self._slots = [
+        self._slots: list[tuple[Any, str, Any]] = [
             (slots, name, each)
             for layer in module.modules()
             for slots in (layer._modules, layer._parameters, layer._buffers)

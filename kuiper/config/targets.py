@@ -77,7 +77,7 @@ def parameters(target: Any, folder: Path) -> set[str] | None:
     """Return the parameters of a function or of an instance's call, or None if the files do not show them."""
     _, node = _definition(target, folder)
     function = _call_method(node) if isinstance(node, ast.ClassDef) else node
-    return function and {each.arg for each in (*function.args.args, *function.args.kwonlyargs)}
+    return None if function is None else {each.arg for each in (*function.args.args, *function.args.kwonlyargs)}
 
 
 def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, set[str]]]:
@@ -87,7 +87,7 @@ def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, se
         yield path, set()
         return
     assigned = (each for one in node.body for each in getattr(one, "targets", [getattr(one, "target", one)]))
-    yield path, {getattr(each, "id", None) or getattr(each, "name", "") for each in assigned}
+    yield path, {getattr(each, "id", "") or getattr(each, "name", "") for each in assigned}
     module = path.rpartition(".")[0]
     for base in node.bases:
         first, dot, rest = ast.unparse(base).partition(".")
