@@ -113,7 +113,7 @@ def exit_code_after(statuses: Sequence[JobStatus], failure: KuiperError | None) 
 
 def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
     """`job_json` with every process."""
-    internal = "began", "blamed", "last_active", "_cause"
+    internal = "began", "blamed", "last_active", "has_stepped", "_cause"
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]
     return {**job_json(job, status), "processes": processes}
 

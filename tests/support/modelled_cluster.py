@@ -152,8 +152,8 @@ class Cluster:
             else:
                 processes.append(ProcessStatus(
                     process.name, process.host, state, cause.value, is_alive, step=run.step or None, checkpoint=run.step or None,
-                    starting=WAITING if is_alive and not run.is_stepping else "", _cause=cause, began=state is not State.STAGED,
-                    blamed=run.blamed,
+                    starting=WAITING if is_alive and not (run.is_stepping or process.rank) else "", _cause=cause,
+                    began=state is not State.STAGED, blamed=run.blamed, has_stepped=run.is_stepping,
                 ))
         job.seen = {process.name: process.state for process in processes}
         status = JobStatus(State.STOPPED, "", tuple(processes), early_end=HELD) if run.is_held else job_status(processes, False)

@@ -38,9 +38,15 @@ def is_online(run: Run, seen: Observation) -> bool:
 
 
 def training_hosts(run: Run) -> set[str]:
-    """Return the hosts that take part in a run's steps, as far as the processes on reachable hosts can tell."""
+    """Return the hosts that take part in a run's steps, as far as the processes on reachable hosts can tell.
+
+    Rank 0 is starting until all processes have joined. A worker that has joined may still be waiting for the others,
+    with the steps of an earlier attempt on record.
+    """
+    first = run.status.processes[0]
     running = (one for one in run.status.processes if one.reached and one.state is State.RUNNING)
-    if not any(one.step is not None and not (one.starting or one.stalled) for one in running):
+    active = (one for one in running if one.step is not None and not (one.starting or one.stalled))
+    if not any(one is first or one.has_stepped for one in active):
         return set()
     absent = {one["rank"] for one in run.status.degraded if one["back_at"] is None}
     return {process.host for process in run.job.processes if process.rank not in absent}

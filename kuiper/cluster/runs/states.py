@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import pairwise
@@ -91,6 +91,7 @@ class ProcessStatus:
             that caused it. Not part of the JSON.
         last_active: unix seconds of its end, or else of its last heartbeat or step. Not part of the JSON.
         trackers_off: of rank 0: the reason why each tracker that failed gets no more metrics.
+        has_stepped: True if it runs and has recorded a step since it was started. Not part of the JSON.
     """
 
     name: str
@@ -127,6 +128,7 @@ class ProcessStatus:
     blamed: Sequence[Sequence[str]] = ()
     last_active: float = 0.0
     trackers_off: dict[str, str] = field(default_factory=dict)
+    has_stepped: bool = False
 
     @property
     def cause(self) -> Cause:
@@ -248,7 +250,9 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         status = replace(status, starting=starting["doing"], reason="; ".join(filter(None, [reason, doing])))
     if facts["agent_alive"] and (why := _hung(facts["heartbeat"] or {}, now)):
         status = replace(status, hung=True, reason=why)
-    stalled = _stalled(events, proc.get("started", 0.0), now)
+    started = proc.get("started", 0.0)
+    times = [event["time"] for event in events if event.get("event") == "step" and event.get("time", 0) > started]
+    status, stalled = replace(status, has_stepped=bool(times)), _stalled(times, now)
     return replace(status, stalled=stalled, rate=None, step_time=None) if stalled else status
 
 
@@ -260,9 +264,8 @@ def _hung(heartbeat: Heartbeat, now: float) -> str:
     return "suspended by a signal (`kill -CONT` continues it)" if heartbeat.get("suspended") else ""
 
 
-def _stalled(events: Sequence[Mapping[str, Any]], started: float, now: float) -> float | None:
-    """Return the seconds since the last step if the next is overdue. Steps from before `started` do not count."""
-    times = [event["time"] for event in events if event.get("event") == "step" and event.get("time", 0) > started]
+def _stalled(times: Sequence[float], now: float) -> float | None:
+    """Return the seconds since the last step if the next is overdue, given the times of this attempt's steps."""
     longest = max((later - time for time, later in pairwise(times)), default=0.0)
     return now - times[-1] if times and now - times[-1] > max(STALL_SECONDS, STALL_STEPS * longest) else None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
@@ -98,7 +99,13 @@ def without_held_runs(seen, memory, limits, real=decide.decide):
     return real(Observation(seen.time, [run for run in seen.runs if not run.status.early_end], seen.access), memory, limits)
 
 
+def with_old_steps_as_new(run, real=health.training_hosts):
+    processes = tuple(replace(one, has_stepped=one.step is not None) for one in run.status.processes)
+    return real(replace(run, status=replace(run.status, processes=processes)))
+
+
 EARLIER_FAULTS = {
+    "a restarted worker seems to train": (health, "training_hosts", with_old_steps_as_new, 4),
     "stop ends only the newest run": (active, "runs_to_stop", lambda newest, of_name: newest, 1),
     "clean takes a LOST run": (active, "is_removable", lambda job, status: status.over and status.reached and not status.early_end, 2),
     "a refused login is silence": (decide, "decide", refusal_as_silence, 3),
@@ -110,7 +117,7 @@ EARLIER_FAULTS = {
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("fault", EARLIER_FAULTS)
-def test_the_sequences_find_the_faults_of_release_0_5(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sequences_find_planted_faults(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     module, name, faulty, invariant = EARLIER_FAULTS[fault]
     monkeypatch.setattr(module, name, faulty)
     with pytest.raises(AssertionError, match=f"^{invariant}: "):

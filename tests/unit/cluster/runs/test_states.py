@@ -129,6 +129,13 @@ def test_a_stall_is_told_instead_of_rate_and_time_left(
     assert reason in shown and ("steps/s" in shown) == bool(_seconds_left([job(ended()), seen])) == (not reason)
 
 
+@pytest.mark.parametrize(("started", "has_stepped"), [(10.0, True), (30.0, False)])
+def test_steps_of_an_earlier_attempt_are_no_sign_of_training(started: float, has_stepped: bool) -> None:
+    metrics = json.dumps({"event": "step", "time": 20.0, "step": 7})
+    worker = status("worker_1", **{**RUNNING, "metrics": metrics, "proc.json": {**IDENTITY, "started": started}})
+    assert (worker.step, worker.has_stepped) == (7, has_stepped)
+
+
 def test_rank_0_decides() -> None:
     worker = status("worker_1", **RUNNING)
     seen = job(ended(), worker)
