@@ -54,19 +54,15 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], eval
 
 
 def lead_without_loss(model: FlatModel, batch: Batch, size: int) -> None:
-    """Make another score the primary metric, if the user's `evaluate` gives them all and no `loss` on a trial batch."""
+    """Make accuracy the primary metric of a job without a task, if its `evaluate` returns `top_1` and no `loss`."""
     own: UserMetrics = vars(model.task)["_user_metrics"]
     batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), range(size), size)
     scores: dict[str, float] = {}
     with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
         scores = own.evaluated(model.module.eval(), batches)  # The first evaluation reports any error.
-    if scores and not any(is_from("loss", name) for name in (*scores, *own.metrics)):
-        name = "top_1" if "top_1" in scores else next(iter(scores))
-        leading, source = _primary(model.task.leading, name, {})
-        vars(model.task).update(leading=leading, direction_source=source)
-        inferred.log.info(
-            "the primary metric is %s, because evaluate returns no loss; `primary_metric` changes that", name
-        )
+    if "top_1" in scores and not any(is_from("loss", name) for name in (*scores, *own.metrics)):
+        vars(model.task)["leading"] = _primary(model.task.leading, "top_1", own.metrics)[0]
+        inferred.log.info("the primary metric is top_1, as evaluate returns no loss; `primary_metric` changes that")
 
 
 class OwnEvaluate:
