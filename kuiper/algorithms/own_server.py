@@ -146,7 +146,7 @@ class OwnServer:
             return
         spared = {
             "/".join(map(str, path)): None
-            for index in np.flatnonzero(np.isin(nodes, self._byzantine))
+            for index in np.flatnonzero(np.isin(nodes, self._byzantine)).tolist()
             for path, leaf in leaves_by_path(uploads[index])
             if isinstance(leaf, Tensor | np.ndarray) and 0 not in leaf.shape
             if self._scales_weights or floating(leaf) is None

@@ -92,9 +92,11 @@ def check(data: np.ndarray) -> tuple[Any, int]:
 
 def _checked(outline: Any, sizes: list[int], depth: int) -> Any:
     """Return an outline whose tensors all belong on the receiver's device, and append their bytes to a list."""
-    if not isinstance(outline, list | dict):
+    if isinstance(outline, dict):
+        raise ValueError("a JSON object")
+    if not isinstance(outline, list):
         return outline
-    kind, *rest = outline if isinstance(outline, list) else ()
+    kind, *rest = outline
     if kind in ("cpu", "gpu", "numpy"):
         dtype, shape = rest[:2]
         is_valid = isinstance(shape, list) and len(shape) <= _MAX_DIMENSIONS and all(map(_is_size, shape))

@@ -168,7 +168,7 @@ class Link:
         if channel.charged and channel.layout != SUM:
             rows = self._adversary.of(channel.sender).leaving(senders, rows, step)
         if channel.charged and self._schedule.simulated:
-            more = int(attachment_bytes(list(attached.values())).sum()) if attached else 0
+            more = int(attachment_bytes(attached.values()).sum()) if attached else 0
             self.traffic.add(bytes_out=along.transfers * node_bytes(channel) + more)
         encoded = channel.encoded(rows, senders, step)
         decode = partial(channel.decoded, encoded, senders, step, rows.device)

@@ -18,7 +18,7 @@ any memory is taken for it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -107,7 +107,7 @@ def node_bytes(channel: Channel) -> int:
     return frame_bytes(replace(channel, layout=EDGE) if channel.layout == SUM else channel, 1)
 
 
-def attachment_bytes(attachments: Sequence[np.ndarray]) -> np.ndarray:
+def attachment_bytes(attachments: Iterable[np.ndarray]) -> np.ndarray:
     """Return the bytes (k,) that each attachment adds to a frame of its own."""
     return np.array([len(each) and 8 + len(each) for each in attachments], np.int64)
 
