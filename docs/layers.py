@@ -49,7 +49,7 @@ TABLE = {
         f"record registry spec.job_conf {COMPONENTS}",
     ),
     "algorithms": Layer(
-        "One skeleton per family, and short method files", f"learner link record registry {COMPONENTS}"
+        "One skeleton per family, and short method files", f"files.caveats learner link record registry {COMPONENTS}"
     ),
     "link": Layer(
         "Communication between nodes",
