@@ -28,6 +28,7 @@ from kuiper.files.caveats import caveats_in
 from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from tests.emulated_gpu import emulated_gpu
+from tests.laws import own_servers
 from tests.support.jobs import ROOT, events
 from tests.support.pages import blocks
 
@@ -492,7 +493,7 @@ def test_the_attack_of_the_method_example_hurts_only_fedavg(tmp_path):
     assert accuracy["FedAvg"] < 60 and accuracy["Mine"] > 80
 
 
-BATCH_NORM = ["model={_target_: tests.laws.own_servers.digits_net}", "buffers=aggregate"]
+BATCH_NORM = [f"model={{_target_: {own_servers.__name__}.digits_net}}", "buffers=aggregate"]
 TEMPLATE = ["~study", "local_update={_target_: method.client}", "aggregator={_target_: method.clipped_mean}"]
 
 
