@@ -13,6 +13,7 @@ import torch
 from torch import nn
 
 from kuiper import random
+from kuiper._base.memory.allocator import reusing_large_blocks
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.attacks.poisoning import Poisoning
 from kuiper.boundary.facts import TRAIN_STEP
@@ -80,7 +81,7 @@ def evaluate(
     """
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
-    with operator_threads(model):
+    with operator_threads(model), reusing_large_blocks():
         scores = _scores(model, data, data.test, counts) | _attack_scores(model, data, data.test, poisoning)
         if counts is not None:
             found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
