@@ -112,8 +112,8 @@ def _load(dataset: Any, indices: np.ndarray) -> tuple[list[Tensor], Pipeline | N
         pixels = pixels.transpose(0, 3, 1, 2)
     if pixels.dtype != np.uint8 or not (pixels.ndim == 3 or (pixels.ndim == 4 and pixels.shape[1] == 3)):
         raise Unsupported(f"the data of {type(dataset).__name__} is not grey or RGB images of uint8")
-    labels = _picked(dataset.labels if kind == "SVHN" else dataset.targets, indices)
-    labels = stack(labels, None) if isinstance(labels, list) else copied(labels)
+    targets = _picked(dataset.labels if kind == "SVHN" else dataset.targets, indices)
+    labels = stack(targets, None) if isinstance(targets, list) else copied(targets)
     if type(labels) is not Tensor:
         raise Unsupported(f"the targets of {type(dataset).__name__} are not numbers")
     if kind != "CIFAR10":

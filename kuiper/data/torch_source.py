@@ -231,8 +231,10 @@ def _has_getitems(dataset: Any) -> bool:
     """Return True if a Dataset has `__getitems__`, and no subclass has replaced only `__getitem__`."""
     if _is_plain_subset(dataset):  # it passes the call on without this check
         return _has_getitems(dataset.dataset)
-    owners = (vars(kind) for kind in type(dataset).__mro__ if {"__getitem__", "__getitems__"} & vars(kind).keys())
-    return bool(next(owners, {}).get("__getitems__"))
+    for own in map(vars, type(dataset).__mro__):
+        if "__getitem__" in own or "__getitems__" in own:
+            return bool(own.get("__getitems__"))
+    return False
 
 
 def _getitems(dataset: Any, indices: list[int]) -> Any:

@@ -27,10 +27,10 @@ from torchvision.transforms import v2  # noqa: E402
 
 COUNT, HEIGHT, WIDTH = 12, 7, 9
 GREY, COLOUR = ("MNIST", "FashionMNIST", "KMNIST", "EMNIST", "QMNIST"), ("CIFAR10", "CIFAR100", "SVHN")
-WHOLE = "in whole batches"
+WHOLE, TO_TENSOR = "in whole batches", v1.ToTensor()
 
 
-def images(kind: Any = "CIFAR10", transform: Any = v1.ToTensor(), seed: int = 0, count: int = COUNT, **attributes: Any) -> Any:
+def images(kind: Any = "CIFAR10", transform: Any = TO_TENSOR, seed: int = 0, count: int = COUNT, **attributes: Any) -> Any:
     """Return a Dataset of torchvision's with random contents, in the types that its constructor reads from the files."""
     made = object.__new__(getattr(vision.datasets, kind) if isinstance(kind, str) else kind)
     rng = np.random.default_rng(seed)
