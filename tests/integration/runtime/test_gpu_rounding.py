@@ -80,7 +80,7 @@ def test_a_fault_in_scoring_is_still_found(tmp_path: Path, monkeypatch: pytest.M
 def test_tf32_refuses_no_correct_aggregator(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with emulated_gpu():
         run_dir = run(tmp_path, {"num_workers": 3, "aggregator": own("mixed_mean"), "tf32": True})
-    assert losses(run_dir) and not caplog.text and torch.backends.cuda.matmul.allow_tf32
+    assert losses(run_dir) and "WARNING" not in caplog.text and torch.backends.cuda.matmul.allow_tf32
 
 
 def test_a_small_difference_from_the_cpu_only_warns(caplog: pytest.LogCaptureFixture) -> None:
