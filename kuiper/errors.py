@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
-
-_KEY = re.compile(r"([a-z_]+(?:\.[\w@/.-]+)?): (.*)", re.DOTALL)
 
 
 class Cause(StrEnum):
@@ -39,7 +36,7 @@ class KuiperError(Exception):
     Args:
         message: what is wrong, naming the key or thing, its value and the bound it breaks.
         remedy: what the user can do about it.
-        key: the spec key that is at fault. It may also stand before a colon at the start of the message.
+        key: the spec key that is at fault. The message then begins with it.
 
     Attributes:
         key, reason: that key, or "", and the message without it.
@@ -55,8 +52,7 @@ class KuiperError(Exception):
     def __init__(self, message: str, remedy: str = "", *, key: str = "") -> None:
         self.message = f"{key}: {message}" if key else message
         super().__init__(self.message)
-        found = None if key else _KEY.fullmatch(str(message))
-        self.key, self.reason = found.groups() if found else (key, message)
+        self.key, self.reason = key, message
         self.remedy = remedy
 
     def because(self, cause: Cause, peers: Iterable[str] = ()) -> Self:

@@ -142,14 +142,15 @@ def chosen(group: str, word: Any) -> dict[str, Any]:
     name, given = split(word)
     known = table(group)
     if name not in known:
-        raise SpecError(f"{group}: there is no {name!r}", elsewhere(group, name) or _nearest(name, known))
+        raise SpecError(f"there is no {name!r}", elsewhere(group, name) or _nearest(name, known), key=group)
     conf = dict(known[name])
     for parameter, value in given.items():
         if parameter.startswith("_") or parameter not in conf:
             taken = [key for key in conf if not key.startswith("_")]
             raise SpecError(
-                f"{group}: {name} has no parameter {parameter!r}",
+                f"{name} has no parameter {parameter!r}",
                 _nearest(parameter, taken) if taken else "it has none: leave it out",
+                key=group,
             )
         if parameter not in (conf.get("_rules_") or ()):
             _require_value(group, conf, parameter, value)

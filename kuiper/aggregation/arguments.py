@@ -85,11 +85,11 @@ def as_returned(group: str, value: Any, like: Tensor, shape: Sequence[int]) -> T
     """
     remedy = f"return a tensor of shape {list(shape)}"
     if not isinstance(value, Tensor):
-        raise SpecError(f"{group}: the function returns {type(value).__name__}, not a tensor", remedy)
+        raise SpecError(f"the function returns {type(value).__name__}, not a tensor", remedy, key=group)
     if not value.is_floating_point():
-        raise SpecError(f"{group}: the function returns a tensor of {value.dtype}", "return one of float32")
+        raise SpecError(f"the function returns a tensor of {value.dtype}", "return one of float32", key=group)
     if value.shape != torch.Size(shape):
-        raise SpecError(f"{group}: makes shape {list(value.shape)} of rows {list(like.shape)}", remedy)
+        raise SpecError(f"makes shape {list(value.shape)} of rows {list(like.shape)}", remedy, key=group)
     return value if value.dtype == like.dtype else value.to(like.dtype)
 
 
@@ -103,11 +103,11 @@ def as_weights(value: Any, count: int) -> np.ndarray | None:
     try:
         weights = np.array(value.tolist() if isinstance(value, Tensor) else value, np.float64)
     except (TypeError, ValueError, RuntimeError) as error:
-        raise SpecError(f"aggregator: the function returns {_kind(value)} as its weights", remedy) from error
+        raise SpecError(f"the function returns {_kind(value)} as its weights", remedy, key="aggregator") from error
     if weights.shape != (count,):
-        raise SpecError(f"aggregator: returns weights of shape {list(weights.shape)} for {count} inputs", remedy)
+        raise SpecError(f"returns weights of shape {list(weights.shape)} for {count} inputs", remedy, key="aggregator")
     if (weights < 0).any():
-        raise SpecError(f"aggregator: returns the negative weight {weights.min():g}", remedy)
+        raise SpecError(f"returns the negative weight {weights.min():g}", remedy, key="aggregator")
     return weights if np.isfinite(weights).all() else None
 
 

@@ -59,8 +59,9 @@ class Context:
 def missing(rule: str, name: str) -> SpecError:
     """Return the error of an algorithm that does not supply a value that its aggregator takes."""
     return SpecError(
-        f"aggregator: {rule} needs {registry.CONTEXT[name]}, which this algorithm does not supply",
+        f"{rule} needs {registry.CONTEXT[name]}, which this algorithm does not supply",
         "choose another aggregator, or an algorithm such as fedavg or parameter_server",
+        key="aggregator",
     )
 
 

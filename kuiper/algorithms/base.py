@@ -151,8 +151,9 @@ class Algorithm(ABC):
         """Raise SpecError if the user's function keeps state that this algorithm cannot keep."""
         if self._keeps_own_state and (reason := self._own_state_refusal()):
             raise SpecError(
-                f"{self._training_step.facts.key}: it needs a state for each node, and {reason}",
+                f"it needs a state for each node, and {reason}",
                 "choose another algorithm or aggregator, or a function that takes no `state`",
+                key=self._training_step.facts.key,
             )
 
     @property
@@ -483,9 +484,10 @@ class Algorithm(ABC):
             return rule(gathered.rows, f, step)
         if rule is self.job.rule and gathered.rows.shape[1] != self.job.learner.size:
             raise SpecError(
-                f"aggregator: {rule} needs {registry.CONTEXT[rule.takes[0]]} with updates of the whole model, and "
+                f"{rule} needs {registry.CONTEXT[rule.takes[0]]} with updates of the whole model, and "
                 "this algorithm aggregates one part of it at a time",
                 "choose another aggregator, or aggregate the whole model",
+                key="aggregator",
             )
         return rule(gathered.rows, f, step, nodes=nodes)
 

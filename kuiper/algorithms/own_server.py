@@ -190,8 +190,9 @@ class OwnServer:
         has_weights = any(isinstance(result[name], Tensor) and result[name].numel() > 1 for name in names)
         if has_weights or not isinstance(result, Mapping | None):
             raise JobFailed(
-                f"server_update: it returns {'weights' if has_weights else f'a {type(result).__name__}'}",
+                f"it returns {'weights' if has_weights else f'a {type(result).__name__}'}",
                 "change the model in place, and return nothing or a dict of numbers",
+                key="server_update",
             )
         recorded: dict[str, Any] = {}
         for name, value in (result or {}).items():
@@ -211,8 +212,9 @@ class OwnServer:
         listed = list(listed) if isinstance(listed, Iterable) else [None]
         if not all(isinstance(each, Real | Tensor) and not isinstance(each, bool) and each in ids for each in listed):
             raise JobFailed(
-                f"server_update: it returns {value!r:.80} as rejected, and the clients of this round are {ids!r:.80}",
+                f"it returns {value!r:.80} as rejected, and the clients of this round are {ids!r:.80}",
                 "return a list of `client.id`",
+                key="server_update",
             )
         if self._optimizer_has_state():
             self._warn_once(
@@ -229,8 +231,9 @@ class OwnServer:
         if not tensors or not all(isinstance(each, Tensor) and each.shape == tensors[0].shape for each in tensors):
             kinds = {str(list(each.shape)) if isinstance(each, Tensor) else type(each).__name__ for each in tensors}
             raise JobFailed(
-                f"server_update: `aggregate` takes tensors of one shape, and got {', '.join(sorted(kinds)) or 'none'}",
+                f"`aggregate` takes tensors of one shape, and got {', '.join(sorted(kinds)) or 'none'}",
                 "call it once for each name, with that tensor of each client",
+                key="server_update",
             )
         confs = [*rule.pre_confs, rule.conf]
         if rule.takes or any(conf.get("_only_changes_") for conf in confs):
@@ -242,8 +245,9 @@ class OwnServer:
             result = rule(rows if rows.is_floating_point() else rows.float(), self._tolerated(len(rows)), step)
         except TooManyByzantine as error:
             raise TooManyByzantine(
-                f"server_update: `aggregate` got {len(rows)} tensors in round {step}, and {error.message}",
+                f"`aggregate` got {len(rows)} tensors in round {step}, and {error.message}",
                 "call it only if enough clients have a value, and keep the previous one otherwise",
+                key="server_update",
             ) from error
         if stored(rule.state):
             raise _unsuitable(rule, "keeps state between calls")
@@ -253,6 +257,7 @@ class OwnServer:
 
 def _unsuitable(rule: Rule, reason: str) -> SpecError:
     return SpecError(
-        f"aggregator: is {rule}, which {reason}, so server_update cannot use it as `aggregate`",
+        f"is {rule}, which {reason}, so server_update cannot use it as `aggregate`",
         "choose another one, such as median, trimmed_mean or krum",
+        key="aggregator",
     )

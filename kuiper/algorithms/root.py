@@ -46,8 +46,9 @@ def root_learner(learner: Learner, samples: int) -> Learner:
     held = np.unique(batches.samples)
     if samples > len(held):
         raise SpecError(
-            f"aggregator: root_samples is {samples}, and there are {len(held)} training samples",
+            f"root_samples is {samples}, and there are {len(held)} training samples",
             f"write at most {len(held)}",
+            key="aggregator",
         )
     shard = held[stratified_order(data.labels.cpu().numpy()[held], batches.seed, "root samples")[:samples]]
     seed = int(random.keys(batches.seed, "root")) >> 33  # its batches and dropout are not those of node 0

@@ -50,7 +50,9 @@ def backdoor(
     """
     if target >= data.classes:
         raise SpecError(
-            f"attack.target: is {target}, and the dataset has {data.classes} classes", f"write 0 to {data.classes - 1}"
+            f"is {target}, and the dataset has {data.classes} classes",
+            f"write 0 to {data.classes - 1}",
+            key="attack.target",
         )
     if words is None:
         color_c = white(data)

@@ -37,8 +37,9 @@ def white(data: Dataset) -> Tensor:
     example = model_inputs(data.example[0])
     if not (isinstance(example, Tensor) and example.is_floating_point() and example.ndim == 4):
         raise SpecError(
-            "attack.patches: needs images (channels, height, width), and the samples of this dataset are not",
+            "needs images (channels, height, width), and the samples of this dataset are not",
             "for texts, write `words: ...`; other samples have no trigger",
+            key="attack.patches",
         )
     indices = probe_indices(len(data.train), _PROBED)
     parts = np.array_split(indices, -(-len(indices) // 32))
@@ -54,8 +55,9 @@ def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequ
     for patch in patches:
         if patch[0] + patch[2] > shape[1] or patch[1] + patch[3] > shape[2]:
             raise SpecError(
-                f"attack.patches: {list(patch)} is not inside the images of {shape[1]} x {shape[2]} pixels",
+                f"{list(patch)} is not inside the images of {shape[1]} x {shape[2]} pixels",
                 "write [top, left, height, width], counted from 0",
+                key="attack.patches",
             )
 
     def paint(images_bchw: Tensor, count: int) -> Tensor:
@@ -77,8 +79,9 @@ def word_trigger(words: str, data: Dataset) -> Trigger:
     """
     if data.encode is None:
         raise SpecError(
-            "attack.words: needs the tokenizer of the dataset, and this one has none",
+            "needs the tokenizer of the dataset, and this one has none",
             "use texts of the datasets table, huggingface or leaf (sent140); for images, leave out words",
+            key="attack.words",
         )
     probes = data.encode(["", words, "a " * _LONG])
     left = isinstance(probes, Mapping) and not probes["attention_mask"][1, 0]
@@ -88,13 +91,15 @@ def word_trigger(words: str, data: Dataset) -> Trigger:
     added = with_words - special
     if not added or (ids is probes and UNKNOWN in ids[1]):
         raise SpecError(
-            f"attack.words: the vocabulary of the dataset does not have {words!r}",
+            f"the vocabulary of the dataset does not have {words!r}",
             "choose rare words of the training texts, or raise dataset.words",
+            key="attack.words",
         )
     if with_words >= limit:
         raise SpecError(
-            f"attack.words: {words!r} leaves no room for a text in {limit} tokens",
+            f"{words!r} leaves no room for a text in {limit} tokens",
             "choose fewer words, or raise dataset.length",
+            key="attack.words",
         )
     before = int((ids[0, :special] == ids[1, :special]).cumprod(0).sum())
 

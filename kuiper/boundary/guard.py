@@ -74,7 +74,9 @@ class FrozenGuard:
     def check(self) -> None:
         """Raise JobFailed if one of the tensors has changed or received a gradient."""
         for name in self._with_gradient:
-            raise JobFailed(f"model: {name} got a gradient, although it was frozen when the job was built", _UNFREEZE)
+            raise JobFailed(
+                f"{name} got a gradient, although it was frozen when the job was built", _UNFREEZE, key="model"
+            )
         if name := self._written() or self._checksums.changed(thoroughly=False):
             raise self._changed(name)
 
@@ -86,8 +88,9 @@ class FrozenGuard:
     def _changed(self, name: str) -> JobFailed:
         remedy = f"write `running_buffers: [{name}]`, so that it is kept for each node"
         return JobFailed(
-            f"model: {name} has changed, although it stayed constant when the job was built",
+            f"{name} has changed, although it stayed constant when the job was built",
             f"{_UNFREEZE}; if it changes without gradients, {remedy}" if name in self._parameters else remedy,
+            key="model",
         )
 
     def _written(self) -> str:

@@ -37,8 +37,9 @@ class CodecCompressor(RowCompressor):
     def __init__(self, codec: Any, seed: int) -> None:
         if not all(callable(getattr(codec, name, None)) for name in _METHODS):
             raise SpecError(
-                f"compressor: its target returns {type(codec).__name__}",
+                f"its target returns {type(codec).__name__}",
                 "name a class with the methods `encode(vector)` and `decode(encoded, size)`",
+                key="compressor",
             )
         self._codec, self._seed = codec, seed
         self._methods = {
@@ -56,9 +57,9 @@ class CodecCompressor(RowCompressor):
         encoded = self._call("encode", node, step, torch.tensor(row))
         if (found := _form(encoded)) != (expected := self._expected(len(row))):
             raise SpecError(
-                f"compressor: encode returns {_shown(found[1])} at step {step}, and returned {_shown(expected[1])} "
-                "before",
+                f"encode returns {_shown(found[1])} at step {step}, and returned {_shown(expected[1])} before",
                 "return the same shapes and dtypes for every vector, and pad if needed",
+                key="compressor",
             )
         tensors = [encoded] if isinstance(encoded, Tensor) else encoded
         packed = [each.detach().cpu().flatten().clone(memory_format=torch.contiguous_format) for each in tensors]
@@ -73,7 +74,7 @@ class CodecCompressor(RowCompressor):
         vector = self._call("decode", node, step, tensors[0] if is_single else tuple(tensors), len(out))
         if not isinstance(vector, Tensor) or vector.shape != out.shape:
             found = f"shape {list(vector.shape)}" if isinstance(vector, Tensor) else type(vector).__name__
-            raise SpecError(f"compressor: decode returns {found}", f"return a tensor of shape [{len(out)}]")
+            raise SpecError(f"decode returns {found}", f"return a tensor of shape [{len(out)}]", key="compressor")
         torch.from_numpy(out).copy_(vector.detach())
 
     def _expected(self, width: int) -> tuple[bool, _Form]:
@@ -127,7 +128,7 @@ def _form(encoded: Any) -> tuple[bool, _Form]:
     for each in tensors:
         if not isinstance(each, Tensor) or each.layout is not torch.strided:
             kind = each.layout if isinstance(each, Tensor) else type(each).__name__
-            raise SpecError(f"compressor: encode returns {kind}", "return a dense tensor, or a tuple of them")
+            raise SpecError(f"encode returns {kind}", "return a dense tensor, or a tuple of them", key="compressor")
     return isinstance(encoded, Tensor), [(each.dtype, each.shape) for each in tensors]
 
 

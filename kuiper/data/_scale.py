@@ -254,9 +254,10 @@ def _check_finite(name: str, array: np.ndarray, what: str, remedy: str) -> None:
         sample = int(np.flatnonzero(bad)[0])
         first = np.argwhere(~np.isfinite(array[sample]))[0].tolist()
         raise SpecError(
-            f"dataset: {name} {what}: {int(bad.sum())} of {len(array)} samples, the first is sample "
+            f"{name} {what}: {int(bad.sum())} of {len(array)} samples, the first is sample "
             f"{sample} at {first} ({array[(sample, *first)]})",
             remedy,
+            key="dataset",
         )
 
 
@@ -266,7 +267,8 @@ def _check_rounding(name: str, error_c: np.ndarray, low_c: np.ndarray, high_c: n
     if wrong.any():
         feature = int(np.flatnonzero(wrong)[0])
         raise SpecError(
-            f"dataset: float32 cannot tell the values of feature {feature} of {name} apart: they span "
+            f"float32 cannot tell the values of feature {feature} of {name} apart: they span "
             f"{low_c[feature]:.17g} to {high_c[feature]:.17g}",
             "write standardise: true, or subtract an offset and scale them yourself",
+            key="dataset",
         )

@@ -67,12 +67,13 @@ def held_in_memory(storage: str, size: int) -> bool:
         SpecError: `storage` is unknown, or is `memory` and the machine has too little.
     """
     if storage not in STORAGES:
-        raise SpecError(f"dataset.storage: {storage!r} is not known", f"choose from {', '.join(STORAGES)}")
+        raise SpecError(f"{storage!r} is not known", f"choose from {', '.join(STORAGES)}", key="dataset.storage")
     there = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     if storage == "memory" and size > there:
         raise SpecError(
-            f"dataset: the samples take {size / 1e9:.0f} GB in memory, and this machine has {there / 1e9:.0f}",
+            f"the samples take {size / 1e9:.0f} GB in memory, and this machine has {there / 1e9:.0f}",
             "write dataset.storage: auto",
+            key="dataset",
         )
     return storage == "memory" or (storage == "auto" and size <= SMALL_BYTES)
 

@@ -121,11 +121,13 @@ def check_names(names: Sequence[str], shape: tuple[int, ...]) -> None:
         if name not in AUGMENTATIONS:
             near = get_close_matches(str(name), AUGMENTATIONS, n=1, cutoff=0.5)
             raise SpecError(
-                f"dataset.augment: {name!r} is not an augmentation",
+                f"{name!r} is not an augmentation",
                 f"did you mean {near[0]!r}?" if near else f"choose from {', '.join(AUGMENTATIONS)}",
+                key="dataset.augment",
             )
     if names and len(shape) != 3:
         raise SpecError(
-            f"dataset.augment: {list(names)} needs images, the samples have shape {shape}",
+            f"{list(names)} needs images, the samples have shape {shape}",
             "leave augment empty for tables",
+            key="dataset.augment",
         )

@@ -130,7 +130,7 @@ def cached(settings: Sequence[object], state: str, build: Callable[[Entry], None
             _evict(home.parent, limit)
             return entry
     except OSError as error:
-        raise SpecError(f"dataset: cannot write the cache in {home.parent}: {error}", _REMEDY) from error
+        raise SpecError(f"cannot write the cache in {home.parent}: {error}", _REMEDY, key="dataset") from error
 
 
 def _limit() -> float:
@@ -177,7 +177,7 @@ def _statuses(files: Sequence[str | Path]) -> Iterator[tuple[str, os.stat_result
         try:
             yield str(file), os.stat(file)
         except OSError as error:
-            raise SpecError(f"dataset: {file} cannot be read: {error.strerror}", "restore the file") from error
+            raise SpecError(f"{file} cannot be read: {error.strerror}", "restore the file", key="dataset") from error
         progress.advance(1)
 
 

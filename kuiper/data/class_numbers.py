@@ -44,7 +44,7 @@ def require_same(key: str, places: Sequence[tuple[str, Numbering]]) -> None:
                 renamed = f"class {number} is {names[number]!r} {first[names[number]][1]} and {name!r} {place}"
             earlier, other = first.setdefault(name, (number, place))
             if earlier != number:
-                raise SpecError(f"{key}: class {name!r} is number {earlier} {other} and {number} {place}", _REMEDY)
+                raise SpecError(f"class {name!r} is number {earlier} {other} and {number} {place}", _REMEDY, key=key)
         names = {number: name for name, number in numbering.items()} | names
     if renamed:
         log.warning("%s: %s; unless they are one class, %s", key, renamed, _REMEDY)

@@ -32,5 +32,5 @@ def split_shards(shards: list[np.ndarray], fraction: float, seed: int) -> tuple[
     is_held = np.zeros(len(keys), bool)
     is_held[np.concatenate(held_out)] = True
     if not is_held.any():
-        raise SpecError(f"client_holdout: is {fraction:g}, and no client has two samples", "use fewer workers")
+        raise SpecError(f"is {fraction:g}, and no client has two samples", "use fewer workers", key="client_holdout")
     return [shard[~is_held[shard]] for shard in map(np.asarray, shards)], held_out

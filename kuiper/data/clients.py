@@ -68,8 +68,9 @@ def natural(
     if taking_part != nodes:
         bounds = f"{min_samples} samples or more" if max_samples is None else f"{min_samples} to {max_samples} samples"
         raise SpecError(
-            f"num_workers: is {nodes}, and the data set has {taking_part} clients with {bounds}",
+            f"is {nodes}, and the data set has {taking_part} clients with {bounds}",
             f"write `num_workers: {taking_part}`" if taking_part else "lower partition.min_samples",
+            key="num_workers",
         )
     return [part for part, out in zip(parts, out_c, strict=True) if not out]
 
@@ -103,9 +104,10 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
     lost = int((clients == NOBODY).sum())
     if lost == total:
         raise SpecError(
-            f"partition.path: {file} has none of the {total} training samples; it names {names[0]!r}, and the data set "
+            f"{file} has none of the {total} training samples; it names {names[0]!r}, and the data set "
             f"{data.train_names[0] if data.train_names is not None else ''!r}",
             "give the map that belongs to this data set",
+            key="partition.path",
         )
     if lost:
         log.warning("%s: %d of %d training samples are not in it, and take no part", file, lost, total)
@@ -200,6 +202,6 @@ def _read_pickle(file: Path) -> tuple[list[str], np.ndarray]:
     """Names of samples, and their clients (entries,), numbered in their order."""
     content = pickled_map(file)
     if not content or not all(type(each) is int for each in content.values()):
-        raise SpecError(f"partition.path: {file} holds no {{sample name: client number}}", _FORMAT)
+        raise SpecError(f"{file} holds no {{sample name: client number}}", _FORMAT, key="partition.path")
     numbers = np.unique(np.array(list(content.values()), np.int64), return_inverse=True)[1]
     return [str(name) for name in content], numbers

@@ -64,8 +64,9 @@ class Collator:
         is_tensor = isinstance(targets, Tensor)
         if not (is_tensor or tensors_in(targets)):
             raise SpecError(
-                f"dataset: the targets are not numbers: {targets!r:.80}",
+                f"the targets are not numbers: {targets!r:.80}",
                 "return class numbers or tensors, as the last item of each sample",
+                key="dataset",
             )
         if isinstance(inputs, list) and tensors_in(inputs):  # default_collate turns tuples into lists
             inputs = tuple(inputs)
@@ -104,15 +105,17 @@ class Collator:
             usual = keys[-1:]
         else:
             raise SpecError(
-                f"dataset: a sample is a {type(sample).__name__} without a target",
+                f"a sample is a {type(sample).__name__} without a target",
                 "return (input, target) or a dict from __getitem__; for an autoencoder, (x, x)",
+                key="dataset",
             )
         target = usual[:1] if self.target is None else _listed(self.target)
         inputs = [key for key in keys if key not in target] if self.inputs is None else _listed(self.inputs)
         if not target or not inputs or any(key not in keys for key in (*inputs, *target)):
             raise SpecError(
-                f"dataset: cannot find inputs {inputs} and target {target or list(TARGET_KEYS)} among {keys}",
+                f"cannot find inputs {inputs} and target {target or list(TARGET_KEYS)} among {keys}",
                 "name them in the function's result: {'train': ..., 'test': ..., 'inputs': KEY, 'target': KEY}",
+                key="dataset",
             )
         if self.inputs is None and isinstance(sample, Mapping):  # file names and raw texts are not inputs
             inputs = [key for key in inputs if not _is_text(sample[key])] or inputs
@@ -147,9 +150,10 @@ def stack(values: Sequence[Any], pad_value: float | None, _left: bool = False) -
     axes = sum(len(set(sides)) > 1 for sides in zip(*shapes, strict=False))
     if axes > 1 or len(set(map(len, shapes))) > 1 or (pad_value is None and largest.is_floating_point()):
         raise SpecError(
-            f"dataset: {'targets' if pad_value is None else 'inputs'} of shapes "
+            f"{'targets' if pad_value is None else 'inputs'} of shapes "
             f"{' and '.join(str(list(shape)) for shape in sorted(shapes)[:2])} cannot be padded",
             "return DataLoaders with a collate_fn, or give all samples one shape, for example with Resize",
+            key="dataset",
         )
     size = (len(tensors), *map(max, zip(*shapes, strict=True)))
     batch = torch.full(size, IGNORED) if pad_value is None else largest.new_full(size, pad_value)
@@ -167,8 +171,9 @@ def _as_tensor(value: Any) -> Tensor:
     if isinstance(value, Number | list):
         return torch.tensor(value)
     raise SpecError(
-        f"dataset: a sample contains a {type(value).__name__}, which is not a tensor",
+        f"a sample contains a {type(value).__name__}, which is not a tensor",
         "add a transform such as ToTensor(), or return DataLoaders with a collate_fn",
+        key="dataset",
     )
 
 

@@ -93,11 +93,12 @@ class Dataset:
         else:
             for name, source in (("train", self.train), ("test", self.test)):
                 if not len(source):
-                    raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+                    raise SpecError(f"the {name} set is empty", "give it at least one sample", key="dataset")
                 if source.labels is not None and len(source.labels) != len(source):
                     raise SpecError(
-                        f"dataset: {name}_y is of length {len(source.labels)} beside {len(source)} samples",
+                        f"{name}_y is of length {len(source.labels)} beside {len(source)} samples",
                         "give one label per sample",
+                        key="dataset",
                     )
                 if source.labels is not None:  # negative labels are for the loss to judge: -100, or -1 and +1
                     _check_range(f"labels of {name}_y", source.labels.clamp(min=0), self.classes, "classes")
@@ -109,12 +110,15 @@ class Dataset:
             _check_inputs(name, x, self.vocabulary)
             _check_targets(name, x, y, self.classes)
         if self.train_x.dtype != self.test_x.dtype or kind_of(self.train_y) != kind_of(self.test_y):
-            raise SpecError("dataset: training and test set are of different kinds", "prepare both in the same way")
+            raise SpecError(
+                "training and test set are of different kinds", "prepare both in the same way", key="dataset"
+            )
         if self.train_x.shape[1:] != self.test_x.shape[1:]:
             raise SpecError(
-                f"dataset: training samples have shape {tuple(self.train_x.shape[1:])}, "
+                f"training samples have shape {tuple(self.train_x.shape[1:])}, "
                 f"test samples {tuple(self.test_x.shape[1:])}",
                 "prepare both sets in the same way",
+                key="dataset",
             )
 
     @property
@@ -214,7 +218,7 @@ def as_names(augment: Sequence[str]) -> tuple[str, ...]:
         SpecError: `augment` is not a list.
     """
     if isinstance(augment, str):
-        raise SpecError(f"dataset.augment: {augment!r} is not a list", f"write [{augment}]")
+        raise SpecError(f"{augment!r} is not a list", f"write [{augment}]", key="dataset.augment")
     return tuple(augment)
 
 
@@ -223,18 +227,19 @@ def _check_inputs(name: str, x: Tensor, vocabulary: int) -> None:
     tokens = x.dtype == torch.int64 and x.ndim == 2
     if not tokens and (x.dtype != torch.float32 or x.ndim not in (2, 4)):
         raise SpecError(
-            f"dataset: {name}_x is {x.dtype} of shape {tuple(x.shape)}",
+            f"{name}_x is {x.dtype} of shape {tuple(x.shape)}",
             "make it float32, (N, features) for tables or (N, channels, height, width) for images; "
             "or int64 (N, length) for tokens",
+            key="dataset",
         )
     if x.numel() == 0:
-        raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+        raise SpecError(f"the {name} set is empty", "give it at least one sample", key="dataset")
     if tokens:
         _check_range(f"tokens of {name}_x", x, vocabulary, "tokens")
     # One pass without a mask of the set's size: a NaN or an infinity survives any sum. Only a float32 sum can overflow;
     # it takes a tenth of the time.
     elif not (x.sum().isfinite() or x.sum(dtype=torch.float64).isfinite()):
-        raise SpecError(f"dataset: {name}_x has values that are not finite", "clean the data first")
+        raise SpecError(f"{name}_x has values that are not finite", "clean the data first", key="dataset")
 
 
 def _check_targets(name: str, x: Tensor, y: Tensor, classes: int) -> None:
@@ -243,19 +248,20 @@ def _check_targets(name: str, x: Tensor, y: Tensor, classes: int) -> None:
     shapes = {"classes": x.shape[:1], "numbers": (len(x), classes), "tokens": x.shape}
     if y.dtype != dtype or y.shape != shapes[kind]:
         raise SpecError(
-            f"dataset: {name}_y is {y.dtype} of shape {tuple(y.shape)} beside {len(x)} samples of shape "
+            f"{name}_y is {y.dtype} of shape {tuple(y.shape)} beside {len(x)} samples of shape "
             f"{tuple(x.shape[1:])}, classes is {classes}",
             f"make it {'; or '.join(KINDS[each] for each in shapes)}, k = classes",
+            key="dataset",
         )
     if classes < (1 if kind == "numbers" else 2):
-        raise SpecError(f"dataset: classes is {classes}, at least 2 are needed")
+        raise SpecError(f"classes is {classes}, at least 2 are needed", key="dataset")
     if kind == "numbers":
         if not y.sum(dtype=torch.float64).isfinite():
-            raise SpecError(f"dataset: {name}_y has values that are not finite", "clean the data first")
+            raise SpecError(f"{name}_y has values that are not finite", "clean the data first", key="dataset")
         return
     counted = y[y != IGNORED] if kind == "tokens" else y
     if not len(counted):
-        raise SpecError(f"dataset: no position of {name}_y counts", f"let some tokens be other than {IGNORED}")
+        raise SpecError(f"no position of {name}_y counts", f"let some tokens be other than {IGNORED}", key="dataset")
     _check_range(f"labels of {name}_y", counted, classes, "classes")
 
 
@@ -263,5 +269,5 @@ def _check_range(name: str, values: Tensor, count: int, unit: str) -> None:
     low, high = int(values.min()), int(values.max())
     if not 0 <= low <= high < count:
         raise SpecError(
-            f"dataset: {name} span [{low}, {high}], {unit} is {count}", f"number the {unit} from 0 to {unit} - 1"
+            f"{name} span [{low}, {high}], {unit} is {count}", f"number the {unit} from 0 to {unit} - 1", key="dataset"
         )

@@ -38,12 +38,13 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
     if isinstance(result, tuple | list) and len(result) == 2:
         return from_torch(*result, **defaults)
     if not isinstance(result, Mapping):
-        raise SpecError(f"dataset: the function returns {type(result).__name__}", _RETURN)
+        raise SpecError(f"the function returns {type(result).__name__}", _RETURN, key="dataset")
     known = [name for name in inspect.signature(from_torch).parameters if not name.startswith("_")]
     if not {"train", "test"} <= set(result) <= set(known):
         raise SpecError(
-            f"dataset: the function returns a dict with the keys {list(result)}",
+            f"the function returns a dict with the keys {list(result)}",
             f"give train and test, and optionally {', '.join(known[2:])}",
+            key="dataset",
         )
     return from_torch(**{**defaults, **result})
 
@@ -114,7 +115,7 @@ def from_torch(
     """
     sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
     if not isinstance(cache, list | tuple | set) or any(name not in list(sets) for name in cache):
-        raise SpecError(f"dataset: `cache` is {cache!r}", f"give a list of names among {list(sets)}")
+        raise SpecError(f"`cache` is {cache!r}", f"give a list of names among {list(sets)}", key="dataset")
     sources, clients = dict[str, TorchSource](), {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         is_train = given is train
@@ -125,8 +126,9 @@ def from_torch(
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):
             raise SpecError(
-                f"dataset: {name}_clients has shape {list(ids.shape)} for {len(dataset)} samples",
+                f"{name}_clients has shape {list(ids.shape)} for {len(dataset)} samples",
                 "give one client id per sample",
+                key="dataset",
             )
         clients[name] = ids
     cached, budget = {sources[name] for name in cache}, _budget or CacheBudget()
@@ -158,9 +160,9 @@ def _unwrap(given: Any, name: str) -> tuple[Any, Any, np.ndarray | None]:
         given = _sampled(given, name)
     map_style = hasattr(given, "__len__") and hasattr(given, "__getitem__")
     if not map_style or isinstance(given, torch_data.IterableDataset | Tensor | np.ndarray | str | Mapping):
-        raise SpecError(f"dataset: the {name} set is a {type(given).__name__}, not a map-style Dataset", _RETURN)
+        raise SpecError(f"the {name} set is a {type(given).__name__}, not a map-style Dataset", _RETURN, key="dataset")
     if not len(given):
-        raise SpecError(f"dataset: the {name} set is empty", "give it at least one sample")
+        raise SpecError(f"the {name} set is empty", "give it at least one sample", key="dataset")
     return given, collate, per_sample(given, lambda dataset: getattr(dataset, "client_ids", None))
 
 
@@ -174,8 +176,9 @@ def _sampled(loader: torch_data.DataLoader[Any], name: str) -> Any:
     if plain or weighted or isinstance(loader.dataset, torch_data.IterableDataset):
         return loader.dataset
     raise SpecError(
-        f"dataset: the {name} DataLoader samples with {type(sampler).__name__}, but each node draws its own batches",
+        f"the {name} DataLoader samples with {type(sampler).__name__}, but each node draws its own batches",
         "remove the sampler and set a batch_size; select samples with torch.utils.data.Subset",
+        key="dataset",
     )
 
 
@@ -200,14 +203,16 @@ def _weights(given: Any) -> np.ndarray | None:
     weights, size = sampler.weights.cpu().numpy(), len(given.dataset)
     if not sampler.replacement:
         raise SpecError(
-            "dataset: the WeightedRandomSampler has replacement=False, and nodes draw with replacement",
+            "the WeightedRandomSampler has replacement=False, and nodes draw with replacement",
             "use replacement=True, or select samples with torch.utils.data.Subset",
+            key="dataset",
         )
     if len(weights) != size or not (np.isfinite(weights).all() and weights.min() >= 0 and weights.any()):
         raise SpecError(
-            f"dataset: the WeightedRandomSampler has {len(weights)} weights from {weights.min():g} to "
+            f"the WeightedRandomSampler has {len(weights)} weights from {weights.min():g} to "
             f"{weights.max():g}, for {size} samples",
             "give one finite weight per sample, not per class; none may be negative, and one must be positive",
+            key="dataset",
         )
     return weights / weights.mean()
 

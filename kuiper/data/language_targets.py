@@ -38,8 +38,9 @@ class LanguageTargets(Source):
             tokenizer = preprocessor.tokenizer
             if tokenizer.mask_token_id is None:
                 raise SpecError(
-                    f"dataset.predict: is masked, and {preprocessor.checkpoint.name} has no mask token",
+                    f"is masked, and {preprocessor.checkpoint.name} has no mask token",
                     "set `predict: next` in the dataset",
+                    key="dataset.predict",
                 )
             self._mask, self._vocabulary = tokenizer.mask_token_id, min(vocabulary, len(tokenizer))
             self._special = torch.tensor(tokenizer.all_special_ids)

@@ -34,14 +34,15 @@ class Normalize:
         if given is None:
             return None
         if not isinstance(given, Mapping) or set(given) != {"mean", "std"}:
-            raise SpecError(f"dataset.normalize: {given!r} must have the keys mean and std", _REMEDY)
+            raise SpecError(f"{given!r} must have the keys mean and std", _REMEDY, key="dataset.normalize")
         mean, std = (_numbers(name, given[name], channels) for name in ("mean", "std"))
         if min(std) <= 0:
-            raise SpecError(f"dataset.normalize: std is {given['std']!r}, and must be positive", _REMEDY)
+            raise SpecError(f"std is {given['std']!r}, and must be positive", _REMEDY, key="dataset.normalize")
         if unit == 255 and max(mean) > 1:
             raise SpecError(
-                f"dataset.normalize: mean is {given['mean']!r}, but pixels are scaled to [0, 1] first",
+                f"mean is {given['mean']!r}, but pixels are scaled to [0, 1] first",
                 "divide mean and std by 255",
+                key="dataset.normalize",
             )
         return cls(mean, std, unit)
 
@@ -59,6 +60,8 @@ def _numbers(name: str, given: Any, channels: int) -> tuple[float, ...]:
     numbers = all(isinstance(value, int | float) and np.isfinite(value) for value in values)
     if not numbers or len(values) not in (1, channels):
         raise SpecError(
-            f"dataset.normalize: {name} is {given!r}; expected one number, or one per channel ({channels})", _REMEDY
+            f"{name} is {given!r}; expected one number, or one per channel ({channels})",
+            _REMEDY,
+            key="dataset.normalize",
         )
     return tuple(map(float, values))

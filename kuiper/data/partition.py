@@ -65,7 +65,7 @@ def dirichlet(
             nodes * min_samples samples.
     """
     if not alpha > 0:
-        raise SpecError(f"partition.alpha: {alpha} is not above 0", "0.1 is strong skew, 100 hardly any")
+        raise SpecError(f"{alpha} is not above 0", "0.1 is strong skew, 100 hardly any", key="partition.alpha")
     return _share_out(labels, nodes, rng, min_samples, rounding, lambda _: rng.dirichlet(np.full(nodes, alpha)))
 
 
@@ -131,7 +131,7 @@ def long_tail(
             samples.
     """
     if not imbalance >= 1:
-        raise SpecError(f"partition.imbalance: {imbalance} is below 1", "1 is none, 100 strong")
+        raise SpecError(f"{imbalance} is below 1", "1 is none, 100 strong", key="partition.imbalance")
     classes = len(np.unique(labels))
     position_c, first_n = rng.permutation(classes), rng.permutation(nodes) % max(classes, 1)
 
@@ -162,7 +162,7 @@ def shards(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, shards_p
         SpecError: shards_per_node is below 1, or there are more shards than samples.
     """
     if shards_per_node < 1:
-        raise SpecError(f"partition.shards_per_node: {shards_per_node} is below 1", "choose at least 1")
+        raise SpecError(f"{shards_per_node} is below 1", "choose at least 1", key="partition.shards_per_node")
     _check(len(labels), nodes, shards_per_node)
     shuffled = rng.permutation(len(labels))
     ordered = shuffled[np.argsort(labels[shuffled], kind="stable")]
@@ -192,7 +192,7 @@ def gamma_similarity(
         SpecError: gamma is not in [0, 1], or there are more nodes than samples.
     """
     if not 0 <= gamma <= 1:
-        raise SpecError(f"partition.gamma: {gamma} is not in [0, 1]", "0 sorts all by label, 1 none")
+        raise SpecError(f"{gamma} is not in [0, 1]", "0 sorts all by label, 1 none", key="partition.gamma")
     _check(len(labels), nodes, min_samples=1)
     mixed, rest = np.split(rng.permutation(len(labels)), [round(gamma * len(labels))])
     ordered = rest[np.argsort(labels[rest], kind="stable")]
@@ -219,7 +219,9 @@ def label_groups(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, gr
         SpecError: there are more groups than nodes, or more nodes than samples.
     """
     if not 1 <= groups <= nodes:
-        raise SpecError(f"partition.groups: {groups} is not in [1, {nodes}], the number of nodes", "2 is two halves")
+        raise SpecError(
+            f"{groups} is not in [1, {nodes}], the number of nodes", "2 is two halves", key="partition.groups"
+        )
     _check(len(labels), nodes, min_samples=1)
     shuffled = rng.permutation(len(labels))
     ordered = np.array_split(shuffled[np.argsort(labels[shuffled], kind="stable")], nodes)
@@ -252,7 +254,7 @@ def zipf(
             nodes * min_samples samples.
     """
     if not exponent >= 0:
-        raise SpecError(f"partition.exponent: {exponent} is below 0", "0 is none, 1 is Zipf's own")
+        raise SpecError(f"{exponent} is below 0", "0 is none, 1 is Zipf's own", key="partition.exponent")
     _check(len(labels), nodes, min_samples)
     shares_n = (1.0 + rng.permutation(nodes)) ** -float(exponent)
     bounds = np.rint(np.cumsum(shares_n / shares_n.sum()) * len(labels)).astype(np.int64)[:-1]
@@ -275,7 +277,7 @@ def _share_out(
     """
     _check(len(labels), nodes, min_samples)
     if rounding not in ("unbiased", "up"):
-        raise SpecError(f"partition.rounding: {rounding!r} is unknown", "choose unbiased or up")
+        raise SpecError(f"{rounding!r} is unknown", "choose unbiased or up", key="partition.rounding")
     cuts = []
     for index, label in enumerate(np.unique(labels)):
         members = rng.permutation(np.flatnonzero(labels == label))
@@ -312,11 +314,12 @@ def _fill(parts: list[np.ndarray], min_samples: int) -> list[np.ndarray]:
 
 def _check(samples: int, nodes: int, min_samples: int) -> None:
     if min_samples < 1:
-        raise SpecError(f"partition.min_samples: {min_samples} is below 1", "choose at least 1")
+        raise SpecError(f"{min_samples} is below 1", "choose at least 1", key="partition.min_samples")
     if nodes < 1:
-        raise SpecError(f"num_workers: {nodes} is below 1", "choose at least 1")
+        raise SpecError(f"{nodes} is below 1", "choose at least 1", key="num_workers")
     if samples < nodes * min_samples:
         raise SpecError(
-            f"num_workers: {nodes} nodes need {min_samples} sample(s) each, the training set has {samples}",
+            f"{nodes} nodes need {min_samples} sample(s) each, the training set has {samples}",
             f"choose at most {samples // min_samples} nodes or a larger dataset",
+            key="num_workers",
         )

@@ -149,8 +149,9 @@ class _Prefetched(Source):
 
 def _worker_died() -> JobFailed:
     return JobFailed(
-        "dataset: a loader process has died",
+        "a loader process has died",
         "if the machine is short of memory or of space in /dev/shm, lower `loader_workers`; 0 uses no processes",
+        key="dataset",
     )
 
 

@@ -64,8 +64,8 @@ def compare_with_saved(saved: Mapping[str, Any], data: Dataset, source: str) -> 
     """
     own = preprocessing_of(data)
     if "classes" in saved and saved["classes"] != list(data.names) and set(saved["classes"]) == set(data.names):
-        message = f"init_from: the model has the classes {saved['classes']}, and the dataset orders them differently"
-        raise SpecError(message, "remove `classes`, or list them in the model's order")
+        message = f"the model has the classes {saved['classes']}, and the dataset orders them differently"
+        raise SpecError(message, "remove `classes`, or list them in the model's order", key="init_from")
     if differing := [key for key in _FITTED if key in saved and own.get(key) != saved[key]]:
         log.warning("%s: this dataset differs from the model's training set in its %s", source, ", ".join(differing))
     elif not saved and own.keys() & {"features", "vocabulary"}:

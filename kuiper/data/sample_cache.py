@@ -92,8 +92,9 @@ def _mapped(value: Any, change: Callable[[Any], Any]) -> Any:
     if isinstance(value, Tensor | Number | str | bytes | PurePath | None) or hasattr(value, "__array_interface__"):
         return change(value)
     raise SpecError(
-        f"dataset: `cache` cannot copy and compare a sample that contains a {type(value).__name__}",
+        f"`cache` cannot copy and compare a sample that contains a {type(value).__name__}",
         "return tensors, arrays, numbers and texts in tuples, lists or dicts, or leave out `cache`",
+        key="dataset",
     )
 
 
@@ -113,6 +114,7 @@ def _bytes(sample: Any) -> int:
 
 def _is_random(name: str, index: int) -> SpecError:
     return SpecError(
-        f"dataset: `cache` lists {name}, but reading its sample {index} twice gives different values",
+        f"`cache` lists {name}, but reading its sample {index} twice gives different values",
         f"remove {name} from `cache`, or remove its random transforms",
+        key="dataset",
     )

@@ -189,8 +189,9 @@ def _require_one_layout(named: Mapping[str, Report]) -> None:
     for owner, layout in layouts.items():
         if layout != layouts["client 0"]:
             raise SpecError(
-                f"client_dataset: a batch of two samples is {layouts['client 0']} at client 0, and {layout} at {owner}",
+                f"a batch of two samples is {layouts['client 0']} at client 0, and {layout} at {owner}",
                 "all clients train one model: give their samples the same shapes and dtypes",
+                key="client_dataset",
             )
 
 
@@ -202,7 +203,8 @@ def _class_names(named: Mapping[str, Report]) -> tuple[str, ...]:
         for number, (name, other) in enumerate(zip(names, report["names"], strict=False)):
             if name != other:
                 raise SpecError(
-                    f"client_dataset: class {number} is {name!r} at {fullest}, and {other!r} at {owner}",
+                    f"class {number} is {name!r} at {fullest}, and {other!r} at {owner}",
                     "give every client the same class folders, or map its labels with a target_transform",
+                    key="client_dataset",
                 )
     return tuple(names)

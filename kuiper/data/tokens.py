@@ -75,15 +75,18 @@ class Tokenizer:
             library = importlib.import_module("tokenizers")
         except ImportError as error:
             raise SpecError(
-                f"dataset.tokenizer: {file} needs the library tokenizers, which is not installed",
+                f"{file} needs the library tokenizers, which is not installed",
                 "pip install tokenizers on every host, or leave the tokenizer out for a vocabulary of the data",
+                key="dataset.tokenizer",
             ) from error
         try:
             self.definition = json.dumps((path if isinstance(path, dict) else read_json(file)) | _WHOLE_TEXTS)
             tokenizer = library.Tokenizer.from_str(self.definition)
             self._tokenizer = tokenizer.compile() if hasattr(tokenizer, "compile") else tokenizer  # from version 1.0
         except Exception as error:  # the library raises nothing more special
-            raise SpecError(f"dataset.tokenizer: {file} cannot be read: {error}", "give a tokenizer.json") from error
+            raise SpecError(
+                f"{file} cannot be read: {error}", "give a tokenizer.json", key="dataset.tokenizer"
+            ) from error
         self.size = SPECIAL + 1 + max(self._tokenizer.get_vocab().values())
 
     def encode(self, text: str) -> list[int]:

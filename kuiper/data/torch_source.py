@@ -94,8 +94,9 @@ class TorchSource(Source):
                 for index in indices.tolist():  # raises the better error if one sample is at fault
                     self._sample(index)
                 raise SpecError(
-                    f"dataset: __getitems__ of the {self.name} set raised {type(error).__name__}: {error}",
+                    f"__getitems__ of the {self.name} set raised {type(error).__name__}: {error}",
                     "correct that method, or remove it",
+                    key="dataset",
                 ) from error
             if isinstance(self.collate, Collator) and self.collate.collate_fn:  # `samples` may be collated already
                 return self.collate.separate(self.collate.collate_fn(samples), len(indices))
@@ -198,9 +199,10 @@ class TorchSource(Source):
         except Exception as error:
             path = _path(self.dataset, index)
             raise SpecError(
-                f"dataset: {self.name} sample {index}{f' ({path})' if path else ''} cannot be read: "
+                f"{self.name} sample {index}{f' ({path})' if path else ''} cannot be read: "
                 f"{type(error).__name__}: {error}",
                 "repair or remove the sample, or correct the Dataset's __getitem__",
+                key="dataset",
             ) from error
 
 

@@ -33,17 +33,19 @@ def hold_out(data: Dataset, fraction: float, seed: int, client_sizes: tuple[int,
     count = round(fraction * total)
     if not 0 < count < total:
         raise SpecError(
-            f"validation: {fraction:g} of {total} training samples is {count}, which empties a set",
+            f"{fraction:g} of {total} training samples is {count}, which empties a set",
             "write 0 for none, or another fraction",
+            key="validation",
         )
     order = stratified_order(data.labels.numpy(), seed, "validation")
     if client_sizes and data.train_clients is not None:
         order = order[_can_spare(data.train_clients.numpy()[order], *client_sizes)]
         if len(order) < count:
             raise SpecError(
-                f"validation: {fraction:g} is {count} samples, but the clients can spare only {len(order)}, because "
+                f"{fraction:g} is {count} samples, but the clients can spare only {len(order)}, because "
                 f"each keeps at least {client_sizes[0]}",
                 "lower `validation` or `partition.min_samples`",
+                key="validation",
             )
     held = np.sort(order[:count])
     stays = np.delete(np.arange(total), held)

@@ -53,7 +53,7 @@ class Availability:
         ends = np.minimum(np.rint(ends), period[owner])
         real = (begins <= ends) & (begins < period[owner])
         if not np.isin(timeline, owner[real]).any():
-            raise SpecError("availability: no node is ever available", "give a trace in which some are")
+            raise SpecError("no node is ever available", "give a trace in which some are", key="availability")
         begins, ends, owner = begins[real], ends[real], owner[real]
         order = np.lexsort((begins, owner))
         begins, ends, owner = begins[order], ends[order], owner[order]

@@ -33,7 +33,7 @@ def for_key(key: str) -> Iterator[None]:
     try:
         yield
     except FileError as error:
-        raise SpecError(f"{key}: {error.message}", error.remedy) from error
+        raise SpecError(error.message, error.remedy, key=key) from error
 
 
 def warn(location: object, message: str) -> None:

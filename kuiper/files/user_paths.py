@@ -54,7 +54,8 @@ def in_full(parameter: str, path: str, group: str = "dataset") -> Path:
     full, key = Path(expanded(path)), ".".join(filter(None, (group, parameter)))
     if not full.is_absolute():
         raise SpecError(
-            f"{key}: {path!r} is relative, and processes run in folders of their own",
+            f"{path!r} is relative, and processes run in folders of their own",
             f"write it in full: {full.absolute()}",
+            key=key,
         )
     return full

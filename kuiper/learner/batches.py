@@ -113,8 +113,9 @@ class Batches:
             batches = [source.take_planned(plan, row) for row in range(len(nodes))]
             if self.data._shapes_vary or len(set(map(shapes_in, batches))) > 1:
                 raise SpecError(
-                    "engine: batched needs samples of one shape, and those of this dataset differ",
+                    "batched needs samples of one shape, and those of this dataset differ",
                     "use engine: sequential, or pad all samples to one length",
+                    key="engine",
                 )
             x, y = to_device(tree_map(lambda *each: torch.stack(each), *batches), self.device)
         x, y = self._augment(x, self._attack_labels(nodes, y), nodes, number)

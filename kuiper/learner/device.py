@@ -40,11 +40,14 @@ def device_of(processes: Sequence[Mapping[str, Any]], rank: int) -> str:
     if wanted == "cpu" or (wanted == "auto" and (not found or _obstacle())):
         return "cpu"
     if obstacle := _obstacle():
-        raise SpecError(f"device: is {wanted}, and on {host} {obstacle[0]}", f"{obstacle[1]}, or write `device: auto`")
+        raise SpecError(
+            f"is {wanted}, and on {host} {obstacle[0]}", f"{obstacle[1]}, or write `device: auto`", key="device"
+        )
     if not found:
         raise SpecError(
-            f"device: is {wanted}, and torch {torch.__version__} finds no GPU on {host}",
+            f"is {wanted}, and torch {torch.__version__} finds no GPU on {host}",
             "write `device: auto` or `cpu`, or install a CUDA build of torch there",
+            key="device",
         )
     return "cuda"
 
@@ -96,8 +99,9 @@ def _named_gpu(index: int, host: str) -> str:
     gpus = visible(mask)
     if index >= len(gpus):
         raise SpecError(
-            f"device: there is no GPU {index} on {host}: {MASK}={mask} leaves {len(gpus)}",
+            f"there is no GPU {index} on {host}: {MASK}={mask} leaves {len(gpus)}",
             f"correct worker_ips or ps_ip: indices count from 0 within {MASK}",
+            key="device",
         )
     return gpus[index]
 

@@ -157,7 +157,7 @@ class FlatModel:
     def _probe(self, example: tuple[Any, Any, int], device: torch.device | str, buffers: bool) -> Behaviour:
         (inputs, targets, classes), key = to_device(example, device), self.step.facts.key
         if not any(each.requires_grad for each in self.module.parameters()):
-            raise SpecError("model: it has no trainable parameter", "leave `requires_grad` on for at least one")
+            raise SpecError("it has no trainable parameter", "leave `requires_grad` on for at least one", key="model")
 
         if any(map(is_lazy, named_tensors(self.module).values())):
             with torch.no_grad():  # Lazy layers draw their weights now: on the CPU, like all others.
@@ -184,8 +184,9 @@ class FlatModel:
         for name, tensor in held.items():
             if tensor.is_complex() or tensor.layout is not torch.strided:
                 raise SpecError(
-                    f"model: {name} is {'complex' if tensor.is_complex() else 'sparse'}, which nodes cannot exchange",
+                    f"{name} is {'complex' if tensor.is_complex() else 'sparse'}, which nodes cannot exchange",
                     "store it as a dense real tensor and convert it in forward, for example with torch.view_as_complex",
+                    key="model",
                 )
             self.slices[name] = (offset, tensor.shape)
             offset += tensor.numel()
@@ -256,8 +257,9 @@ class FlatModel:
         for name in self.slices:
             if name in self.trainable and tensors.get(name) is not self.trainable[name]:
                 raise JobFailed(
-                    f"local_update: it replaced the parameter {name}, in a module that other nodes use too",
+                    f"it replaced the parameter {name}, in a module that other nodes use too",
                     "change parameters in place, for example with copy_ or load_state_dict",
+                    key="local_update",
                 )
         self.reattach()
         for name, (_, view) in self._copies.items():
@@ -292,8 +294,9 @@ class FlatModel:
         for (name, parameter), version in zip(self.trainable.items(), versions, strict=True):
             if parameter._version != version:
                 raise JobFailed(
-                    f"model: forward wrote to the trainable parameter {name}, and a gradient cannot carry that change",
+                    f"forward wrote to the trainable parameter {name}, and a gradient cannot carry that change",
                     "compute with a changed copy instead, for example with torch.nn.utils.parametrize",
+                    key="model",
                 )
 
     def _bind(self, theta: Tensor) -> None:
@@ -385,8 +388,9 @@ class FlatModel:
             if gradient is None:
                 if self._expects_all_gradients:
                     raise JobFailed(
-                        f"model: {name} got no gradient in this step, although it got one when the job was built",
+                        f"{name} got no gradient in this step, although it got one when the job was built",
                         "write `unused_parameters: skip`, so that the optimizer skips it in such steps",
+                        key="model",
                     )
                 gradient = self.theta.new_zeros((*lead, *parameter.shape))
             elif gradient.is_sparse or gradient.dtype is not torch.float32:
@@ -415,7 +419,8 @@ def micro_batches(batch: Any, count: int) -> list[Any]:
     leaves, structure = tree_flatten(batch)
     if not all(isinstance(leaf, Tensor) and leaf.dim() and len(leaf) == len(leaves[-1]) for leaf in leaves):
         raise SpecError(
-            "grad_accumulation: a batch cannot be split, because not all of its parts have one entry per sample",
+            "a batch cannot be split, because not all of its parts have one entry per sample",
             "collate into tensors with the samples in the first dimension, or write `grad_accumulation: 1`",
+            key="grad_accumulation",
         )
     return [tree_unflatten(parts, structure) for parts in zip(*(leaf.chunk(count) for leaf in leaves), strict=True)]

@@ -65,7 +65,7 @@ class NodeScorer:
             return
         remedy = "write `client_holdout: 0.25` to hold out a quarter of each client's samples"
         if self._settings.held_out:
-            raise SpecError("client_holdout: is 0, and the clients of this dataset have no test samples", remedy)
+            raise SpecError("is 0, and the clients of this dataset have no test samples", remedy, key="client_holdout")
         log.warning("scores: nodes are scored on samples that they train on; %s", remedy)
 
     def of_shared(self, theta: torch.Tensor) -> dict[str, Any]:

@@ -44,8 +44,9 @@ class PersonalLearner(Learner):
         model = whole.model
         if unknown := [name for name in private if name not in model.slices]:
             raise SpecError(
-                f"algorithm: the private tensor {unknown[0]!r} is not a trainable parameter or an aggregated buffer",
+                f"the private tensor {unknown[0]!r} is not a trainable parameter or an aggregated buffer",
                 f"choose among {', '.join(model.slices)}; BatchNorm statistics need `buffers: aggregate`",
+                key="algorithm",
             )
         self.whole, self.private = whole, tuple(private)
         is_private = torch.zeros_like(model.theta, dtype=torch.bool)
@@ -116,8 +117,9 @@ class PersonalLearner(Learner):
     def gradients(self, *arguments: Any, **options: Any) -> Any:
         """Refuse to train without the state of clients, which would silently use the initial private values."""
         raise SpecError(
-            "algorithm: it has private tensors, and calls the learner without them",
+            "it has private tensors, and calls the learner without them",
             "train with `super().train(...)`, or pass `learner.joined(...)` to `learner.whole`",
+            key="algorithm",
         )
 
     updates = gradients

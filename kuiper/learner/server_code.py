@@ -248,7 +248,7 @@ class ServerCode:
             guard.check()
             guard.check_all_values()
         except JobFailed as error:
-            raise JobFailed(f"server_update: it changed a frozen parameter ({error.message})", _KEEP_IT) from None
+            raise JobFailed(f"it changed a frozen parameter ({error.message})", _KEEP_IT, key="server_update") from None
 
     def _converted(self, name: str, values: Tensor) -> Tensor:
         dtype = self._dtypes[name]
@@ -273,11 +273,15 @@ class ServerCode:
                 tensors[name], initial
             )
             if kind and not unchanged and is_persistent(self._module, name):
-                raise JobFailed(f"server_update: it changed {name}, a {kind} tensor that no client receives", _KEEP_IT)
+                raise JobFailed(
+                    f"it changed {name}, a {kind} tensor that no client receives", _KEEP_IT, key="server_update"
+                )
         for name, view in shaped_views(theta, self._slices).items():
             now = tensors[name].detach()
             if now.shape != view.shape:
-                raise JobFailed(f"server_update: it gave {name} the shape {list(now.shape)}", "keep the model's shapes")
+                raise JobFailed(
+                    f"it gave {name} the shape {list(now.shape)}", "keep the model's shapes", key="server_update"
+                )
             if now.dtype == view.dtype or not torch.equal(now, self._converted(name, view)):  # else it would round
                 view.copy_(now)
         return theta

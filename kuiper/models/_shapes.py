@@ -19,14 +19,16 @@ def image_shape(model: str, shape: tuple[int, ...], smallest: int = 1) -> tuple[
     """
     if len(shape) != 3:
         raise SpecError(
-            f"model: {model} needs images (channels, height, width), the samples have shape {tuple(shape)}",
+            f"{model} needs images (channels, height, width), the samples have shape {tuple(shape)}",
             "choose model=mlp or model=softmax, which take any shape",
+            key="model",
         )
     channels, height, width = shape
     if min(height, width) < smallest:
         raise SpecError(
-            f"model: {model} needs images of at least {smallest} x {smallest} pixels, got {height} x {width}",
+            f"{model} needs images of at least {smallest} x {smallest} pixels, got {height} x {width}",
             "choose model=mlp, or a dataset with larger images",
+            key="model",
         )
     return channels, height, width
 
@@ -39,8 +41,9 @@ def text_length(model: str, shape: tuple[int, ...], tokens: int) -> int:
     """
     if len(shape) != 1 or tokens < 2:
         raise SpecError(
-            f"model: {model} needs tokens, the samples are numbers of shape {tuple(shape)}",
+            f"{model} needs tokens, the samples are numbers of shape {tuple(shape)}",
             "choose model=mlp or model=softmax, or a dataset of texts",
+            key="model",
         )
     return shape[0]
 
@@ -64,5 +67,5 @@ def batch_norm(norm: str, kind: type[nn.Module], features: int) -> list[nn.Modul
         SpecError: an unknown norm.
     """
     if norm not in ("none", "batch"):
-        raise SpecError(f"model.norm: {norm!r} is not known", "choose none or batch")
+        raise SpecError(f"{norm!r} is not known", "choose none or batch", key="model.norm")
     return [kind(features)] if norm == "batch" else []

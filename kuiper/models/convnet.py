@@ -25,7 +25,7 @@ def convnet(shape: tuple[int, ...], classes: int, dropout: float = 0.5, norm: st
     """
     channels, height, width = image_shape("convnet", shape, smallest=16)
     if not 0 <= dropout < 1:
-        raise SpecError(f"model.dropout: {dropout} is not in [0, 1)", "choose 0 for none")
+        raise SpecError(f"{dropout} is not in [0, 1)", "choose 0 for none", key="model.dropout")
     height, width = (((side - 4) // 2 - 4) // 2 for side in (height, width))
     return nn.Sequential(
         nn.Conv2d(channels, 10, 5), *batch_norm(norm, nn.BatchNorm2d, 10), nn.MaxPool2d(2), nn.ReLU(),

@@ -32,9 +32,9 @@ def mlp(
         SpecError: a width below 1, a dropout out of range or an unknown norm.
     """
     if isinstance(hidden, (int, str)) or any(width < 1 for width in hidden):
-        raise SpecError(f"model.hidden: {hidden!r} is not a list of widths of at least 1", "write [200, 100]")
+        raise SpecError(f"{hidden!r} is not a list of widths of at least 1", "write [200, 100]", key="model.hidden")
     if not 0 <= dropout < 1:
-        raise SpecError(f"model.dropout: {dropout} is not in [0, 1)", "choose 0 for none")
+        raise SpecError(f"{dropout} is not in [0, 1)", "choose 0 for none", key="model.dropout")
     widths = [math.prod(shape), *hidden]
     layers: list[nn.Module] = [nn.Flatten()]
     for inputs, outputs in pairwise(widths):

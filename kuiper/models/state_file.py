@@ -80,9 +80,10 @@ def _encode(value: Any, name: str, parts: dict[str, Tensor]) -> Any:
         items = [_encode(each, name, parts) for each in value]
         return items if isinstance(value, list) else {"tuple": items}
     raise SpecError(
-        f"model: {name} of its state dict holds {'a quantized tensor' if isinstance(value, Tensor) else type(value)}, "
+        f"{name} of its state dict holds {'a quantized tensor' if isinstance(value, Tensor) else type(value)}, "
         "which cannot be saved without pickle",
         "use tensors, numbers and strings, or lists and dicts of them; or write `save_model: none`",
+        key="model",
     )
 
 

@@ -34,10 +34,10 @@ def thesis_mnist(
         SpecError: a width below 1 or a dropout out of range.
     """
     if isinstance(hidden, (int, str)) or any(width < 1 for width in hidden):
-        raise SpecError(f"model.hidden: {hidden!r} is not a list of widths of at least 1", "write [1024]")
+        raise SpecError(f"{hidden!r} is not a list of widths of at least 1", "write [1024]", key="model.hidden")
     for key, value in (("input_dropout", input_dropout), ("dropout", dropout)):
         if not 0 <= value < 1:
-            raise SpecError(f"model.{key}: {value} is not in [0, 1)", "choose 0 for none")
+            raise SpecError(f"{value} is not in [0, 1)", "choose 0 for none", key=f"model.{key}")
     widths = [math.prod(shape), *hidden]
     layers: list[nn.Module] = [nn.Flatten(), nn.Dropout(input_dropout)]
     for inputs, outputs in pairwise(widths):

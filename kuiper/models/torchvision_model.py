@@ -37,8 +37,9 @@ def torchvision_model(shape: tuple[int, ...], classes: int, name: str = "resnet1
     if name not in known:
         near = get_close_matches(str(name), known, n=1, cutoff=0.5)
         raise SpecError(
-            f"model.name: torchvision has no classifier {name!r}",
+            f"torchvision has no classifier {name!r}",
             f"did you mean {near[0]!r}?" if near else f"choose from {', '.join(known)}",
+            key="model.name",
         )
     channels, _, _ = image_shape(name, shape)
     model = models.get_model(name, weights=None, num_classes=classes, **_EXTRA.get(name, {}))
@@ -56,8 +57,9 @@ def _try(model: nn.Module, name: str, shape: tuple[int, ...]) -> None:
             model(torch.zeros(1, *shape))
     except (RuntimeError, AssertionError) as error:
         raise SpecError(
-            f"model.name: {name} cannot take images of {shape[1]} x {shape[2]} pixels: {error}",
+            f"{name} cannot take images of {shape[1]} x {shape[2]} pixels: {error}",
             "choose a network for small images, such as resnet18, or a dataset with larger ones",
+            key="model.name",
         ) from error
     model.train()
 

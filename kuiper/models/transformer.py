@@ -48,7 +48,7 @@ def transformer(
     length = text_length("transformer", shape, tokens)
     if width % heads:
         raise SpecError(
-            f"model.width: {width} is no multiple of {heads} heads", f"write {width // heads * heads + heads}"
+            f"{width} is no multiple of {heads} heads", f"write {width // heads * heads + heads}", key="model.width"
         )
     return _Transformer(
         length, classes, tokens, per_token, causal, width, layers, heads, embedding or width, shared, dropout

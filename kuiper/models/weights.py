@@ -66,9 +66,10 @@ def load_weights(module: nn.Module, file: Path, name: str = "") -> None:
         wrong = wrong or list(unfit)
         more = f"; and {len(wrong) - _NAMED} more" if len(wrong) > _NAMED else ""
         raise SpecError(
-            f"init_from: {name} does not fit the model: {'; '.join(unfit[key] for key in wrong[:_NAMED])}{more}; "
+            f"{name} does not fit the model: {'; '.join(unfit[key] for key in wrong[:_NAMED])}{more}; "
             f"it has {', '.join(list(given)[:_NAMED])}",
             "give weights of the same model with the same parameters; only the output layer may differ",
+            key="init_from",
         )
     if unfit:
         log.warning("%s: %d weights start as drawn: %s", name, len(unfit), "; ".join(list(unfit.values())[:10]))
@@ -85,10 +86,10 @@ def _read(file: Path, name: str) -> Mapping[str, Any]:
             content = torch.load(file, map_location="cpu", weights_only=True)
     except Exception as error:  # damaged files raise any, and safetensors' own is nothing more special
         reason = str(error).partition("\n")[0] or type(error).__name__
-        raise SpecError(f"init_from: {name} cannot be read: {reason}", "save the model's state_dict()") from error
+        raise SpecError(f"{name} cannot be read: {reason}", "save the model's state_dict()", key="init_from") from error
     content = content.get("state_dict", content) if isinstance(content, Mapping) else {}
     if not content or not all(
         isinstance(each, Tensor) or str(key).endswith(_EXTRA_STATE) for key, each in content.items()
     ):
-        raise SpecError(f"init_from: {name} holds no weights by name", "save the model's state_dict()")
+        raise SpecError(f"{name} holds no weights by name", "save the model's state_dict()", key="init_from")
     return {name.removeprefix("module."): tensor for name, tensor in content.items()}

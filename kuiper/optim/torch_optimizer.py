@@ -304,7 +304,9 @@ def learning_rates(optimizers: Sequence[torch.optim.Optimizer]) -> list[float]:
     """Return the learning rates of all parameter groups."""
     rates = [group.get("lr") for optimizer in optimizers for group in optimizer.param_groups]
     if not all(isinstance(rate, int | float) for rate in rates):
-        raise SpecError("optimizer: it has no learning rate for the schedule to scale", "give it a number as `lr`")
+        raise SpecError(
+            "it has no learning rate for the schedule to scale", "give it a number as `lr`", key="optimizer"
+        )
     if any(group.get("lr_scale", 1) != 1 for optimizer in optimizers for group in optimizer.param_groups):
         log.warning("optimizer: kuiper does not apply `lr_scale` of a parameter group; multiply the group's `lr` by it")
     return cast(list[float], rates)
@@ -319,8 +321,9 @@ def optimizers(
         for pattern in group.patterns:
             if not any(fnmatchcase(name, pattern) for name in left):
                 raise SpecError(
-                    f"optimizer.param_groups: {pattern!r} matches no trainable parameter that earlier groups left",
+                    f"{pattern!r} matches no trainable parameter that earlier groups left",
                     f"match whole names with `*` for any text; these are left: {', '.join(list(left)[:20]) or 'none'}",
+                    key="optimizer.param_groups",
                 )
         members = [left.pop(name) for name in list(left) if any(fnmatchcase(name, one) for one in group.patterns)]
         if group.make is None:
@@ -333,18 +336,22 @@ def optimizers(
     rest = [{"params": list(left.values())}] if left else []
     optimizer = make(rest + main if main else list(left.values()))
     if not isinstance(optimizer, torch.optim.Optimizer):
-        raise SpecError(f"optimizer: its target returns {type(optimizer).__name__}", "return a torch.optim.Optimizer")
+        raise SpecError(
+            f"its target returns {type(optimizer).__name__}", "return a torch.optim.Optimizer", key="optimizer"
+        )
     if unknown := sorted(options - optimizer.defaults.keys()):  # torch would ignore a misspelt option
         raise SpecError(
-            f"optimizer.param_groups: {unknown[0]!r} is not an option of {type(optimizer).__name__}",
+            f"{unknown[0]!r} is not an option of {type(optimizer).__name__}",
             f"its options are {', '.join(optimizer.defaults)}",
+            key="optimizer.param_groups",
         )
     return [optimizer, *others]
 
 
 def _unsupported(reason: str) -> SpecError:
     return SpecError(
-        f"optimizer: {reason}",
+        reason,
         "step it yourself in a `local_update`, which takes it as `optimizer`; elsewhere an optimizer must step from "
         "the gradients alone and keep tensors or numbers in `state[parameter]`",
+        key="optimizer",
     )

@@ -44,11 +44,12 @@ class Plateau:
         rates = [group["lr"] for group in self._groups]
         self._largest = max(rates) or 1.0
         if scheduler.mode == "max" and primary.lower_is_better:
-            raise SpecError(f"schedule.mode: is max, and a lower {primary.name} is better", "write `mode: min`")
+            raise SpecError(f"is max, and a lower {primary.name} is better", "write `mode: min`", key="schedule.mode")
         if len({f"{least / lr:.9g}" for least, lr in zip(scheduler.min_lrs, rates, strict=True) if lr}) > 1:
             raise SpecError(
-                f"schedule.min_lr: would not scale the learning rates {rates} by one factor",
+                f"would not scale the learning rates {rates} by one factor",
                 "leave it out, or give one for each group, in the same ratios",
+                key="schedule.min_lr",
             )
         self.metric = VALIDATION + (primary.name if primary.lower_is_better == (scheduler.mode == "min") else "loss")
         self.factor = 1.0
@@ -100,7 +101,9 @@ def torch_schedule(
     if not isinstance(scheduler, ReduceLROnPlateau):
         return scheduler_factors(scheduler, optimizer, learning_rates, steps, every)
     if every != 1:
-        raise SpecError("schedule.step_every: ReduceLROnPlateau steps at each evaluation", "set eval_interval instead")
+        raise SpecError(
+            "ReduceLROnPlateau steps at each evaluation", "set eval_interval instead", key="schedule.step_every"
+        )
     return Plateau(scheduler, primary)
 
 
@@ -115,7 +118,7 @@ def stepper(scheduler: Any) -> Callable[[int], None]:
     name, periods = type(scheduler).__name__, itertools.count(1)
     if not callable(getattr(scheduler, "step", None)):
         raise SpecError(
-            f"schedule: its target returns {name}, which has no `step` method", "return the scheduler alone"
+            f"its target returns {name}, which has no `step` method", "return the scheduler alone", key="schedule"
         )
     parameters = inspect.signature(scheduler.step).parameters.values()
     needed = [each.name for each in parameters if each.default is each.empty and each.kind < each.VAR_POSITIONAL]
@@ -123,9 +126,10 @@ def stepper(scheduler: Any) -> Callable[[int], None]:
         needed = ["a metric"]
     if needed not in ([], ["epoch"]):
         raise SpecError(
-            f"schedule: {name} needs {' and '.join(needed)} to step, and kuiper can pass only `epoch`",
+            f"{name} needs {' and '.join(needed)} to step, and kuiper can pass only `epoch`",
             "to follow a metric, name torch.optim.lr_scheduler.ReduceLROnPlateau as `schedule`; "
             "otherwise name a function of `step` and `steps` that returns a factor",
+            key="schedule",
         )
 
     def step(updates: int) -> None:
@@ -161,15 +165,16 @@ def scheduler_factors(
         if period:
             advance(math.ceil(period * every))
         if getattr(scheduler, "cycle_momentum", False) or momenta() != initial:
-            raise SpecError(f"schedule: {name} also changes the momentum", "add `cycle_momentum: false`")
+            raise SpecError(f"{name} also changes the momentum", "add `cycle_momentum: false`", key="schedule")
         rates = [float(group["lr"]) for group in optimizer.param_groups]
         factor = max(rates) / (max(learning_rates) or 1.0)
         if not all(
             math.isclose(now, lr * factor, abs_tol=1e-15) for now, lr in zip(rates, learning_rates, strict=True)
         ):
             raise SpecError(
-                f"schedule: {name} turns the learning rates {list(learning_rates)} into {rates}, not by one factor",
+                f"{name} turns the learning rates {list(learning_rates)} into {rates}, not by one factor",
                 "with parameter groups, leave out absolute rates such as eta_min, or give one for each group",
+                key="schedule",
             )
         factors.append(factor)
     return Precomputed(factors, every)

@@ -97,8 +97,9 @@ class Ending:
         if self._unheeded:
             key = next(iter(self.watched.values()), "study.search.halving")
             raise SpecError(
-                f"{key}: the algorithm's `serve` has a loop of its own, which cannot react to an evaluation",
+                "the algorithm's `serve` has a loop of its own, which cannot react to an evaluation",
                 f"loop over `server_steps`, keep the `serve` of the base class, or leave out {key}",
+                key=key,
             )
         self.first = max(self.first, step - 1)  # a restarted worker learns only now that a pause has passed
         if self.stop_at:
@@ -118,7 +119,7 @@ class Ending:
                 remedy = f"there are {', '.join(sorted(values))}"
                 if name.startswith(VALIDATION) and not any(each.startswith(VALIDATION) for each in values):
                     remedy = "write `validation: 0.1` in job_conf"
-                raise SpecError(f"{key}: needs the metric {name}, which this run does not record", remedy)
+                raise SpecError(f"needs the metric {name}, which this run does not record", remedy, key=key)
         self._unheeded |= self.judges(step) or (self.paused and step == self.last)
         if not self.judges(step):
             return

@@ -98,7 +98,9 @@ class Continuation:
         if (origin := self._start.origin) is None:
             return
         if origin.step >= job.steps:
-            raise SpecError(f"epochs: gives {job.steps} steps, and the fork starts after {origin.step}", "raise epochs")
+            raise SpecError(
+                f"gives {job.steps} steps, and the fork starts after {origin.step}", "raise epochs", key="epochs"
+            )
         job.checkpoints.step, job.checkpoints.inherited = origin.step, origin
         for event in origin.events() if self._rank == 0 else ():
             self._recorder.metrics.event(**event)

@@ -83,9 +83,10 @@ class RunData:
         if absent:
             names = [f"{each['name']} on {each['host']}" for each in self._processes if absent & set(each["nodes"])]
             raise JobFailed(
-                f"client_dataset: {', '.join(names[:NAMED])} failed or did not join in time, and the job cannot start "
+                f"{', '.join(names[:NAMED])} failed or did not join in time, and the job cannot start "
                 f"without the sizes and classes of clients {sorted(absent)[:10]}",
                 "look for the first error: `kuiper logs JOB --errors`; slow loading needs a larger join_timeout",
+                key="client_dataset",
             )
         return self._reports
 

@@ -225,7 +225,7 @@ class _Trial:
         for step in (0, steps - 1):
             scale = schedule(step, steps)
             if not isinstance(scale, int | float) or not math.isfinite(scale):
-                raise SpecError(f"schedule: gives {scale!r} at step {step} of {steps}", "return a finite number")
+                raise SpecError(f"gives {scale!r} at step {step} of {steps}", "return a finite number", key="schedule")
 
     def selector(self) -> None:
         clients, selector = np.arange(self.builder.n), self.builder.part("selector")
@@ -233,7 +233,7 @@ class _Trial:
         chosen = np.asarray(selector.select(1, min(2, len(clients)), clients, self.builder.seed))
         if not np.isin(chosen, clients).all():
             raise SpecError(
-                f"selector: selects {chosen.tolist()} of clients 0 to {len(clients) - 1}", "return ids of clients"
+                f"selects {chosen.tolist()} of clients 0 to {len(clients) - 1}", "return ids of clients", key="selector"
             )
 
     def dataset(self) -> Dataset | None:
@@ -256,7 +256,9 @@ class _Trial:
             moved, _ = optimizer.step(theta, rows, optimizer.init(theta), 1.0)
             if moved.shape != theta.shape:
                 raise SpecError(
-                    f"optimizer: its step makes {list(moved.shape)} of {list(theta.shape)}", "return one row a model"
+                    f"its step makes {list(moved.shape)} of {list(theta.shape)}",
+                    "return one row a model",
+                    key="optimizer",
                 )
 
         self.attempt("optimizer", step)

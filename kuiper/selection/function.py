@@ -53,8 +53,9 @@ class FunctionSelector(Selector):
         chosen = np.asarray(self._function.call_seeded(draws, available.copy(), count, **offered))
         if chosen.shape != (count,) or chosen.dtype.kind not in "iu" or len(np.intersect1d(chosen, available)) < count:
             raise SpecError(
-                f"selector: returns {np.array2string(chosen, threshold=20)} in round {round}, where count is {count}",
+                f"returns {np.array2string(chosen, threshold=20)} in round {round}, where count is {count}",
                 "return `count` distinct ids of `available`",
+                key="selector",
             )
         return np.sort(chosen).astype(np.int64)
 

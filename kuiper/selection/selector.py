@@ -84,8 +84,9 @@ def registered(available: np.ndarray, size: int) -> np.ndarray:
     available = np.asarray(available, np.int64)
     if available.max(initial=-1) >= size:
         raise SpecError(
-            f"selector: client {available.max()} is not registered",
+            f"client {available.max()} is not registered",
             "call register(nodes, samples, seconds) before the first round",
+            key="selector",
         )
     return available
 

@@ -104,7 +104,7 @@ class StepTask(Task):
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
-        raise SpecError("train_step: it gives the loss of a batch, not that of each sample", "use the batch loss")
+        raise SpecError("it gives the loss of a batch, not that of each sample", "use the batch loss", key="train_step")
 
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}

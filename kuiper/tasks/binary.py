@@ -45,11 +45,14 @@ class Binary(PredictionTask):
         count = len(targets)
         if tuple(outputs.shape) not in ((count,), (count, 1), (count, 2)):
             raise SpecError(
-                f"model: puts out shape {list(outputs.shape)} for {count} samples",
+                f"puts out shape {list(outputs.shape)} for {count} samples",
                 f"return one logit per sample, of shape [{count}] or [{count}, 1]",
+                key="model",
             )
         if self._ends_in_sigmoid and ((outputs < 0) | (outputs > 1)).any():
-            raise SpecError("task.probabilities: is true, and the model's outputs are not from 0 to 1", "leave it out")
+            raise SpecError(
+                "is true, and the model's outputs are not from 0 to 1", "leave it out", key="task.probabilities"
+            )
 
     def torch_loss_arguments(self, outputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
         values = self._values(outputs)
@@ -105,13 +108,15 @@ def require_binary(targets: Any) -> None:
     """Raise SpecError unless targets are one number from 0 to 1 per sample."""
     if not isinstance(targets, Tensor) or targets.numel() != len(targets):
         raise SpecError(
-            "task: binary learns one label per sample, and the dataset has several",
+            "binary learns one label per sample, and the dataset has several",
             "write `task: tagging` for a vector of tags, or `task: custom`",
+            key="task",
         )
     if targets.min() < 0 or targets.max() > 1:
         raise SpecError(
-            f"task: binary learns the labels 0 and 1, and the dataset has {targets.min():g} to {targets.max():g}",
+            f"binary learns the labels 0 and 1, and the dataset has {targets.min():g} to {targets.max():g}",
             "map the labels to 0 and 1, or write `task: classification`",
+            key="task",
         )
 
 

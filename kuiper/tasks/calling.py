@@ -64,8 +64,9 @@ def predictions(outputs: Any) -> Tensor:
         return predictions(outputs[0])
     found = f"the keys {', '.join(map(str, outputs))}" if isinstance(outputs, Mapping) else type(outputs).__name__
     raise SpecError(
-        f"model: forward returns {found}, and the task needs one tensor of predictions",
+        f"forward returns {found}, and the task needs one tensor of predictions",
         "return them under the key `logits` or first in a tuple, or write `task: custom` with your own `loss`",
+        key="model",
     )
 
 

@@ -96,8 +96,9 @@ def nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
     """
     if not torch.is_grad_enabled() and log_probabilities.logsumexp(1).abs().max() > 1e-2:
         raise SpecError(
-            "loss: nll takes log-probabilities, and those of this model do not sum to 1",
+            "nll takes log-probabilities, and those of this model do not sum to 1",
             "kuiper's own models output logits: use loss: cross_entropy, which is the same",
+            key="loss",
         )
     return -_at(log_probabilities, labels).mean()
 

@@ -44,8 +44,9 @@ class Custom(Task):
         for name, parameter in loss.named_parameters() if isinstance(loss, nn.Module) else ():
             if parameter.requires_grad:
                 raise SpecError(
-                    f"loss: it has the trainable parameter {name}, and only the model is trained",
+                    f"it has the trainable parameter {name}, and only the model is trained",
                     "move the parameter to the model and return it from forward, or freeze it",
+                    key="loss",
                 )
         self._loss, self._task = loss, scored_as
         self._from_torch = getattr(loss, "func", loss).__module__.startswith("torch.")

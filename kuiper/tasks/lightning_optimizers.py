@@ -56,7 +56,7 @@ def configured(model: Any) -> tuple[torch.optim.Optimizer, list[SchedulerConfig]
     """
     remedy = "set `optimizer` in the spec, or use several optimizers in a `local_update`"
     if not defines(model, "configure_optimizers"):
-        raise SpecError(f"optimizer: is not set, and {type(model).__name__} has no configure_optimizers", remedy)
+        raise SpecError(f"is not set, and {type(model).__name__} has no configure_optimizers", remedy, key="optimizer")
     with without_trainer(model, REMEDY):
         result = model.configure_optimizers()
     match result:
@@ -69,8 +69,9 @@ def configured(model: Any) -> tuple[torch.optim.Optimizer, list[SchedulerConfig]
             entries = monitor = None
     if not isinstance(optimizer, torch.optim.Optimizer):
         raise SpecError(
-            "optimizer: configure_optimizers does not return one optimizer",
+            "configure_optimizers does not return one optimizer",
             f"return it alone, as `[optimizer], [schedulers]`, or in a dict under `optimizer`; or {remedy}",
+            key="optimizer",
         )
     entries = entries if isinstance(entries, list) else [] if entries is None else [entries]
     return optimizer, [_scheduler_config(model, optimizer, entry, monitor) for entry in entries]
@@ -82,13 +83,15 @@ def _scheduler_config(model: Any, optimizer: torch.optim.Optimizer, entry: Any, 
     scheduler, interval, frequency = entry.get("scheduler"), entry.get("interval", "epoch"), entry.get("frequency", 1)
     if getattr(scheduler, "optimizer", None) is not optimizer:
         raise SpecError(
-            f"schedule: configure_optimizers returns {type(scheduler).__name__}, not a scheduler of its optimizer",
+            f"configure_optimizers returns {type(scheduler).__name__}, not a scheduler of its optimizer",
             "build it on the optimizer that is returned; in a dict, its key is `scheduler`",
+            key="schedule",
         )
     if interval not in ("step", "epoch") or not frequency >= 1:
         raise SpecError(
-            f"schedule: configure_optimizers returns the interval {interval!r} and the frequency {frequency}",
+            f"configure_optimizers returns the interval {interval!r} and the frequency {frequency}",
             "return 'step' or 'epoch' as the interval, and a frequency of 1 or more",
+            key="schedule",
         )
     follows = entry.get("reduce_on_plateau", isinstance(scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau))
     return SchedulerConfig(scheduler, interval, frequency, entry.get("monitor", monitor or "") if follows else None)

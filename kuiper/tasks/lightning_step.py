@@ -66,8 +66,9 @@ def _validation_loss(model: Any, logged: dict[str, Any], returned: dict[str, Any
     names = next((group for group in groups if group and group[0] in found), [])
     if len(names) > 1:
         raise SpecError(
-            f"train_step: validation_step logs several losses ({', '.join(names)})",
+            f"validation_step logs several losses ({', '.join(names)})",
             "return the one that is the test loss, or log it as val_loss",
+            key="train_step",
         )
     if not names:
         return None
@@ -84,7 +85,9 @@ def _announce_test_loss(model: Any, source: str) -> None:
 def _skipped_batch(model: Any) -> Tensor:
     """Return a loss without a gradient, for which the optimizer leaves all parameters as they are."""
     if not model.training:
-        raise SpecError("train_step: training_step returns None for a test batch", "log val_loss in a validation_step")
+        raise SpecError(
+            "training_step returns None for a test batch", "log val_loss in a validation_step", key="train_step"
+        )
     warn_once(model, "train_step: training_step returned None, so that batch has no gradient and a recorded loss of 0")
     return torch.zeros(())
 
@@ -127,11 +130,12 @@ def check_lightning(model: Any, train_step: Any, has_own_code: bool) -> None:
             log.warning("model: its training_step is not called; write `train_step: lightning` to train with it")
         return
     if not defines(model, "training_step"):
-        raise SpecError(f"train_step: is lightning, and {type(model).__name__} has no training_step", "define it")
+        raise SpecError(f"is lightning, and {type(model).__name__} has no training_step", "define it", key="train_step")
     if not getattr(model, "automatic_optimization", True):
         raise SpecError(
-            "train_step: is lightning, and the module sets automatic_optimization = False",
+            "is lightning, and the module sets automatic_optimization = False",
             "move its optimizer steps to a `local_update`",
+            key="train_step",
         )
     hooks = [name for name in dir(type(model)) if (name in _HOOKS or name.startswith("on_")) and defines(model, name)]
     if hooks:

@@ -60,14 +60,18 @@ def summed_loss(model: nn.Module, scalars: Scalars, call: Callable[[], Scalars],
     announce_once(model, f"train_step: the loss is the model's {described}; to change it, {REMEDY}")
     parts = [scalars[name].item() for name in summands]
     if parts and abs(scalars[terms[0]].item() - sum(parts)) > 0.02 * sum(map(abs, parts)):  # allows for bfloat16
-        raise SpecError(f"train_step: the model's {terms[0]} is no longer the sum of {', '.join(summands)}", REMEDY)
+        raise SpecError(
+            f"the model's {terms[0]} is no longer the sum of {', '.join(summands)}", REMEDY, key="train_step"
+        )
     if late := [name for name in constants if scalars[name].requires_grad]:
         late = [name for name in _outermost({each: scalars[each] for each in terms + late}) if name in late]
     for name in late:
         warn_once(model, f"train_step: {name} now has a gradient and is trained on, but not in the test loss; {REMEDY}")
     summed = {name: scalars[name] for name in terms + late}
     if pair := next(iter(_dependencies(summed)), None):
-        raise SpecError(f"train_step: the model's {pair[0]} now includes {pair[1]}, so their sum is no loss", REMEDY)
+        raise SpecError(
+            f"the model's {pair[0]} now includes {pair[1]}, so their sum is no loss", REMEDY, key="train_step"
+        )
     return sum(summed.values())  # type: ignore[return-value]
 
 
@@ -88,7 +92,9 @@ def _choose(scalars: Scalars) -> _Choice:
         return _Choice(totals[:1])
     for outer, inner in _dependencies(variables):
         if not _is_weighted_part(scalars[inner], scalars[outer]):
-            raise SpecError(f"train_step: the model's {outer} depends on {inner}, and either may be the loss", REMEDY)
+            raise SpecError(
+                f"the model's {outer} depends on {inner}, and either may be the loss", REMEDY, key="train_step"
+            )
     terms, whole = _outermost(variables), sum(value.item() for value in variables.values())
     totals = [name for name in terms if math.isclose(2 * scalars[name].item(), whole, rel_tol=1e-6)]
     if len(totals) == 1 < len(terms):  # Its parts were computed again.

@@ -29,8 +29,9 @@ def model_loss(model: nn.Module, batch: Any) -> Any:
         result = _loss_of(model, batch)
     if result is None:
         raise SpecError(
-            "train_step: is model_loss, and the model's output holds no loss",
+            "is model_loss, and the model's output holds no loss",
             "return it alone, under the key `loss`, in a tuple, or as a dict of losses; or write your own train_step",
+            key="train_step",
         )
     return result
 

@@ -34,8 +34,9 @@ class Segmentation(PredictionTask):
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:
             raise SpecError(
-                "task: segmentation learns a mask of class numbers for each sample, and the targets are no masks",
+                "segmentation learns a mask of class numbers for each sample, and the targets are no masks",
                 "return an integer tensor such as (height, width), or choose another task",
+                key="task",
             )
         return (classes, *targets.shape[1:])
 

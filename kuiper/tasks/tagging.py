@@ -31,10 +31,12 @@ class Tagging(PredictionTask):
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
         require_targets("tagging", targets, "numbers")
         if targets.dim() != 2:
-            raise SpecError("task: tagging needs a vector of tags per sample", "write `task: custom` with your `loss`")
+            raise SpecError(
+                "tagging needs a vector of tags per sample", "write `task: custom` with your `loss`", key="task"
+            )
         if not ((targets == 0) | (targets == 1)).all():
             raise SpecError(
-                "task: tagging learns ones and zeros; the dataset has other numbers", "write `task: regression`"
+                "tagging learns ones and zeros; the dataset has other numbers", "write `task: regression`", key="task"
             )
         return (classes,)
 

@@ -115,8 +115,9 @@ class PredictionTask(Task):
         wider = not targets.is_floating_point() and found[:-1] == expected[:-1] and found[-1] > expected[-1] == classes
         if found != expected and not wider:
             raise SpecError(
-                f"model: puts out shape {list(found)} for {expected[0]} samples of {classes} classes",
+                f"puts out shape {list(found)} for {expected[0]} samples of {classes} classes",
                 f"let its output have shape {list(expected)}",
+                key="model",
             )
 
 
@@ -134,6 +135,7 @@ def require_targets(task: str, targets: torch.Tensor, kind: str) -> None:
     found = kind_of(targets)
     if found != kind:
         raise SpecError(
-            f"task: {task} learns {KINDS[kind]}; the dataset has {KINDS[found]}",
+            f"{task} learns {KINDS[kind]}; the dataset has {KINDS[found]}",
             f"choose a task for these targets ({_TASKS_FOR[found]}), or another dataset",
+            key="task",
         )

@@ -39,7 +39,9 @@ def without_trainer(model: Any, remedy: str) -> Iterator[None]:
         if name != "trainer":
             warn_once(model, f"train_step: {name} stays 0 without a Trainer; {remedy}")
         elif module._trainer is None:
-            raise NoTrainer(f"train_step: {type(module).__name__} uses self.trainer, and there is no Trainer", remedy)
+            raise NoTrainer(
+                f"{type(module).__name__} uses self.trainer, and there is no Trainer", remedy, key="train_step"
+            )
         return original.__get__(module)
 
     properties = [

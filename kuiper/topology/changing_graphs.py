@@ -42,7 +42,7 @@ def in_turn(nodes: int, seed: int, step: int, graphs: Sequence[Any] = ("ring", "
         SpecError: there is none.
     """
     if not graphs:
-        raise SpecError("topology: in_turn.graphs is empty", "name at least one graph: [ring, star]")
+        raise SpecError("in_turn.graphs is empty", "name at least one graph: [ring, star]", key="topology")
     function = registry.function(registry.chosen("topology", graphs[(step - 1) % len(graphs)]))
     made = call(function, nodes, seed, step)
     return made.exchange if isinstance(made, Mixing) else made

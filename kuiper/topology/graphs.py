@@ -56,8 +56,9 @@ def torus(nodes: int, rows: int | None = None) -> Exchange:
     height = rows or max(divisor for divisor in range(1, math.isqrt(nodes) + 1) if nodes % divisor == 0)
     if nodes % height or min(height, nodes // height) < 2:
         raise SpecError(
-            f"topology: {nodes} nodes make no torus" + (f" of {rows} rows" if rows else ""),
+            f"{nodes} nodes make no torus" + (f" of {rows} rows" if rows else ""),
             f"choose num_workers as a product, such as {2 * (nodes // 2 + 1)}, or the topology ring",
+            key="topology",
         )
     i = np.arange(nodes).reshape(height, -1)
     right, below = np.roll(i, -1, 1), np.roll(i, -1, 0)
@@ -83,7 +84,7 @@ def two_cliques(nodes: int, bridges: int = 1) -> Exchange:
     half = nodes // 2
     if bridges > half:
         raise SpecError(
-            f"topology: two_cliques.bridges is {bridges}, and a half has {half} nodes", f"write {half} or less"
+            f"two_cliques.bridges is {bridges}, and a half has {half} nodes", f"write {half} or less", key="topology"
         )
     return _cliques(nodes, half, np.arange(half)[half - bridges :], half + np.arange(bridges))
 
@@ -92,7 +93,7 @@ def dumbbell(nodes: int, bar: int = 0) -> Exchange:
     """Two cliques joined by a chain of `bar` nodes, or by a single edge (He, Karimireddy & Jaggi 2022)."""
     if nodes - bar < 2:
         raise SpecError(
-            f"topology: dumbbell.bar is {bar}, and there are {nodes} nodes", f"write {max(0, nodes - 2)} or less"
+            f"dumbbell.bar is {bar}, and there are {nodes} nodes", f"write {max(0, nodes - 2)} or less", key="topology"
         )
     half = (nodes - bar) // 2
     chain_of = np.arange(half - 1, half + bar)

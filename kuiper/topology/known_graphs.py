@@ -77,10 +77,13 @@ def _numbered(edges: Edges, nodes: int, name: str) -> Mixing:
     table = np.array(sorted(edges, key=lambda edge: (edge[1], edge[0])), float).reshape(-1, 3)
     count = 1 + int(table[:, :2].max(initial=-1))
     if not count:
-        raise SpecError(f"topology: {name} has no edge between two nodes", "write a line `sender receiver` for each")
+        raise SpecError(
+            f"{name} has no edge between two nodes", "write a line `sender receiver` for each", key="topology"
+        )
     if count != nodes:
         raise SpecError(
-            f"topology: {name} has {count} connected nodes, and there are {nodes}",
+            f"{name} has {count} connected nodes, and there are {nodes}",
             f"write `num_workers: {count}`, or `--nodes {count}` behind `topology`",
+            key="topology",
         )
     return Mixing(Exchange(table[:, 1].astype(np.int64), table[:, 0].astype(np.int64)), table[:, 2])

@@ -15,9 +15,10 @@ def check_size(nodes: int, edges: float = 0) -> None:
     """Raise SpecError if a graph has too many nodes or directed edges."""
     if edges > MAX_EDGES:
         raise SpecError(
-            f"topology: its {nodes:,} nodes have {edges:,.0f} directed edges, which need at least "
+            f"its {nodes:,} nodes have {edges:,.0f} directed edges, which need at least "
             f"{edges * EDGE_BYTES / 1e9:,.1f} GB; the limit is {MAX_EDGES:,} edges",
             "use fewer nodes, or a sparse graph such as ring, torus or exponential",
+            key="topology",
         )
     if nodes > MAX_NODES:
-        raise SpecError(f"topology: it has {nodes:,} nodes; the limit is {MAX_NODES:,}", "use fewer nodes")
+        raise SpecError(f"it has {nodes:,} nodes; the limit is {MAX_NODES:,}", "use fewer nodes", key="topology")

@@ -59,7 +59,7 @@ def require(topology: Topology, needs: Sequence[str], method: str) -> None:
     """
     message, remedy = missing(topology, needs, method)
     if message:
-        raise SpecError(f"topology: {message}", remedy)
+        raise SpecError(message, remedy, key="topology")
 
 
 def _bad_weights(topology: Topology) -> str:

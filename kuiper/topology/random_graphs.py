@@ -20,8 +20,9 @@ def random_regular(nodes: int, seed: int, degree: int = 4) -> Exchange:
     """
     if degree >= nodes or nodes * degree % 2:
         raise SpecError(
-            f"topology: random_regular.degree is {degree}, and there is no such graph of {nodes} nodes",
+            f"random_regular.degree is {degree}, and there is no such graph of {nodes} nodes",
             f"it must be below num_workers, and one of the two even: write {2 * ((nodes - 1) // 2)}, or more nodes",
+            key="topology",
         )
     check_size(nodes, nodes * degree)
     import networkx
@@ -51,8 +52,9 @@ def erdos_renyi(nodes: int, seed: int, probability: float | None = None) -> Exch
         if _connected(nodes, pairs):
             return from_pairs(pairs)
     raise SpecError(
-        f"topology: erdos_renyi.probability is {chance:g}, and no graph of {nodes} nodes in {_TRIES} was connected",
+        f"erdos_renyi.probability is {chance:g}, and no graph of {nodes} nodes in {_TRIES} was connected",
         f"write {min(1.0, 2 * np.log(nodes) / nodes):.2g} or more",
+        key="topology",
     )
 
 

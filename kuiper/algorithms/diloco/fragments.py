@@ -69,8 +69,9 @@ def split_model(job: JobParts, count: int, optimizer: Optimizer) -> list[Fragmen
     parameters, size = job.learner.parameters, job.learner.size
     if count > parameters:
         raise SpecError(
-            f"algorithm.fragments: is {count}, and the model has {parameters} trainable parameters",
+            f"is {count}, and the model has {parameters} trainable parameters",
             f"write at most {parameters}",
+            key="algorithm.fragments",
         )
     rule = job.rule.rules[0] if isinstance(job.rule, SplitRule) else job.rule
     assert rule is not None

@@ -36,9 +36,9 @@ class Timetable:
     def __init__(self, steps: int, local_steps: int, fragments: int, delay: int) -> None:
         if fragments > 1 and steps < local_steps:
             raise SpecError(
-                f"algorithm.local_steps: is {local_steps}, and the job has {steps} steps, "
-                "too few to train each fragment",
+                f"is {local_steps}, and the job has {steps} steps, too few to train each fragment",
                 f"write at most {steps}, or train for longer",
+                key="algorithm.local_steps",
             )
         self.period = local_steps // fragments
         self._steps, self._fragments, self._delay = steps, fragments, delay

@@ -83,9 +83,10 @@ class FederatedMethod(Clients):
         self.offline = 0  # when clients were last selected
         if job.central_dp is not None and job.learner.model.reestimated:
             raise SpecError(
-                "buffers: is reestimate, and central_dp is set: the model's BatchNorm statistics would come from "
+                "is reestimate, and central_dp is set: the model's BatchNorm statistics would come from "
                 "clients' data without noise",
                 "write `buffers: aggregate`, or use a model without BatchNorm",
+                key="buffers",
             )
 
     @cached_property
@@ -154,7 +155,9 @@ class FederatedMethod(Clients):
         facts = self.job.learner.model.step.facts
         if self.guided and facts.key and getattr(self.selector, "_reads_utility", True):
             if not facts.returns_loss:
-                raise SpecError("local_update: it returns no loss, and the selector needs one", "return the mean loss")
+                raise SpecError(
+                    "it returns no loss, and the selector needs one", "return the mean loss", key="local_update"
+                )
             log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", facts.key)
 
     def row_scale(self, step: int) -> float:

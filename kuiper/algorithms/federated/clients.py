@@ -96,8 +96,9 @@ class Clients(ServerAlgorithm):
         self.unit_weight = 2.0 ** round(math.log2(samples))  # division by it is exact
         if not job.learner.parameters and job.rule is not None:
             raise SpecError(
-                "algorithm: all trainable parameters are private",
+                "all trainable parameters are private",
                 "share at least one, or write `algorithm: local_only`",
+                key="algorithm",
             )
         self._scoring = self._client_scoring()
 
@@ -297,7 +298,8 @@ def plain_sgd(optimizer: Optimizer) -> SGD:
     optimizer = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
     if not isinstance(optimizer, SGD):
         raise SpecError(
-            f"optimizer: an update of {type(optimizer).__name__} is no weighted sum of gradients, as needed here",
+            f"an update of {type(optimizer).__name__} is no weighted sum of gradients, as needed here",
             "write `optimizer: sgd`",
+            key="optimizer",
         )
     return optimizer

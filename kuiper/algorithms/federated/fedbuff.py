@@ -64,8 +64,9 @@ class FedBuff(FedAvg):
     def warm_up(self) -> None:
         if self._personal is not None:  # clients answer for older rounds, so no checkpoint matches their state
             raise SpecError(
-                "algorithm: asynchronous clients cannot keep private tensors or optimizer state",
+                "asynchronous clients cannot keep private tensors or optimizer state",
                 "derive the algorithm from FedAvg instead of FedBuff",
+                key="algorithm",
             )
         super().warm_up()
 

@@ -47,8 +47,9 @@ class FedPer(FedAvg):
         }
         if unknown := [part for part, names in found.items() if not names]:
             raise SpecError(
-                f"algorithm.head: the model has no layer {unknown[0]!r} with trainable parameters",
+                f"the model has no layer {unknown[0]!r} with trainable parameters",
                 f"choose among {', '.join(map(repr, layers))}",
+                key="algorithm.head",
             )
         return list(dict.fromkeys(name for names in found.values() for name in names))
 

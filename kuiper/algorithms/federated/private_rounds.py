@@ -91,8 +91,9 @@ class PrivateRounds:
         """
         if not self.released:
             raise JobFailed(
-                "central_dp: the algorithm has changed the model without clipping and noise",
+                "the algorithm has changed the model without clipping and noise",
                 "keep the `serve` of FedAvg, or remove `_central_dp_` from the algorithm's group file",
+                key="central_dp",
             )
         randomness = self._mechanism.randomness
         spent = {"epsilon": self._epsilon, "epsilon_covers": CENTRAL_COVERS[randomness]} if self.noise else {}

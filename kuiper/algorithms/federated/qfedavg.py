@@ -38,8 +38,9 @@ class QFedAvg(FedAvg):
         facts = self.job.learner.model.step.facts
         if facts.gives_update and not (facts.returns_loss and "optimizer" in facts.takes):
             raise SpecError(
-                "local_update: qfedavg needs each client's loss and learning rate",
+                "qfedavg needs each client's loss and learning rate",
                 "take the argument `optimizer`, and return the mean loss",
+                key="local_update",
             )
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:

@@ -33,9 +33,10 @@ class RootClient:
     ) -> None:
         if method.job.learner.private or method.keeps_optimizer_state or method.client_state(0):
             raise SpecError(
-                "aggregator: it needs an update from root data, and the server cannot train as this algorithm's "
+                "it needs an update from root data, and the server cannot train as this algorithm's "
                 "clients do, because they keep state or private tensors",
                 "choose another aggregator, or an algorithm such as fedavg",
+                key="aggregator",
             )
         self.state: State = {}
         self._message = message

@@ -33,8 +33,9 @@ class Compressed(GossipMethod):
         self.scale, kept = self._contraction()
         if gamma is None and not kept > 0:
             raise SpecError(
-                "compressor: its error is larger than the vector itself, and this algorithm needs a contraction",
+                "its error is larger than the vector itself, and this algorithm needs a contraction",
                 "scale its result down; an unbiased compressor with relative variance c must be divided by 1 + c",
+                key="compressor",
             )
         fitting = kept / (kept + self.caution * (1 - kept))
         self.gamma = float(f"{fitting:.2g}") if gamma is None else gamma  # rounded: the same on every processor

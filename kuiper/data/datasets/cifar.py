@@ -177,9 +177,10 @@ def _require(published: Published, folder: Path, download: bool) -> None:
         if not download:
             also = f" or {_JPEG}" if published is TEN else ""
             raise SpecError(
-                f"dataset.root: {published.name} is not in {folder} (looked for {published.folder}{also})",
+                f"{published.name} is not in {folder} (looked for {published.folder}{also})",
                 "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
                 f"{published.folder}, or set dataset.download=true to fetch 170 MB into it once",
+                key="dataset.root",
             )
         download_dataset(published.name, folder)
 
@@ -190,8 +191,9 @@ def _read(published: Published, folder: Path, entry: Entry) -> None:
             batches = [_unpickled(folder / published.folder / name, checksum) for name, checksum in files]
         except (OSError, ValueError) as error:
             raise SpecError(
-                f"dataset.root: {folder / published.folder} cannot be read: {error}",
+                f"{folder / published.folder} cannot be read: {error}",
                 "remove that folder and fetch it again with dataset.download=true",
+                key="dataset.root",
             ) from error
         for batch in batches:
             entry.append(part, batch["data"].reshape(-1, 3, 32, 32))
@@ -227,10 +229,10 @@ def _read_jpeg(path: Path, entry: Entry) -> None:
                 entry.append(part, np.concatenate(list(ImageDecoder(32).whole_pass(encoded))))
                 entry.append(f"{part}_labels", labels.astype(np.int64))
     except SpecError as error:
-        message = f"dataset.root: {path} cannot be read: {error.message}"
-        raise SpecError(message, "copy the file again") from error
+        message = f"{path} cannot be read: {error.message}"
+        raise SpecError(message, "copy the file again", key="dataset.root") from error
     except (OSError, ValueError, LookupError, TypeError, zipfile.BadZipFile) as error:
-        raise SpecError(f"dataset.root: {path} cannot be read: {error}", "copy the file again") from error
+        raise SpecError(f"{path} cannot be read: {error}", "copy the file again", key="dataset.root") from error
     log.warning(
         "read CIFAR-10 from %s, a slightly lossy re-encoding: decoded in %.1f s", path, time.monotonic() - began
     )

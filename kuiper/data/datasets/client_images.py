@@ -95,8 +95,9 @@ def femnist(
     train, test = listed(folder, "train"), listed(folder, "test")
     if train is None or test is None:
         raise SpecError(
-            f"dataset.root: {folder} has no client_data_mapping/train.csv and test.csv",
+            f"{folder} has no client_data_mapping/train.csv and test.csv",
             "point dataset.root at the folder that has them; for LEAF's JSON files choose dataset leaf",
+            key="dataset.root",
         )
     labels = by_number(train, test)
     return _dataset(train, test, labels, ImageDecoder(size, channels, resize, preprocess), normalize, storage, names)

@@ -68,8 +68,9 @@ def image_folder(
     unknown = sorted(set(test) - set(train))
     if unknown:
         raise SpecError(
-            f"dataset.root: {folder / 'test'} has the class {unknown[0]!r}, which train has not",
+            f"{folder / 'test'} has the class {unknown[0]!r}, which train has not",
             "give both the same class folders",
+            key="dataset.root",
         )
     number = {name: index for index, name in enumerate(train)}
     sets = []
@@ -92,18 +93,19 @@ def _classes(folder: Path) -> dict[str, list[str]]:
             if stat.S_ISDIR((folder / name).stat().st_mode):  # a link to nowhere is an error, no class less
                 found.setdefault(_composed(name), []).extend(_files(folder / name, progress))
     except OSError as error:
-        raise SpecError(f"dataset.root: {folder} cannot be used: {error}", _LAYOUT) from error
+        raise SpecError(f"{folder} cannot be used: {error}", _LAYOUT, key="dataset.root") from error
     classes, others = {}, []
     for name, files in found.items():
         classes[name] = [path for path in files if path.lower().endswith(IMAGES)]
         others += [path for path in files if not path.lower().endswith(IMAGES)]
         if not classes[name]:
             raise SpecError(
-                f"dataset.root: {folder / name} has no image (looked for {' '.join(IMAGES)})",
+                f"{folder / name} has no image (looked for {' '.join(IMAGES)})",
                 "put images there, or remove that folder: each one is a class",
+                key="dataset.root",
             )
     if not classes:
-        raise SpecError(f"dataset.root: {folder} cannot be used: it has no folder of a class", _LAYOUT)
+        raise SpecError(f"{folder} cannot be used: it has no folder of a class", _LAYOUT, key="dataset.root")
     if others:
         log.warning("%s: %d files are no images and are left out, such as %s", folder, len(others), others[0])
     return classes

@@ -60,7 +60,7 @@ def leaf(
         SpecError: a file is missing, damaged, or of another data set; an unknown name; `root` is relative.
     """
     if name not in _READERS:
-        raise SpecError(f"dataset.name: {name!r} is not known", f"choose from {', '.join(_READERS)}")
+        raise SpecError(f"{name!r} is not known", f"choose from {', '.join(_READERS)}", key="dataset.name")
     folder = in_full("root", root)
     files = {part: _json_files(folder / part) for part in ("train", "test")}
     saved = _saved or {}
@@ -70,7 +70,9 @@ def leaf(
         entry = parsed(files["train"] + files["test"], (folder, name, length, wanted), storage, parse)
     except (ValueError, TypeError, LookupError, AttributeError) as error:
         raise SpecError(
-            f"dataset.root: {folder} holds no samples of {name}: {error}", f"choose another name: {', '.join(_READERS)}"
+            f"{folder} holds no samples of {name}: {error}",
+            f"choose another name: {', '.join(_READERS)}",
+            key="dataset.root",
         ) from error
     tokens = entry.values["tokens"]
     convert = saved_scaler(saved, Standardizer.load(entry)) if name == "femnist" else to_int64 if tokens else to_float32
@@ -89,7 +91,7 @@ def leaf(
 def _json_files(folder: Path) -> list[Path]:
     files = [file for file in visible_files(folder) if suffix(file) == ".json"] if folder.is_dir() else []
     if not files:
-        raise SpecError(f"dataset.root: {folder} has no .json file", "point dataset.root at LEAF's folder data")
+        raise SpecError(f"{folder} has no .json file", "point dataset.root at LEAF's folder data", key="dataset.root")
     return files
 
 
@@ -108,7 +110,9 @@ def _parse(files: dict[str, list[Path]], name: str, length: int, words: int | li
                 entry.append(f"{part}_y", np.array([*map(LETTERS.index, y)] if name == "shakespeare" else y, np.int64))
                 entry.append(f"{part}_clients", np.full(len(y), client, np.int32))
         if part not in entry:
-            raise SpecError(f"dataset.root: {own[0].parent} has no samples", "let LEAF's preprocess.sh write it again")
+            raise SpecError(
+                f"{own[0].parent} has no samples", "let LEAF's preprocess.sh write it again", key="dataset.root"
+            )
     if name == "femnist":
         Standardizer.checked(entry["train"], entry["test"], ("train images", "test images")).save(entry)
     elif name == "synthetic":
@@ -138,7 +142,7 @@ def _users(files: list[Path], name: str, warns: bool) -> Iterator[tuple[str, lis
                 progress.advance(len(x))
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise SpecError(
-                f"dataset.root: {file} cannot be read: {error}", "let LEAF's preprocess.sh write it again"
+                f"{file} cannot be read: {error}", "let LEAF's preprocess.sh write it again", key="dataset.root"
             ) from error
         if unknown and warns:
             warn(

@@ -101,10 +101,10 @@ def _load(
     if not _complete(folder, name):
         if not download:
             raise SpecError(
-                f"dataset.root: {name} is not in {folder} (looked for {name}/raw/train-images-idx3-ubyte "
-                "and its three companions)",
+                f"{name} is not in {folder} (looked for {name}/raw/train-images-idx3-ubyte and its three companions)",
                 "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
                 f"{name}/raw, or set dataset.download=true to fetch {megabytes} MB into it once",
+                key="dataset.root",
             )
         download_dataset(name, folder)
     if preprocess is not None:
@@ -134,8 +134,9 @@ def _read(folder: Path, name: str, train: bool, mean: float, deviation: float) -
         images, labels = map(_unsigned_bytes, files)
     except (OSError, ValueError) as error:
         raise SpecError(
-            f"dataset.root: the {name} files in {folder} cannot be read: {error}",
+            f"the {name} files in {folder} cannot be read: {error}",
             f"remove that {name} folder and fetch it again with dataset.download=true",
+            key="dataset.root",
         ) from error
     # In place after one conversion: arithmetic that mixes uint8 with float is six times slower.
     x = images.unsqueeze(1).float().mul_(1 / (255 * deviation)).sub_(mean / deviation)

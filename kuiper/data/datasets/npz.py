@@ -101,8 +101,9 @@ def _numbers(arrays: dict[str, np.ndarray], file: Path) -> _Targets:
         y = arrays[key] if arrays[key].ndim == 2 else arrays[key][..., None]
         if y.dtype.kind not in "buif" or y.ndim != 2 or not y.shape[1]:
             raise SpecError(
-                f"dataset.path: {key} of {file} is {arrays[key].dtype} of shape {arrays[key].shape}",
+                f"{key} of {file} is {arrays[key].dtype} of shape {arrays[key].shape}",
                 "make it numbers, (N,) or (N, k); for classes choose dataset npz",
+                key="dataset.path",
             )
         targets.append(torch.from_numpy(y.astype(np.float32)))
     return targets, {"classes": targets[0].shape[1]}
@@ -149,7 +150,9 @@ def _dataset(
         return Dataset(convert(train), targets[0], convert(test), targets[1], **attributes)
     for name, x, y in zip(("y_train", "y_test"), inputs, targets, strict=True):
         if y.shape != (shape := (len(x), *targets[0].shape[1:])) or not y.isfinite().all():
-            raise SpecError(f"dataset.path: {name} of {file} must be finite and of shape {shape}", "correct the array")
+            raise SpecError(
+                f"{name} of {file} must be finite and of shape {shape}", "correct the array", key="dataset.path"
+            )
     contents = entry.values.get("contents", ["", ""])
     train_source, test_source = (ArraySource(inputs[i], targets[i], convert, contents[i]) for i in (0, 1))
     return Dataset.from_sources(train_source, test_source, **attributes)
@@ -160,13 +163,15 @@ def _inputs(arrays: dict[str, np.ndarray], channels_last: bool, file: Path) -> t
     train, test = (_samples(key, arrays[key], channels_last, file) for key in ("x_train", "x_test"))
     if not len(train) or not len(test):
         raise SpecError(
-            f"dataset.path: {file} has {len(train)} training and {len(test)} test samples: an empty set",
+            f"{file} has {len(train)} training and {len(test)} test samples: an empty set",
             "give both at least one sample",
+            key="dataset.path",
         )
     if train.shape[1:] != test.shape[1:]:
         raise SpecError(
-            f"dataset.path: training samples of {file} have shape {train.shape[1:]}, test samples {test.shape[1:]}",
+            f"training samples of {file} have shape {train.shape[1:]}, test samples {test.shape[1:]}",
             "prepare both sets in the same way",
+            key="dataset.path",
         )
     return train, test
 
@@ -175,8 +180,9 @@ def _samples(key: str, array: np.ndarray, channels_last: bool, file: Path) -> np
     """Return the samples as (n, features) or (n, channels, height, width), in the same type."""
     if array.dtype.kind not in "buif" or array.ndim not in (2, 3, 4) or 0 in array.shape[1:]:
         raise SpecError(
-            f"dataset.path: {key} is {array.dtype} of shape {array.shape} in {file}",
+            f"{key} is {array.dtype} of shape {array.shape} in {file}",
             "make it numbers, (N, features), (N, height, width) or (N, channels, height, width)",
+            key="dataset.path",
         )
     if array.ndim == 3:
         return array[:, None]
@@ -203,9 +209,9 @@ def _check_units(train: np.ndarray, test: np.ndarray, file: Path) -> None:
     most = [max(abs(float(array.min())), abs(float(array.max()))) for array in (train, test)]
     if np.isfinite(most).all() and min(most) > 0 and max(most) > _UNLIKE * min(most):
         raise SpecError(
-            f"dataset.path: x_train of {file} is {train.dtype} up to {most[0]:g}, x_test {test.dtype} up to "
-            f"{most[1]:g}",
+            f"x_train of {file} is {train.dtype} up to {most[0]:g}, x_test {test.dtype} up to {most[1]:g}",
             "bring both to one scale: divide both by the same number",
+            key="dataset.path",
         )
 
 

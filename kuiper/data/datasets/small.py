@@ -63,7 +63,7 @@ def _table(name: str, skip: int = 0) -> Tensor:
     package = importlib.util.find_spec("sklearn")
     if package is None or not package.submodule_search_locations:
         raise SpecError(
-            f"dataset: {name} is a file of scikit-learn, which is not installed", "pip install scikit-learn"
+            f"{name} is a file of scikit-learn, which is not installed", "pip install scikit-learn", key="dataset"
         )
     path = Path(package.submodule_search_locations[0]) / "datasets" / "data" / name
     return torch.from_numpy(np.loadtxt(path, delimiter=",", skiprows=skip))
@@ -72,8 +72,9 @@ def _table(name: str, skip: int = 0) -> Tensor:
 def _split(seed: int, name: str, size: int, test_samples: int) -> tuple[Tensor, Tensor]:
     if not 1 <= test_samples < size:
         raise SpecError(
-            f"dataset.test_samples: {test_samples} of {name}'s {size} samples",
+            f"{test_samples} of {name}'s {size} samples",
             f"choose 1 to {size - 1}, so that both sets have a sample",
+            key="dataset.test_samples",
         )
     order = torch.from_numpy(random.permutation(seed, f"split {name}", 0, 0, size))
     return order[test_samples:], order[:test_samples]

@@ -145,8 +145,9 @@ def _noise(folder: Path) -> np.ndarray:
     seconds = sum(map(len, recordings)) // RATE
     if not seconds:
         raise SpecError(
-            f"dataset.augment: background_noise needs at least one second of wav files in {folder}",
+            f"background_noise needs at least one second of wav files in {folder}",
             "copy that folder of Speech Commands there, or remove background_noise from dataset.augment",
+            key="dataset.augment",
         )
     return np.concatenate(recordings)[: seconds * RATE].reshape(seconds, RATE)
 
@@ -164,11 +165,12 @@ def _samples(file: str | Path, limit: int | None = None) -> np.ndarray:
             channels, width, rate, *_ = stream.getparams()
             frames = stream.readframes(limit or stream.getnframes())
     except (OSError, EOFError, wave.Error) as error:
-        raise SpecError(f"dataset.root: {file} cannot be read: {error}", "replace it") from error
+        raise SpecError(f"{file} cannot be read: {error}", "replace it", key="dataset.root") from error
     if (channels, width, rate) != (1, 2, RATE):
         raise SpecError(
-            f"dataset.root: {file} has {channels} channels of {8 * width} bits at {rate} Hz; 1 of 16 at {RATE} is read",
+            f"{file} has {channels} channels of {8 * width} bits at {rate} Hz; 1 of 16 at {RATE} is read",
             f"convert all files, for example with ffmpeg -i IN.wav -ac 1 -ar {RATE} -sample_fmt s16 OUT.wav",
+            key="dataset.root",
         )
     return np.frombuffer(frames, "<i2") / np.float32(32768)
 

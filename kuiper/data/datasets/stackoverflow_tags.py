@@ -100,7 +100,9 @@ def _posts(file: Path) -> Iterator[Post]:
         library = importlib.import_module("h5py")
     except ImportError as error:
         raise SpecError(
-            f"dataset: {file} is an HDF5 file, and the library h5py is not installed", "pip install h5py on every host"
+            f"{file} is an HDF5 file, and the library h5py is not installed",
+            "pip install h5py on every host",
+            key="dataset",
         ) from error
     progress = Progress(f"reading {file}")
     try:
@@ -112,7 +114,9 @@ def _posts(file: Path) -> Iterator[Post]:
                     yield number, f"{tokens.decode()} {title.decode()}".split(), tags.decode().split("|")
     except (OSError, KeyError, AttributeError, ValueError) as error:
         raise SpecError(
-            f"dataset.root: {file} cannot be read: {error}", "give a file with examples/CLIENT/{tags,tokens,title}"
+            f"{file} cannot be read: {error}",
+            "give a file with examples/CLIENT/{tags,tokens,title}",
+            key="dataset.root",
         ) from error
 
 
@@ -123,7 +127,7 @@ def _vocabulary(file: Path, size: int, texts: Iterator[list[str]]) -> dict[str, 
             words: Any = plain_pickle.loads(file.read_bytes())
         except (OSError, pickle.UnpicklingError) as error:
             raise SpecError(
-                f"dataset.root: {file} cannot be read: {error}", "remove it for the most frequent words"
+                f"{file} cannot be read: {error}", "remove it for the most frequent words", key="dataset.root"
             ) from error
     else:
         counts = Counter(word for text in texts for word in text if word)
@@ -161,4 +165,6 @@ def _encode(
             "cut after %d words", total, part, total - kept, cut, length,
         )  # fmt: skip
     if not kept:
-        raise SpecError(f"dataset: the {part} set is empty", "give it at least one post with a known word and tag")
+        raise SpecError(
+            f"the {part} set is empty", "give it at least one post with a known word and tag", key="dataset"
+        )

@@ -166,4 +166,4 @@ def _check(**sizes: tuple[float, float]) -> None:
     """Raise SpecError for the first parameter that is below its least value."""
     for key, (value, least) in sizes.items():
         if value < least:
-            raise SpecError(f"dataset.{key}: {value} is below {least}", f"choose at least {least}")
+            raise SpecError(f"{value} is below {least}", f"choose at least {least}", key=f"dataset.{key}")

@@ -58,7 +58,7 @@ def user_texts(
             predict is unknown.
     """
     if predict not in ("masked", "next"):
-        raise SpecError(f"dataset.predict: {predict!r} is not known", "choose masked or next")
+        raise SpecError(f"{predict!r} is not known", "choose masked or next", key="dataset.predict")
     folder = in_full("root", root)
     files = {part: _files(folder / part) for part in ("train", "test")}
     given = preprocessor or saved_vocabulary(_saved or {}) or (None if tokenizer is None else Tokenizer(tokenizer))
@@ -101,7 +101,7 @@ def _files(folder: Path) -> list[Path]:
     with for_key("dataset.root"):
         files = visible_files(folder)
     if not files:
-        raise SpecError(f"dataset.root: {folder} has no file", "put one text file for each user there")
+        raise SpecError(f"{folder} has no file", "put one text file for each user there", key="dataset.root")
     return files
 
 

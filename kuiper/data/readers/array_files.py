@@ -43,8 +43,9 @@ def read_arrays(path: Path, storage: str) -> tuple[dict[str, np.ndarray], str]:
     except _UNREADABLE as error:
         reason = "it holds Python objects" if "allow_pickle" in str(error) else error
         raise SpecError(
-            f"dataset.path: {f'{key} of ' if key else ''}{path} cannot be read: {reason}",
+            f"{f'{key} of ' if key else ''}{path} cannot be read: {reason}",
             "write it with numpy.savez(path, x_train=..., y_train=..., x_test=..., y_test=...), numbers only",
+            key="dataset.path",
         ) from error
     return arrays, state
 

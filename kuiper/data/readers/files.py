@@ -34,6 +34,7 @@ def fetch(folder: Path, part: str, complete: Callable[[], bool], download: Calla
                     raise
     except (OSError, RuntimeError) as error:
         raise SpecError(
-            f"dataset.download: {part} could not be fetched into {folder}: {error}",
+            f"{part} could not be fetched into {folder}: {error}",
             f"check the network and the permissions of that folder, or copy {part} there by hand",
+            key="dataset.download",
         ) from error

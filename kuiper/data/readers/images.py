@@ -57,7 +57,9 @@ def image_dataset(
     if decoder.preprocess is None:
         return file_dataset(root, sets, decoder, Normalize.parse(normalize, decoder.shape[0]), storage, **attributes)
     if normalize is not None:
-        raise SpecError("dataset.normalize: the pretrained model normalizes its images itself", "remove normalize")
+        raise SpecError(
+            "the pretrained model normalizes its images itself", "remove normalize", key="dataset.normalize"
+        )
     return file_dataset(root, sets, decoder, torch.from_numpy, "files", **attributes)
 
 
@@ -89,11 +91,11 @@ class ImageDecoder(Decoder):
         self, size: int, channels: int = 3, resize: str = "crop", preprocess: Preprocess | None = None
     ) -> None:
         if size < 1:
-            raise SpecError(f"dataset.size: {size} is below 1", "choose at least 1 pixel")
+            raise SpecError(f"{size} is below 1", "choose at least 1 pixel", key="dataset.size")
         if channels not in (1, 3):
-            raise SpecError(f"dataset.channels: {channels!r} is not supported", "choose 1 or 3")
+            raise SpecError(f"{channels!r} is not supported", "choose 1 or 3", key="dataset.channels")
         if resize not in ("crop", "stretch"):
-            raise SpecError(f"dataset.resize: {resize!r} is not known", "choose crop or stretch")
+            raise SpecError(f"{resize!r} is not known", "choose crop or stretch", key="dataset.resize")
         self.shape, self.resize, self.preprocess = (channels, size, size), resize, preprocess
         self._units: dict[str, object] = {}  # of values, with an image that has it
         self._notes: list[str] | None = None  # collected during a whole pass

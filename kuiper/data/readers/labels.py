@@ -34,7 +34,7 @@ def class_numbers(train: np.ndarray, test: np.ndarray, file: object) -> tuple[Te
     train, test = (_column(key, y, file) for key, y in (("y_train", train), ("y_test", test)))
     if (train.dtype.kind in "US") != (test.dtype.kind in "US"):
         raise SpecError(
-            f"dataset.path: y_train of {file} is {train.dtype}, y_test {test.dtype}", "give both the same labels"
+            f"y_train of {file} is {train.dtype}, y_test {test.dtype}", "give both the same labels", key="dataset.path"
         )
     if train.dtype.kind in "US":
         return _named(train, test, file)
@@ -42,7 +42,9 @@ def class_numbers(train: np.ndarray, test: np.ndarray, file: object) -> tuple[Te
     occurring = np.unique(np.concatenate(numbers))
     classes = int(occurring[-1]) + 1 if len(occurring) else 0
     if classes > _MAX_CLASSES or classes > _SPARSE * len(occurring):
-        raise SpecError(f"dataset.path: {len(occurring)} classes of {file} are numbered up to {classes - 1}", _RENUMBER)
+        raise SpecError(
+            f"{len(occurring)} classes of {file} are numbered up to {classes - 1}", _RENUMBER, key="dataset.path"
+        )
     lacking = np.setdiff1d(np.arange(classes), numbers[0])
     if len(lacking) and len(numbers[0]):
         log.warning(
@@ -60,13 +62,15 @@ def _column(key: str, y: np.ndarray, file: object) -> np.ndarray:
         y = y[:, 0]
     if y.ndim == 2 and y.dtype.kind in "buif":
         raise SpecError(
-            f"dataset.path: {key} of {file} has shape {y.shape}, one label per sample is needed",
+            f"{key} of {file} has shape {y.shape}, one label per sample is needed",
             f"where a row has a one at its class, write {key}.argmax(1); for several tags choose dataset npz_tags",
+            key="dataset.path",
         )
     if y.ndim != 1 or y.dtype.kind not in "buifUS":
         raise SpecError(
-            f"dataset.path: {key} of {file} is {y.dtype} of shape {y.shape}",
+            f"{key} of {file} is {y.dtype} of shape {y.shape}",
             "make it whole numbers or names, one label per sample",
+            key="dataset.path",
         )
     return y
 
@@ -75,14 +79,15 @@ def _whole(key: str, y: np.ndarray, file: object) -> np.ndarray:
     if y.dtype.kind == "f" and not (np.isfinite(y) & (y == np.floor(y))).all():
         wrong = y[~(np.isfinite(y) & (y == np.floor(y)))]
         raise SpecError(
-            f"dataset.path: {key} of {file} holds {wrong[0]:g}, which is no class number",
+            f"{key} of {file} holds {wrong[0]:g}, which is no class number",
             "labels are classes here; to predict what is measured, choose dataset npz_regression",
+            key="dataset.path",
         )
     y = y.astype(np.float64) if y.dtype.kind == "f" else y
     if len(y) and y.min() < 0:
-        raise SpecError(f"dataset.path: {key} of {file} holds {y.min()}; classes count from 0", _RENUMBER)
+        raise SpecError(f"{key} of {file} holds {y.min()}; classes count from 0", _RENUMBER, key="dataset.path")
     if len(y) and y.max() >= 2**62:
-        raise SpecError(f"dataset.path: {key} of {file} holds {y.max()}, which is no class number", _RENUMBER)
+        raise SpecError(f"{key} of {file} holds {y.max()}, which is no class number", _RENUMBER, key="dataset.path")
     return y.astype(np.int64)
 
 
@@ -91,8 +96,9 @@ def _named(train: np.ndarray, test: np.ndarray, file: object) -> tuple[Tensor, T
     unknown = np.setdiff1d(test, names)
     if len(unknown):
         raise SpecError(
-            f"dataset.path: y_test of {file} has the class {unknown[0].item()!r}, which y_train has not",
+            f"y_test of {file} has the class {unknown[0].item()!r}, which y_train has not",
             "give both the same classes",
+            key="dataset.path",
         )
     train_y, test_y = (torch.from_numpy(np.searchsorted(names, y).astype(np.int64)) for y in (train, test))
     return train_y, test_y, len(names)

@@ -125,7 +125,7 @@ def in_folder(folder: Path, suffix: str, label_of: Callable[[str], str | None], 
     try:
         names = sorted(name for name in os.listdir(folder) if name.lower().endswith(suffix) and not is_hidden(name))
     except OSError as error:
-        raise SpecError(f"dataset.root: {folder} cannot be used: {error}", f"put files {form} there") from error
+        raise SpecError(f"{folder} cannot be used: {error}", f"put files {form} there", key="dataset.root") from error
     found, others = Listing(folder), []
     for name in names:
         label = label_of(unicodedata.normalize("NFC", name[: -len(suffix)]))
@@ -137,8 +137,9 @@ def in_folder(folder: Path, suffix: str, label_of: Callable[[str], str | None], 
     if not found.files:
         besides = f"; it has {len(others)} others, such as {others[0]}" if others else ""
         raise SpecError(
-            f"dataset.root: {folder} has no file {form} of a class that counts{besides}",
+            f"{folder} has no file {form} of a class that counts{besides}",
             "point dataset.root at the folder that holds train and test",
+            key="dataset.root",
         )
     if others:
         log.warning(
@@ -165,9 +166,10 @@ def by_name(train: Listing, test: Listing, classes: Sequence[str] = ()) -> tuple
         for file, label in zip(found.names, found.labels, strict=True):
             if label not in number:
                 raise SpecError(
-                    f"dataset.root: {found.folder / file} is of the class {label!r}, "
+                    f"{found.folder / file} is of the class {label!r}, "
                     f"which is none of the {len(names)} classes" + ("" if classes else " of the training set"),
                     "give both sets the same classes",
+                    key="dataset.root",
                 )
     labels = [torch.tensor([number[label] for label in found.labels]) for found in (train, test)]
     return labels[0], labels[1], names
@@ -185,7 +187,7 @@ def by_number(train: Listing, test: Listing) -> tuple[Tensor, Tensor, tuple[str,
     called = dict(zip(train.numbers + test.numbers, train.labels + test.labels, strict=True))
     if max(called) >= _MAX_CLASSES:
         table = train.table if max(called) in train.numbers else test.table
-        raise SpecError(f"dataset.root: {table} has the label_id {max(called)}", "number the classes from 0")
+        raise SpecError(f"{table} has the label_id {max(called)}", "number the classes from 0", key="dataset.root")
     names = tuple(called.get(number, str(number)) for number in range(max(called) + 1))
     return torch.tensor(train.numbers), torch.tensor(test.numbers), names
 
@@ -200,8 +202,9 @@ def _require_same_numbers(train: Listing, test: Listing) -> None:
     for name, number in new:
         if name in numbers_of and (number in name_of or len(numbers_of[name]) == 1):
             raise SpecError(
-                f"dataset.root: {quote(name)} is {numbers_of[name][0]} in {train.table} and {number} in {test.table}",
+                f"{quote(name)} is {numbers_of[name][0]} in {train.table} and {number} in {test.table}",
                 "give each class the same label_id in both files, or remove that column from both",
+                key="dataset.root",
             )
     for table, found in ((train.table, list(pairs)), (test.table, new)):
         for name, number in found:

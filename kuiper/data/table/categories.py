@@ -61,19 +61,22 @@ def class_names(train: Store, test: Store, options: Options, saved: Sequence[str
     values = train.values("label")
     names = [label(str(name)) for name in options.classes]
     if len(set(names)) < len(names):
-        raise SpecError(f"dataset.classes: {names} names a class twice", "list each class once")
+        raise SpecError(f"{names} names a class twice", "list each class once", key="dataset.classes")
     if not names:
         names = list(saved) if (_positions(values, saved) >= 0).all() else _training_classes(train, options.label)
     for part, store in (("train", train), ("test", test)):
         if len(unknown := np.flatnonzero(_positions(store.values("label"), names) < 0)):
             value = store.values("label")[unknown[0]]
             raise SpecError(
-                f"dataset.{part}: data row {_first_row(store, value)} has the class {value!r}, which is not in "
+                f"data row {_first_row(store, value)} has the class {value!r}, which is not in "
                 + ("`classes`" if options.classes else "the training set"),
                 "correct the label, or list all classes under `classes`",
+                key=f"dataset.{part}",
             )
     if len(names) < 2:
-        raise SpecError(f"dataset.label: {options.label} has only the class {names[0]!r}", "check the column's name")
+        raise SpecError(
+            f"{options.label} has only the class {names[0]!r}", "check the column's name", key="dataset.label"
+        )
     warn_of_similar(names, "dataset.label", options.label)
     return names
 
@@ -83,16 +86,18 @@ def _training_classes(train: Store, column: str) -> list[str]:
     missing = [value for value in values if value in MISSING]
     if missing and len(missing) < len(values) and not any(map(is_text, values)):
         raise SpecError(
-            f"dataset.train: data row {_first_row(train, missing[0])} has the label {missing[0]!r}, which marks a "
+            f"data row {_first_row(train, missing[0])} has the label {missing[0]!r}, which marks a "
             "missing value among numeric labels",
             "remove such rows, or list all classes under `classes` if it is one",
+            key="dataset.train",
         )
     names = distinct(values)
     for name in names if all(map(numerals.is_number, names)) else ():
         if not (numerals.parse(name, ".") or numerals.parse(name, ",") or 0.0).is_integer():
             raise SpecError(
-                f"dataset.label: {column} has the value {name}, which is not a class number",
+                f"{column} has the value {name}, which is not a class number",
                 "set `task: regression` to predict numbers, or list the values under `classes`",
+                key="dataset.label",
             )
     return names
 

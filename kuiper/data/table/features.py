@@ -81,8 +81,9 @@ def matrices(train: Store, test: Store, role: str) -> tuple[np.ndarray, np.ndarr
     first, second = train.numbers(role), test.numbers(role)
     if first.shape[1] != second.shape[1]:
         raise SpecError(
-            f"dataset.{role}: a training row has {first.shape[1]} values, a test row {second.shape[1]}",
+            f"a training row has {first.shape[1]} values, a test row {second.shape[1]}",
             "give the lists of both sets one length",
+            key=f"dataset.{role}",
         )
     return first, second
 
@@ -90,8 +91,8 @@ def matrices(train: Store, test: Store, role: str) -> tuple[np.ndarray, np.ndarr
 def check_width(saved: Mapping[str, Any], numbers: np.ndarray, key: str) -> None:
     """Raise SpecError if columns of lists give another number of features than the saved statistics have."""
     if (width := len(saved.get("mean") or saved.get("fill") or ())) not in (0, numbers.shape[1]):
-        message = f"{key}: the model takes {width} numbers per row, not {numbers.shape[1]}"
-        raise SpecError(message, "use lists of the length that it was trained on")
+        message = f"the model takes {width} numbers per row, not {numbers.shape[1]}"
+        raise SpecError(message, "use lists of the length that it was trained on", key=key)
 
 
 def _warn_of_index(names: Sequence[str], numbers: np.ndarray) -> None:

@@ -58,11 +58,13 @@ def huggingface(
     saved = _saved or {}
     options, splits = Options(targets=targets, **columns)._continuing(saved), _open(name, subset, revision)
     if (augment or normalize) and not options.image:
-        raise SpecError("dataset.image: is missing, and `augment` and `normalize` are for images", "remove them")
+        raise SpecError("is missing, and `augment` and `normalize` are for images", "remove them", key="dataset.image")
     parts = {"train": train, "test": test}
     for key, split in parts.items():
         if split not in splits or not len(splits[split]):
-            raise SpecError(f"dataset.{key}: {name} has no rows in a split {split!r}", f"it has {', '.join(splits)}")
+            raise SpecError(
+                f"{name} has no rows in a split {split!r}", f"it has {', '.join(splits)}", key=f"dataset.{key}"
+            )
     if retyped := _retyped_columns(splits[train], splits[test], options):
         markers = {column: list(MISSING) for column in splits[train].features if column not in retyped}
         as_text = dict.fromkeys(retyped, str)
@@ -93,12 +95,12 @@ def _open(name: str, subset: str | None, revision: str | None, **csv_options: An
         datasets = importlib.import_module("datasets")
     except ImportError as error:
         remedy = "run `pip install -e '.[datasets]'` in the clone, or `pip install datasets`, on every host"
-        raise SpecError(f"dataset: huggingface needs the library datasets: {error}", remedy) from error
+        raise SpecError(f"huggingface needs the library datasets: {error}", remedy, key="dataset") from error
     folder = in_full("name", name) if is_path(name) else None
     if folder and not folder.is_dir():
-        raise SpecError(f"dataset.name: there is no folder {folder}", "for single files, choose `dataset: table`")
+        raise SpecError(f"there is no folder {folder}", "for single files, choose `dataset: table`", key="dataset.name")
     if folder and (folder / "state.json").exists():
-        raise SpecError(f"dataset.name: {folder} holds only one split", "save the result of `train_test_split()`")
+        raise SpecError(f"{folder} holds only one split", "save the result of `train_test_split()`", key="dataset.name")
     datasets.disable_progress_bars()
     try:
         if folder and (folder / _SAVED).exists():
@@ -107,7 +109,7 @@ def _open(name: str, subset: str | None, revision: str | None, **csv_options: An
     except Exception as error:  # the Hub client, Arrow and the builders share no base class
         reason = " ".join(f"{error} {error.__cause__ or ''}".split())[:400]
         remedy = "check the name, `subset` and the network; write a folder as an absolute path"
-        raise SpecError(f"dataset.name: cannot load {name!r}: {reason}", remedy) from error
+        raise SpecError(f"cannot load {name!r}: {reason}", remedy, key="dataset.name") from error
 
 
 def _retyped_columns(train: Any, test: Any, options: Options) -> list[str]:

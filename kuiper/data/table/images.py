@@ -24,7 +24,9 @@ class _RowDecoder(ImageDecoder):
         super().__init__(size, preprocess=preprocess)
         image = importlib.import_module("datasets").Image
         if not all(isinstance(split.features[column], image) for split in splits):
-            raise SpecError(f"dataset.image: the column {column!r} does not hold images", "cast it to datasets.Image()")
+            raise SpecError(
+                f"the column {column!r} does not hold images", "cast it to datasets.Image()", key="dataset.image"
+            )
         self._train, self._test = (split.with_format("arrow")[:][column] for split in splits)
 
     def __call__(self, files: Sequence[Any]) -> np.ndarray:
@@ -34,7 +36,7 @@ class _RowDecoder(ImageDecoder):
         first = len(self._train)
         part, cells, row = ("train", self._train, row) if row < first else ("test", self._test, row - first)
         if (cell := cells[row].as_py()) is None:
-            raise SpecError(f"dataset.{part}: row {row + 1} has no image", "remove the row")
+            raise SpecError(f"row {row + 1} has no image", "remove the row", key=f"dataset.{part}")
         return Encoded(f"in row {row + 1} of the {part} split", cell["bytes"]) if cell["bytes"] else cell["path"]
 
 

@@ -65,12 +65,12 @@ class Options:
         """
         given = [name for name in ("text", "image", "features") if getattr(self, name)]
         if len(given) > 1:
-            raise SpecError(f"dataset.{given[1]}: is set together with {given[0]}", "keep one kind of input")
+            raise SpecError(f"is set together with {given[0]}", "keep one kind of input", key=f"dataset.{given[1]}")
         if self.categorical and (self.text or self.image):
-            raise SpecError(f"dataset.categorical: is set together with {given[0]}", "keep one kind of input")
+            raise SpecError(f"is set together with {given[0]}", "keep one kind of input", key="dataset.categorical")
         if not self.text and (self.text_pair or self.targets == "tokens"):
             needs = "text_pair" if self.text_pair else "a language model"
-            raise SpecError(f"dataset.text: is missing, and {needs} needs it", "name the column: `text: ...`")
+            raise SpecError(f"is missing, and {needs} needs it", "name the column: `text: ...`", key="dataset.text")
         texts = {role: name for role, name in (("text", self.text), ("pair", self.text_pair)) if name}
         categories = {"client": self.client} if self.client else {}
         numbers: dict[str, Sequence[str]] = {}
@@ -80,11 +80,11 @@ class Options:
         if features := [name for name in features if name not in categorical]:
             numbers["features"] = features
         elif not given and not categorical:
-            raise SpecError("dataset.features: the table has no input column", "add a column of text or numbers")
+            raise SpecError("the table has no input column", "add a column of text or numbers", key="dataset.features")
         if self.targets == "tokens":
             return Layout(texts, categories, numbers)
         if self.label in (*features, *categorical, *texts.values()):
-            raise SpecError(f"dataset.label: {self.label!r} is also an input", "remove it from the inputs")
+            raise SpecError(f"{self.label!r} is also an input", "remove it from the inputs", key="dataset.label")
         allows_missing = self.missing != "refuse"
         if self.targets == "classes":
             return Layout(texts, categories | {"label": self.label}, numbers, allows_missing)
@@ -101,8 +101,9 @@ class Options:
             self.features and {*map(fold, own)} | {*map(fold, saved["categories"])} != {*map(fold, columns)}
         ):
             raise SpecError(
-                f"init_from: the model was trained on the features {quote(columns, 300)}, not {quote(own, 300)}",
+                f"the model was trained on the features {quote(columns, 300)}, not {quote(own, 300)}",
                 "use the same columns, or copy model.safetensors to another folder to start from the weights alone",
+                key="init_from",
             )
         log.info("dataset: using the columns and statistics of the model in init_from: %s", quote(columns, 300))
         missing = saved["missing"] if self.missing == "refuse" else self.missing

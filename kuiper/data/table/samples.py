@@ -67,7 +67,9 @@ def to_dataset(
     saved = saved or {}
     if "text" not in train:
         if preprocessor is not None:
-            raise SpecError("dataset.text: is missing, and a pretrained model takes no features", "set `text: COLUMN`")
+            raise SpecError(
+                "is missing, and a pretrained model takes no features", "set `text: COLUMN`", key="dataset.text"
+            )
         train_y, test_y, attributes = targets_of(train, test, options, saved)
         *features, fitted = feature_sources((train, test), (train_y, test_y), options, saved)
         return assemble(features[0], features[1], options.storage, _preprocessing=fitted, **attributes)
@@ -115,10 +117,14 @@ def targets_of(
     first, second = matrices(train, test, "label")
     both = np.concatenate([first, second])
     if options.targets == "tags" and not np.isin(both, (0, 1)).all():
-        raise SpecError(f"dataset.label: {options.label} has values other than 0 and 1", "write one 0 or 1 per tag")
+        raise SpecError(
+            f"{options.label} has values other than 0 and 1", "write one 0 or 1 per tag", key="dataset.label"
+        )
     if any(map(rounds, both.T)):
         raise SpecError(
-            f"dataset.label: float32 cannot tell the values of {options.label} apart", "subtract an offset from them"
+            f"float32 cannot tell the values of {options.label} apart",
+            "subtract an offset from them",
+            key="dataset.label",
         )
     train_y, test_y = (torch.from_numpy(each.astype(np.float32)) for each in (first, second))
     return train_y, test_y, {"classes": first.shape[1], **_clients(train, test)}

@@ -220,9 +220,10 @@ class Batched:
                 reason = str(error)
         if reason:
             raise SpecError(
-                f"engine: batched cannot compute this model: {reason}",
+                f"batched cannot compute this model: {reason}",
                 "use engine: sequential; one call for many nodes cannot key what each of them "
                 "draws (dropout, stochastic depth)",
+                key="engine",
             )
 
     def _statistics(self, named: dict[str, torch.Tensor], nodes: int) -> dict[str, torch.Tensor]:

@@ -61,8 +61,9 @@ class StepEngine(Sequential):
         before = model.unflatten(theta)
         name, _ = max(zip(model.trainable, model.parts, strict=True), key=lambda at: torch.dist(at[1], before[at[0]]))
         return JobFailed(
-            f"train_step: it changed the weights of {name}, and a gradient cannot carry that change",
+            f"it changed the weights of {name}, and a gradient cannot carry that change",
             "restore them before it returns, or write the method as a `local_update`",
+            key="train_step",
         )
 
     def _walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
@@ -84,8 +85,9 @@ class UpdateEngine(StepEngine):
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
-            "local_update: the algorithm asks for a gradient, and this function gives a change of the weights",
+            "the algorithm asks for a gradient, and this function gives a change of the weights",
             "write the method as a `train_step`, or choose an algorithm that trains locally, such as fedavg",
+            key="local_update",
         )
 
     def updates(
@@ -206,8 +208,9 @@ def label_counts(batches: Batches, node: int) -> torch.Tensor:
     data = batches.data
     if data.train.labels is None:
         raise SpecError(
-            "dataset: the function takes `label_counts`, and the targets of this dataset are not classes",
+            "the function takes `label_counts`, and the targets of this dataset are not classes",
             "remove that argument, or give each sample one integer label",
+            key="dataset",
         )
     shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
     labels = batches._attack_labels(np.array([node]), data.labels[shard.to(data.labels.device)][None])[0]
@@ -216,6 +219,7 @@ def label_counts(batches: Batches, node: int) -> torch.Tensor:
 
 def _not_applied(reason: str) -> SpecError:
     return SpecError(
-        f"local_update: {reason}, so kuiper cannot apply the algorithm's terms, clipping or the schedule",
+        f"{reason}, so kuiper cannot apply the algorithm's terms, clipping or the schedule",
         "take the argument `optimizer` and call `optimizer.step()` without a closure, or apply them yourself",
+        key="local_update",
     )

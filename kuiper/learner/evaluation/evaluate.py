@@ -191,8 +191,9 @@ def _scores(
             scores = scores | evaluated | own.compute()
     if task.leading.name not in scores:
         raise SpecError(
-            f"primary_metric: is {task.leading.name}, and the evaluation gives only {', '.join(scores)}",
+            f"is {task.leading.name}, and the evaluation gives only {', '.join(scores)}",
             "name one of these: `primary_metric: NAME`, or `primary_metric: {NAME: min}` if lower is better",
+            key="primary_metric",
         )
     return scores
 
@@ -208,8 +209,9 @@ def _by_class(model: FlatModel, outputs: Any) -> torch.Tensor:
 def _count(confusion: torch.Tensor, logits: torch.Tensor, labels: torch.Tensor) -> None:
     if logits.shape[1] != len(confusion):
         raise SpecError(
-            f"scores: the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
+            f"the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
             "give the model one output per class, or leave out per_class and confusion",
+            key="scores",
         )
     pairs = labels * len(confusion) + logits.argmax(1)
     confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
@@ -271,8 +273,9 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
     blank = (estimate_statistics if is_users else reestimate)(model.module, model.reestimated, passes)
     if len(blank) == len(model.reestimated) and model.step.facts.key:
         raise SpecError(
-            f"buffers: is reestimate, and scoring the model calls none of its BatchNorm layers, such as {blank[0]}",
+            f"is reestimate, and scoring the model calls none of its BatchNorm layers, such as {blank[0]}",
             "write `buffers: aggregate`, which keeps the statistics from training",
+            key="buffers",
         )
     if blank and not model.has_blank_statistics:
         model.has_blank_statistics = True

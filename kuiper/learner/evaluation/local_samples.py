@@ -44,7 +44,7 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
     part, starts, ends, order = _ranges(data, batches, nodes)
     scored = np.flatnonzero(ends > starts)
     if not len(scored):
-        raise SpecError("client_holdout: no evaluated honest client has two samples", "use a milder partition")
+        raise SpecError("no evaluated honest client has two samples", "use a milder partition", key="client_holdout")
     if len(scored) > most_nodes:
         scored = scored[random.chosen(batches.seed, "scored nodes", len(scored), most_nodes)]
     uses_all = part == "held_out" or isinstance(data, ClientData)

@@ -160,7 +160,7 @@ class UserMetrics:
             return {}
         result = self.evaluate(module, batches)
         if not isinstance(result, Mapping) or not result:
-            raise SpecError(f"evaluate: returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}")
+            raise SpecError(f"returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}", key="evaluate")
         return _numbers("evaluate", result)
 
 
@@ -168,14 +168,15 @@ def _numbers(key: str, result: Mapping[Any, Any]) -> dict[str, float]:
     numbers = {}
     for name, value in result.items():
         if fault := name_fault(name):
-            raise SpecError(f"{key}: returns the name {name!r}, and {fault}", "choose another name")
+            raise SpecError(f"returns the name {name!r}, and {fault}", "choose another name", key=key)
         try:
             numbers[name] = float(value.item() if hasattr(value, "item") else value)
         except (TypeError, ValueError, RuntimeError) as error:
             found = f"shape {list(value.shape)}" if hasattr(value, "shape") else f"{value!r:.80}"
             raise SpecError(
-                f"{key}: returns {found} as {name}, which is not one number",
+                f"returns {found} as {name}, which is not one number",
                 "return one number per name; for a score per class, take an average such as `average: macro`",
+                key=key,
             ) from error
     return numbers
 
@@ -189,8 +190,9 @@ def _blamed(name: str, arguments: Any) -> Iterator[None]:
     except Exception as error:
         shapes = " and ".join(f"{each.dtype} {list(each.shape)}" for each in tensors_in(arguments))
         raise SpecError(
-            f"metrics.{name}: raised {type(error).__name__}{shapes and f' for {shapes}'}: {error}",
+            f"raised {type(error).__name__}{shapes and f' for {shapes}'}: {error}",
             "a metric gets the model's outputs, such as logits, and the targets; for other inputs write `evaluate`",
+            key=f"metrics.{name}",
         ) from error
 
 

@@ -87,8 +87,9 @@ def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: st
         changed = _changed(after_first, _attributes(module))
         if changed and not torch.allclose(first, second, rtol=1e-6, atol=0, equal_nan=True):
             raise SpecError(
-                f"model: forward keeps state in the plain attribute {changed[0]}, which nodes would share",
+                f"forward keeps state in the plain attribute {changed[0]}, which nodes would share",
                 "register it with `register_buffer`, so that it is kept for each node and saved in checkpoints",
+                key="model",
             )
         for name in changed:
             if isinstance(attributes.get(name), int | float):
@@ -110,13 +111,16 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
     draws = global_states()[1:] != generators  # NumPy's and that of `random`
     if not own and (value.dim() or not value.requires_grad):
         found = f"has shape {list(value.shape)}" if value.dim() else "does not depend on any trainable parameter"
-        raise SpecError(f"loss: its value {found}", "return one number for the batch, and do not detach the output")
+        raise SpecError(
+            f"its value {found}", "return one number for the batch, and do not detach the output", key="loss"
+        )
     if not own:
         value.backward()
     if own == "train_step" and all(each.grad is None for each in trainable.values()):
         raise SpecError(
-            "train_step: it leaves no gradient",
+            "it leaves no gradient",
             "return a loss that is not detached, or call backward(); optimizer steps belong in a `local_update`",
+            key="train_step",
         )
     unused = any(each.grad is None for each in trainable.values())
     module.zero_grad()
@@ -127,19 +131,22 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
         if before is None or now.shape != saved.get(name, before).shape:
             if is_persistent(module, name):
                 raise SpecError(
-                    f"model: forward creates or resizes {name}",
+                    f"forward creates or resizes {name}",
                     "create it in __init__ with its final shape; register a cache with `persistent=False`",
+                    key="model",
                 )
         elif name in observer.written or now is not before or (name in saved and not same_values(now, saved[name])):
             if name in trainable and own == "train_step" and not torch.allclose(now, saved[name], 1e-5, 1e-6):
                 raise SpecError(
-                    f"train_step: it changes the weights of {name}, and a gradient cannot carry that change",
+                    f"it changes the weights of {name}, and a gradient cannot carry that change",
                     "restore them before it returns, or write the method as a `local_update`",
+                    key="train_step",
                 )
             if name in trainable and not own:
                 raise SpecError(
-                    f"model: forward writes to the trainable parameter {name}, and a gradient cannot carry that change",
+                    f"forward writes to the trainable parameter {name}, and a gradient cannot carry that change",
                     "compute with a changed copy instead, for example with torch.nn.utils.parametrize",
+                    key="model",
                 )
             if name not in batch_norm and name not in trainable:
                 running.append(name)

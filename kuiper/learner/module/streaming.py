@@ -50,8 +50,9 @@ class EarlyGradients:
     def _deliver(self, name: str, parameter: Tensor, sink: Sink) -> None:
         if name in self.delivered:
             raise JobFailed(
-                f"model: the backward pass wrote the gradient of {name} twice in this step, and once in the first",
+                f"the backward pass wrote the gradient of {name} twice in this step, and once in the first",
                 "pass `use_reentrant=False` to torch.utils.checkpoint",
+                key="model",
             )
         if parameter.grad is not None:
             sink(self._slices[name][0], to_flat(parameter.grad.to_dense().float(), 0))

@@ -76,9 +76,10 @@ def batch_norm_statistics(module: nn.Module, kept: bool) -> dict[str, Tensor]:
     for name in found if kept else ():
         if owner(module, name)[0].momentum is None:
             raise SpecError(
-                f"buffers: the layer of {name} has momentum None, an average over all batches "
+                f"the layer of {name} has momentum None, an average over all batches "
                 "that it ever saw, which no step can apply",
                 "write `buffers: reestimate`, or give the layer a momentum",
+                key="buffers",
             )
     return found
 
@@ -90,16 +91,18 @@ def running_tensors(tensors: Mapping[str, Tensor], names: Sequence[str], pattern
         matches = {name for name in tensors if fnmatchcase(name, pattern)}
         if not matches:
             raise SpecError(
-                f"running_buffers: {pattern!r} matches no buffer of the model outside BatchNorm",
+                f"{pattern!r} matches no buffer of the model outside BatchNorm",
                 f"its buffers are: {', '.join(list(tensors)[:20]) or 'none'}",
+                key="running_buffers",
             )
         selected |= matches
     running = {name: each for name, each in tensors.items() if name in selected}
     for name, tensor in running.items():
         if not stored_values(tensor).isfinite().all():
             raise SpecError(
-                f"model: forward updates {name}, which starts with values that are not finite and cannot be averaged",
+                f"forward updates {name}, which starts with values that are not finite and cannot be averaged",
                 "start it from finite values",
+                key="model",
             )
     return running
 
@@ -117,8 +120,9 @@ def require_separate_memory(tensors: Mapping[str, Tensor], changing: Collection[
             other = int(place.max()) if place.numel() else -1
             if other >= 0 and (name in changing or names[other] in changing):
                 raise SpecError(
-                    f"model: {names[other]} and {name} share memory, and would drift apart in training",
+                    f"{names[other]} and {name} share memory, and would drift apart in training",
                     "tie them by assigning the same Parameter, or use one in forward, as in F.linear(x, weight.t())",
+                    key="model",
                 )
             place.fill_(index)
 

@@ -27,7 +27,7 @@ def library(name: str) -> ModuleType:
     try:
         return importlib.import_module(name)
     except ImportError as error:
-        raise SpecError(f"model: pretrained needs the library {name}: {error}", INSTALL) from error
+        raise SpecError(f"pretrained needs the library {name}: {error}", INSTALL, key="model") from error
 
 
 @contextmanager
@@ -73,8 +73,9 @@ class Checkpoint:
         folder = self.folder
         if folder is not None and not (folder / "config.json").is_file():
             raise SpecError(
-                f"model.name: there is no {folder / 'config.json'}",
+                f"there is no {folder / 'config.json'}",
                 "give a folder that `save_pretrained` wrote for a whole model; it must exist on every host",
+                key="model.name",
             )
         with quiet():
             try:
@@ -87,7 +88,7 @@ class Checkpoint:
             except Exception as error:  # the Hub client, safetensors and tokenizers share no base class
                 reason = " ".join(str(error).split())[:300]
                 raise SpecError(
-                    f"model.name: {auto_class} cannot load {self.name!r}: {reason}", self._remedy(error)
+                    f"{auto_class} cannot load {self.name!r}: {reason}", self._remedy(error), key="model.name"
                 ) from error
 
     def _remedy(self, error: Exception) -> str:

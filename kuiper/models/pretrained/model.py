@@ -64,7 +64,7 @@ def pretrained(
         SpecError: the model cannot be loaded or does not fit the task, or an option does not fit the model.
     """
     if lora is not None and not weights:
-        raise SpecError("model.lora: an adapter needs pretrained weights", "remove `lora` or `weights: false`")
+        raise SpecError("an adapter needs pretrained weights", "remove `lora` or `weights: false`", key="model.lora")
     preprocessor = Preprocessor(name, revision, trust_remote_code)
     settings = preprocessor.config
     _override(settings, config or {})
@@ -97,30 +97,37 @@ def auto_class_of(settings: Any, per_token: bool, causal: bool, pooling: str) ->
     Raises:
         SpecError: the architecture has no such head.
     """
-    about = f"model.name: {settings.name_or_path} ({settings.model_type})"
+    about, key = f"{settings.name_or_path} ({settings.model_type})", "model.name"
     if pooling == "mean":
         if per_token or supports(settings, IMAGES) or getattr(settings, "is_encoder_decoder", False):
-            raise SpecError("model.pooling: mean is for classifying texts with an encoder or a decoder", "remove it")
+            raise SpecError(
+                "mean is for classifying texts with an encoder or a decoder", "remove it", key="model.pooling"
+            )
         return BACKBONE
     if not per_token:
         for auto_class in (IMAGES, TEXTS):
             if supports(settings, auto_class):
                 return auto_class
-        raise SpecError(f"{about} has no classification head in transformers", "choose a text or an image classifier")
+        raise SpecError(
+            f"{about} has no classification head in transformers", "choose a text or an image classifier", key=key
+        )
     if getattr(settings, "is_encoder_decoder", False):
-        raise SpecError(f"{about} is an encoder-decoder model", "choose a causal or a masked language model")
+        raise SpecError(f"{about} is an encoder-decoder model", "choose a causal or a masked language model", key=key)
     # transformers also builds a "causal" BERT, which attends to the very token that it should predict.
     bidirectional = supports(settings, MASKED) and not getattr(settings, "is_decoder", False)
     # XLNet counts as causal there too, and hides nothing without a permutation mask.
     if not bidirectional and (not supports(settings, CAUSAL) or getattr(settings, "attn_type", None) == "bi"):
         raise SpecError(
-            f"{about} is not a language model that kuiper can train", "choose a causal or a masked language model"
+            f"{about} is not a language model that kuiper can train",
+            "choose a causal or a masked language model",
+            key=key,
         )
     if causal == bidirectional:
         own, asked = ("masked", "next") if bidirectional else ("next", "masked")
         raise SpecError(
             f"{about} predicts {own} tokens, and the dataset's targets are {asked} tokens",
             f"set `predict: {own}` in the dataset, or choose another model",
+            key=key,
         )
     return CAUSAL if causal else MASKED
 
@@ -130,15 +137,16 @@ def _override(settings: Any, values: Mapping[str, Any]) -> None:
         if not hasattr(settings, key):
             near = get_close_matches(key, settings.to_dict(), cutoff=0.4)
             raise SpecError(
-                f"model.config: {settings.name_or_path} has no setting {key!r}",
+                f"{settings.name_or_path} has no setting {key!r}",
                 f"did you mean {' or '.join(near)}?" if near else "use the keys of the model's config.json",
+                key="model.config",
             )
         whole = isinstance(value, int) and isinstance(getattr(settings, key), float)
         try:
             setattr(settings, key, float(value) if whole else value)
         except Exception as error:  # huggingface_hub's validation errors derive from nothing more specific
             reason = " ".join(str(error).split())
-            raise SpecError(f"model.config: {key} is {value!r}: {reason}", "correct the value") from error
+            raise SpecError(f"{key} is {value!r}: {reason}", "correct the value", key="model.config") from error
 
 
 def load_checkpoint(
@@ -162,8 +170,9 @@ def load_checkpoint(
     # A masked language model is saved without the pooler, which only classifiers use.
     if lost := [name for name in new if not name.startswith(heads) and ".pooler." not in name]:
         raise SpecError(
-            f"model.name: {checkpoint.name} has no fitting weights for {len(lost)} parameters, such as {lost[0]}",
+            f"{checkpoint.name} has no fitting weights for {len(lost)} parameters, such as {lost[0]}",
             "remove the keys of `config` that change shapes, or set `weights: false` to train from scratch",
+            key="model.name",
         )
     if new:
         level = logging.INFO if auto_class in (IMAGES, TEXTS) else logging.WARNING

@@ -55,7 +55,7 @@ class Preprocessor:
         """
         name = self.checkpoint.name
         if self.takes_images:
-            raise SpecError(f"model.name: {name} takes images, and the dataset has texts", "choose a text model")
+            raise SpecError(f"{name} takes images, and the dataset has texts", "choose a text model", key="model.name")
         tokenizer = self.checkpoint.load("AutoTokenizer")
         self._saved_side = tokenizer.padding_side
         # Decoders pad on the left to generate. In training, only padding on the right leaves positions unchanged.
@@ -63,7 +63,9 @@ class Preprocessor:
             tokenizer.padding_side = "right"
         # Without tokenizer files, transformers returns one that maps every word to the unknown token.
         if len(tokenizer) <= len(tokenizer.all_special_ids):
-            raise SpecError(f"model.name: {name} has no tokenizer", "save one there with `tokenizer.save_pretrained`")
+            raise SpecError(
+                f"{name} has no tokenizer", "save one there with `tokenizer.save_pretrained`", key="model.name"
+            )
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token or tokenizer.unk_token
         return tokenizer
@@ -77,8 +79,9 @@ class Preprocessor:
         """
         if not self.takes_images:
             raise SpecError(
-                f"model.name: {self.checkpoint.name} is not an image classifier, and the dataset has images",
+                f"{self.checkpoint.name} is not an image classifier, and the dataset has images",
                 "choose an image model, such as timm/resnet18.a1_in1k",
+                key="model.name",
             )
         return self.checkpoint.load("AutoImageProcessor")
 
@@ -89,8 +92,9 @@ class Preprocessor:
         most = min(limit for limit in (self.tokenizer.model_max_length, positions) if limit > 0)
         if not least <= length <= most:
             raise SpecError(
-                f"dataset.length: is {length}, and {self.checkpoint.name} takes {least} to {most} tokens",
+                f"is {length}, and {self.checkpoint.name} takes {least} to {most} tokens",
                 f"write `length: {min(max(length, least), most)}`",
+                key="dataset.length",
             )
 
     @property

@@ -40,13 +40,15 @@ def freeze_parameters(module: nn.Module, patterns: Sequence[str]) -> None:
         if not matches:
             starts = list(dict.fromkeys(".".join(name.split(".")[:-1][:2]) or name for name in named))
             raise SpecError(
-                f"model.freeze: {pattern!r} matches no parameter", f"their names start with {', '.join(starts[:20])}"
+                f"{pattern!r} matches no parameter",
+                f"their names start with {', '.join(starts[:20])}",
+                key="model.freeze",
             )
         frozen = frozen | matches if glob == pattern else frozen - matches
     for parameter in frozen:
         parameter.requires_grad_(False)
     if not _is_trained(module):
-        raise SpecError(f"model.freeze: {list(patterns)} leaves nothing to train", "exempt the head with '!NAME'")
+        raise SpecError(f"{list(patterns)} leaves nothing to train", "exempt the head with '!NAME'", key="model.freeze")
     for name, layer in module.named_modules():
         if isinstance(layer, nn.modules.batchnorm._BatchNorm):
             owner = layer if layer.affine else module.get_submodule(name.rpartition(".")[0])
@@ -117,7 +119,7 @@ def add_lora(
         targets = [targets]
     for target in targets if isinstance(targets, list) else ():  # peft ignores a misspelled one beside a valid one
         if not any(f".{name}".endswith(f".{target}") for name in layers):
-            raise SpecError(f"model.lora: the target {target!r} matches no layer of the backbone", remedy)
+            raise SpecError(f"the target {target!r} matches no layer of the backbone", remedy, key="model.lora")
     config = peft.LoraConfig(
         task_type=task,
         r=options.get("r", 8),
@@ -131,7 +133,7 @@ def add_lora(
             warnings.filterwarnings("ignore", "fan_in_fan_out")  # peft corrects it for GPT-2's layers, and says so
             adapted: nn.Module = peft.get_peft_model(model, config, revision=revision)
     except ValueError as error:
-        raise SpecError(f"model.lora: {' '.join(str(error).split())[:300]}", remedy) from error
+        raise SpecError(f"{' '.join(str(error).split())[:300]}", remedy, key="model.lora") from error
     if options.get("method") == "ffa":
         for name, parameter in adapted.named_parameters():
             if _RANDOM_FACTORS.intersection(name.split(".")):

@@ -190,7 +190,9 @@ class Builder(ServerBuilder):
         if not hasattr(method, "private_tensors"):
             return []
         if not issubclass(method, FederatedMethod):
-            raise SpecError("algorithm: only federated algorithms can have private tensors", "derive it from FedAvg")
+            raise SpecError(
+                "only federated algorithms can have private tensors", "derive it from FedAvg", key="algorithm"
+            )
         options = algorithm.keywords | {"_calls_": model.calls, "_running_": list(model.statistics)}
         names = list(method.private_tensors(model.module, options))
         return list(model.slices) if ALL in names else names

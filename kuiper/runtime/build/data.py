@@ -103,19 +103,22 @@ class DataBuilder:
             data = data.to(device)
         if adversary.acts_on == "labels" and not data.in_memory and kind_of(data.targets) not in ("classes", "tokens"):
             raise SpecError(
-                f"attack: {self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
+                f"{self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
                 "choose an attack on gradients, such as sign_flip",
+                key="attack",
             )
         learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES
         if adversary.acts_on in ("labels", "samples") and learns_classes and are_soft_labels(data.example[1]):
             raise SpecError(
-                f"attack: {self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
+                f"{self.conf['attack']['_name_']} changes class numbers, and the training set has soft labels",
                 "return class numbers and mix them in a `train_step`, or choose an attack on gradients",
+                key="attack",
             )
         if adversary.acts_on == "inputs" and not any(map(torch.is_floating_point, tensors_in(data.example[0]))):
             raise SpecError(
-                f"attack: {self.conf['attack']['_name_']} changes numbers, and the samples are tokens",
+                f"{self.conf['attack']['_name_']} changes numbers, and the samples are tokens",
                 "choose an attack on rows, such as sign_flip",
+                key="attack",
             )
         shards = self.shards(data)
         if fraction := self.values.client_holdout:
@@ -124,8 +127,9 @@ class DataBuilder:
         empty = [node for node, shard in enumerate(shards) if not len(shard)]
         if empty:
             raise SpecError(
-                f"partition: nodes {empty[:10]} got no samples of {len(data.train)}",
+                f"nodes {empty[:10]} got no samples of {len(data.train)}",
                 "use fewer workers, more data or a milder partition",
+                key="partition",
             )
         if self.values.byzantine_data == "all":
             attackers, everything = set(self.byzantine()), data.trainable
@@ -133,8 +137,9 @@ class DataBuilder:
         weights = data.train_weights
         if weights is not None and (idle := [node for node, shard in enumerate(shards) if not weights[shard].any()]):
             raise SpecError(
-                f"dataset: all samples of nodes {idle[:10]} have weight 0 in the WeightedRandomSampler",
+                f"all samples of nodes {idle[:10]} have weight 0 in the WeightedRandomSampler",
                 "leave such samples out with torch.utils.data.Subset, or use fewer workers",
+                key="dataset",
             )
         batch_size = self.values.batch_size * self.values.grad_accumulation
         return Batches(data, shards, batch_size, self.seed, adversary, device)
@@ -147,9 +152,10 @@ class DataBuilder:
         by = data.train_clients if partition.get("_by_client_") else data.labels
         if by is None:
             raise SpecError(
-                f"partition: {partition['_name_']} gives each node the samples of one client, and the samples of "
+                f"{partition['_name_']} gives each node the samples of one client, and the samples of "
                 f"{self.conf['dataset']['_name_']} are nobody's",
                 "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
+                key="partition",
             )
         rng = random.numpy_generator(self.seed, "partition")
         function = UserFunction("partition", self.factory("partition"), seed=self.seed)  # seeded with the dataset
@@ -221,17 +227,19 @@ class DataBuilder:
             data = self._loaded("client_dataset", partial(as_own_dataset, lone="train"), client)
             report = describe(data, self.values.batch_size)
         except KuiperError as error:
-            message = error.message.removeprefix("dataset: ")
-            raise SpecError(f"client_dataset: client {client}: {message}", error.remedy) from error
+            message = error.reason if error.key == "dataset" else error.message
+            raise SpecError(f"client {client}: {message}", error.remedy, key="client_dataset") from error
         except Exception as error:
             raise SpecError(
-                f"client_dataset: loading client {client} raised {type(error).__name__}: {error}",
+                f"loading client {client} raised {type(error).__name__}: {error}",
                 "the function runs on the host of that client, or on this machine in a simulation: is its data there?",
+                key="client_dataset",
             ) from error
         if data.augment or data.masked or data.validation is not None:
             raise SpecError(
-                f"client_dataset: the data of client {client} has a validation set, `augment` or `masked`",
+                f"the data of client {client} has a validation set, `augment` or `masked`",
                 "return a training set or (train, test), as torch Datasets with their own transforms",
+                key="client_dataset",
             )
         if registry.acts_on(self.conf["attack"]) == "samples" and not self.conf["attack"].get("words"):
             report["white"] = white(data).tolist()  # all clients must paint the trigger in one color

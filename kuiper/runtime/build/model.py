@@ -114,8 +114,9 @@ class ModelBuilder(DataBuilder):
         emulated = device != "cpu" and not torch.cuda.is_bf16_supported(including_emulation=False)
         if precision is torch.bfloat16 and emulated:
             raise SpecError(
-                f"precision: {torch.cuda.get_device_name()} only emulates bfloat16, which is slower",
+                f"{torch.cuda.get_device_name()} only emulates bfloat16, which is slower",
                 "write `precision: float32`",
+                key="precision",
             )
         self.task.output_shape(data.targets, data.classes)  # raises if the targets do not fit the task
         module = self.module(data.shape, data.classes, offered(data))
@@ -167,7 +168,7 @@ class ModelBuilder(DataBuilder):
         random.seed_torch(self.seed, "initial weights")
         module = call(self.conf["model"], self.factory("model"), {"shape": shape, "classes": classes}, **offered)
         if not isinstance(module, torch.nn.Module):
-            raise SpecError(f"model: the function returns {type(module).__name__}", "return a torch.nn.Module")
+            raise SpecError(f"the function returns {type(module).__name__}", "return a torch.nn.Module", key="model")
         if weights := self.config["job"].get("weights"):
             load_weights(module, Path(weights["file"]), str(self.values.init_from))
         return module
@@ -233,9 +234,9 @@ class ModelBuilder(DataBuilder):
             made = torch_objects.schedule(group, self._allow, rates, steps, per_epoch, self.task.leading)
         if isinstance(made, Plateau):  # `check` knows only torch's own class
             if not registry.has_server(self.conf["algorithm"]):
-                raise SpecError(f"schedule: {NEEDS_SERVER}", "use MultiStepLR, or an algorithm with a server")
+                raise SpecError(f"{NEEDS_SERVER}", "use MultiStepLR, or an algorithm with a server", key="schedule")
             if reason := private_reason(self.conf, made.metric):
-                raise SpecError(f"schedule: central_dp does not allow {made.metric}: {reason}", "use MultiStepLR")
+                raise SpecError(f"central_dp does not allow {made.metric}: {reason}", "use MultiStepLR", key="schedule")
         return made
 
     def steps(self, learner: Learner) -> int:

@@ -53,12 +53,13 @@ def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:
     """Return the result of a partition as one int64 array of indices per node."""
     if not hasattr(shards, "__len__") or len(shards) != nodes:
         found = f"{len(shards)} shards" if hasattr(shards, "__len__") else type(shards).__name__
-        raise SpecError(f"partition: gives {found} for {nodes} nodes", "return one array of indices per node")
+        raise SpecError(f"gives {found} for {nodes} nodes", "return one array of indices per node", key="partition")
     arrays = [np.asarray(shards[node]) for node in range(nodes)]
     for index in (each for each in arrays if each.size):
         if index.ndim != 1 or index.dtype.kind not in "iu" or not 0 <= index.min() <= index.max() < samples:
             raise SpecError(
-                f"partition: its indices are {index.dtype}, and not all of 0 to {samples - 1}",
+                f"its indices are {index.dtype}, and not all of 0 to {samples - 1}",
                 "return indices of training samples, int64",
+                key="partition",
             )
     return [each.astype(np.int64, copy=False) for each in arrays]

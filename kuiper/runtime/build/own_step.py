@@ -111,7 +111,12 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
             "`global_model` keep their initial statistics; write `buffers: aggregate`"
         )
     if not own.can_fine_tune:
-        reason = f"fine_tune_steps: is {values.fine_tune_steps}, and local_update does not train on so few batches"
+        reason = f"is {values.fine_tune_steps}, and local_update does not train on so few batches"
         if not values.loss:
-            raise SpecError(reason, "raise it, or name a `task`, whose loss is then used for plain steps")
-        log.warning("%s, so fine-tuning takes plain steps on the task's loss; raise it to use your function", reason)
+            raise SpecError(
+                reason, "raise it, or name a `task`, whose loss is then used for plain steps", key="fine_tune_steps"
+            )
+        log.warning(
+            "fine_tune_steps: %s, so fine-tuning takes plain steps on the task's loss; raise it to use your function",
+            reason,
+        )

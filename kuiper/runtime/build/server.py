@@ -53,9 +53,11 @@ class ServerBuilder(ModelBuilder):
         if not (message or update or any(takes.values())):
             return None
         for key, text, remedy in bounds.refusals(conf, takes):
-            raise SpecError(f"{key}: {text}", remedy)
+            raise SpecError(text, remedy, key=key)
         if not (isinstance(method := self.factory("algorithm").func, type) and issubclass(method, FedAvg)):
-            raise SpecError("algorithm: is not derived from FedAvg, which calls the server's functions", "derive it")
+            raise SpecError(
+                "is not derived from FedAvg, which calls the server's functions", "derive it", key="algorithm"
+            )
         reads = bounds.scoring_reads(conf, takes)
         messages.per_client, messages.read_in_scoring = (
             bool(message and "client" in message.function.takes),

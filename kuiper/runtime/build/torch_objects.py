@@ -68,8 +68,9 @@ def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: 
     try:
         make, groups = _maker(conf, allow, None), _groups(conf, allow, None)
         return ServerTorchOptimizer(make, slices, groups, theta.device, _parameters=parameters)
-    except SpecError as error:  # These errors begin with the key `optimizer`.
-        raise SpecError(f"server_optimizer{error.message.removeprefix('optimizer')}", error.remedy) from error
+    except SpecError as error:  # These errors have the key `optimizer`, or one below it.
+        key = f"server_optimizer{error.key.removeprefix('optimizer')}"
+        raise SpecError(error.reason, error.remedy, key=key) from error
 
 
 def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> list[torch.optim.Optimizer]:
@@ -84,8 +85,9 @@ def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> lis
     package, _, name = conf["_target_"].rpartition(".")
     if not (package.startswith("kuiper.optim.") and hasattr(torch.optim, name)):
         raise SpecError(
-            f"optimizer: is {conf['_name_']}, and local_update needs a torch optimizer",
+            f"is {conf['_name_']}, and local_update needs a torch optimizer",
             "choose sgd, adam, adamw, adagrad or rmsprop, or name one with `_target_`",
+            key="optimizer",
         )
     options = dict(registry.target_parameters(conf))
     if "beta1" in options:
@@ -100,7 +102,9 @@ def _maker(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> MakeOp
     make = factory({**conf, "_inline_": True}, allow)
     named = list(inspect.signature(make.func).parameters)
     if module is None and "model" in named:
-        raise SpecError("optimizer: its target takes `model`, and gets only parameters here", "use `param_groups`")
+        raise SpecError(
+            "its target takes `model`, and gets only parameters here", "use `param_groups`", key="optimizer"
+        )
 
     def build(parameters: Any) -> Any:
         first = module if named[:1] == ["model"] else parameters
@@ -108,7 +112,7 @@ def _maker(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> MakeOp
         return call_user("optimizer", make.func, first, *make.args, **also | make.keywords)
 
     if named[:1] == ["model"] and conf.get("param_groups"):
-        raise SpecError("optimizer.param_groups: is set, and the target takes the model", "make the groups there")
+        raise SpecError("is set, and the target takes the model", "make the groups there", key="optimizer.param_groups")
     return build
 
 
@@ -143,8 +147,9 @@ def lightning_schedule(
     if step_wise := [each for each in configs if each.interval == "step"]:
         if steps_per_epoch is None:
             raise SpecError(
-                "schedule: the scheduler of configure_optimizers advances every step, and this job counts in rounds",
+                "the scheduler of configure_optimizers advances every step, and this job counts in rounds",
                 "set `schedule` in the spec",
+                key="schedule",
             )
         if (frequency := max(each.frequency for each in step_wise)) > math.ceil(per_epoch):
             text = f"schedule: a scheduler never steps, because its frequency {frequency} exceeds the steps of an epoch"
@@ -167,9 +172,10 @@ def _lightning_plateau(module: nn.Module, configs: Sequence[SchedulerConfig], st
     ):
         found = " and ".join(f"{type(each.scheduler).__name__} with monitor {each.monitor!r}" for each in configs)
         raise SpecError(
-            f"schedule: configure_optimizers returns {found}; only a single ReduceLROnPlateau can follow a metric, "
+            f"configure_optimizers returns {found}; only a single ReduceLROnPlateau can follow a metric, "
             "and only val_loss",
             "monitor val_loss, or name ReduceLROnPlateau as the spec's `schedule`, which follows the primary metric",
+            key="schedule",
         )
     period = max(1, round(config.frequency * (steps_per_epoch if config.interval == "epoch" else 1)))
     text = "schedule: ReduceLROnPlateau steps at each evaluation, on validation_loss"

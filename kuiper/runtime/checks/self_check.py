@@ -161,21 +161,24 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
         if batches.device.type != "cpu" and not (name == result.leak(noise) == through_kuiper(True).leak(noise)):
             return _Verdict(unchecked=f"two equal steps change {name} slightly differently")
         raise SpecError(
-            f"self_check: fails: a node's step changes {name} differently after another node has trained",
+            f"fails: a node's step changes {name} differently after another node has trained",
             "the loss, the step, the optimizer or the model keeps state that nodes would share; "
             f"keep it in a buffer of the model, or in the `state` argument of a `train_step`; {_SKIP}",
+            key="self_check",
         )
     if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):
         raise SpecError(
-            f"self_check: fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
+            f"fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
             f"write the loop as a `local_update`, which kuiper runs as it is; {_SKIP}",
+            key="self_check",
         )
     if name := next((each for each in wrong_scores if each not in unsteady), ""):
         raise SpecError(
-            f"self_check: fails: the score {name} is {result.scored.scores[name]:.6g}, and {scores[name]:.6g} with the "
+            f"fails: the score {name} is {result.scored.scores[name]:.6g}, and {scores[name]:.6g} with the "
             "same parameters and buffers after a plain PyTorch loop",
             "scoring reads something that training leaves outside them, such as a plain attribute; "
             f"register it with `register_buffer`; {_SKIP}",
+            key="self_check",
         )
     if differed:
         log.warning("self_check: %s differed from a plain loop, so this job runs without kuiper's shortcuts", differed)
@@ -293,9 +296,10 @@ class _Trial:
         [(inputs, targets)] = next(self._clean.walks(np.array([node]), range(1, 2)))
         if has_unshifted_labels(lambda given: predictions(call_module(model.module.eval(), given)), inputs, targets):
             raise SpecError(
-                "dataset: the labels equal the input ids of a causal model, which would learn to copy its input",
+                "the labels equal the input ids of a causal model, which would learn to copy its input",
                 "if the model shifts them itself, as those of Hugging Face do, write `train_step: model_loss`; "
                 f"otherwise let each label be the next token; {_SKIP}",
+                key="dataset",
             )
 
     def _check_attack(self, attacker: int, batches: Batches, honest: Tensor) -> None:
@@ -320,10 +324,11 @@ class _Trial:
         step = self._builder.user_step
         if numbers and not (step and step.first_round_only):  # Otherwise no later step could be tried.
             raise SpecError(
-                f"attack: {self._builder.conf['attack']['_name_']} changes the batch and not the gradient, "
+                f"{self._builder.conf['attack']['_name_']} changes the batch and not the gradient, "
                 "so the loss does not use what it changes",
                 "if the model computes its loss from its inputs, write `train_step: model_loss`; "
                 f"otherwise choose another attack; {_SKIP}",
+                key="attack",
             )
 
     def _check_saving(self) -> None:
@@ -339,8 +344,9 @@ class _Trial:
             except Exception as error:
                 reason = error.message if isinstance(error, KuiperError) else f"{type(error).__name__}: {error}"
                 raise SpecError(
-                    f"model: it cannot be saved and loaded: {reason}",
+                    f"it cannot be saved and loaded: {reason}",
                     f"keep only tensors in its state dict, or write `save_model: none`; {_SKIP}",
+                    key="model",
                 ) from error
 
 
