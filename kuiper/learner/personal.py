@@ -5,7 +5,7 @@ Letters: k clients, d shared values of a model, p private values.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +13,7 @@ import numpy as np
 import torch
 from torch.nn import functional
 
+from kuiper._base.memory.buffers import empty, empty_like
 from kuiper.errors import SpecError
 from kuiper.learner.engines.training import Columns, LocalTraining
 from kuiper.learner.learner import Learner
@@ -73,7 +74,7 @@ class PersonalLearner(Learner):
 
     def joined(self, theta: torch.Tensor, private: torch.Tensor) -> torch.Tensor:
         """Return whole models (..., d + p) from shared values (d,) and private values (..., p)."""
-        models = theta.new_empty(*private.shape[:-1], self.model.size)
+        models = empty((*private.shape[:-1], self.model.size), theta)
         _scatter(theta, self._shared, models)
         _scatter(private, self._private, models)
         return models
@@ -97,21 +98,27 @@ class PersonalLearner(Learner):
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> Columns:
             index = torch.from_numpy(indices).to(theta.device)
-            state = {name: each[index] for name, each in own.items() if name.startswith((PRIVATE, OPTIMIZER))}
+            state = {
+                name: torch.index_select(each, 0, index, out=empty((len(index), *each.shape[1:]), each))
+                for name, each in own.items()
+                if name.startswith((PRIVATE, OPTIMIZER))
+            }
             optimizer = {name.removeprefix(OPTIMIZER): each for name, each in state.items() if name != PRIVATE}
             local = replace(training.of(indices), state=optimizer or None, private=self._positions)
             models = self.joined(theta, state[PRIVATE])
-            changes = torch.empty_like(models)
+            changes = empty_like(models)
             columns = self._engine.updates(models, nodes[indices], numbers, local, changes)
             _gathered(changes, self._shared, out)
-            state[PRIVATE] += _gathered(changes, self._private)
+            for run, part in _parts(state[PRIVATE], self._private):
+                part += changes[:, run]
             results.append((state, changes.sum(1).isfinite()))  # a sum takes a tenth of the time of a mask
             return columns
 
         rows, columns = self._rows(nodes, numbers, compute, theta.device, None)
         state, finite = results[0]  # later ones are attackers' estimates of honest updates
+        kept = slice(None) if finite.all() else finite  # A mask takes four times as long as a plain copy.
         for name, each in state.items():
-            own[name][finite] = each[finite]
+            own[name][kept] = each[kept]
         return rows, columns | {"samples": self.samples(nodes)}
 
     def gradients(self, *arguments: Any, **options: Any) -> Any:
@@ -152,6 +159,11 @@ def _gathered(whole: torch.Tensor, runs: list[slice], out: torch.Tensor | None =
     return torch.cat([whole[..., run] for run in runs], -1, out=out)
 
 
+def _parts(values: torch.Tensor, runs: list[slice]) -> Iterator[tuple[slice, torch.Tensor]]:
+    """Iterate over the runs, each with a view of its part of the gathered values."""
+    return zip(runs, values.split([run.stop - run.start for run in runs], -1), strict=True)
+
+
 def _scatter(values: torch.Tensor, runs: list[slice], whole: torch.Tensor) -> None:
-    for run, part in zip(runs, values.split([run.stop - run.start for run in runs], -1), strict=True):
+    for run, part in _parts(values, runs):
         whole[..., run] = part
