@@ -93,7 +93,7 @@ def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _needing_optimizer(conf: Mapping[str, Any], needs: step_needs.Needs) -> Iterator[str]:
     algorithm = conf["algorithm"]
-    if algorithm.get("proximal_mu") or (needs.parent == "feddyn" and needs.is_certain):
+    if algorithm.get("proximal_mu") or (needs.adds_terms and needs.is_certain):
         yield f"the terms of {algorithm['_name_']}"
     if not is_constant(conf["schedule"]):
         yield "schedule"

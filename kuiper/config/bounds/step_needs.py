@@ -11,6 +11,7 @@ from kuiper import registry
 ACCEPTS = "accepts_local_update"
 """The class attribute with which a subclass says that it trains in a way that suits a `local_update`."""
 _TRAINING_METHODS = frozenset({"train", "work", "step"})
+_FEDDYN = "kuiper.algorithms.federated.FedDyn"
 _USER_KEYS = ("local_update", "server_update", "server_message")
 Lineage = Iterable[tuple[str, Collection[str]]]
 """A class and its ancestors in order: the dotted path of each, and the names that it defines."""
@@ -23,11 +24,13 @@ class Needs:
     Attributes:
         parent: the name of the built-in algorithm that has them.
         own_steps: the reason why it must take each local step itself; "" if an update from the user will do.
+        adds_terms: True if it adds terms to the gradients of local steps, whatever its parameters.
         is_certain: False if a subclass has replaced the method that has this need.
     """
 
     parent: str = ""
     own_steps: str = ""
+    adds_terms: bool = False
     is_certain: bool = True
 
 
@@ -42,7 +45,8 @@ def needs_of(lineage: Lineage) -> Needs:
             continue
         for one in registry.table("algorithm").values():
             if one["_target_"].rpartition(".")[2] == path.rpartition(".")[2]:
-                return Needs(one["_name_"], one.get("_refuses_", {}).get("local_update", ""), is_certain)
+                own_steps = one.get("_refuses_", {}).get("local_update", "")
+                return Needs(one["_name_"], own_steps, one["_target_"] == _FEDDYN, is_certain)
     return Needs()
 
 
