@@ -84,7 +84,8 @@ def trial(
     finally:
         log.removeHandler(kept)
         inferred.log.removeHandler(announced)
-    if lines := [line for line in announced.lines if line not in kept.lines]:
+    lines = [line for line in announced.lines if line not in kept.lines]
+    if lines or "sizes" in tried.built:
         tried.built["inferred"] = lines
     return {"problems": tried.problems, "warnings": kept.lines, "job": tried.built if not tried.problems else {}}
 
