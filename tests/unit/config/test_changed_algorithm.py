@@ -52,6 +52,16 @@ def robust(readme: Path) -> Path:
     return path
 
 
+@pytest.fixture
+def with_server_step(readme: Path) -> Path:
+    """The README's job, with a server step in place of its aggregator."""
+    code, text = readme.with_name("mine.py"), readme.read_text()
+    code.write_text(code.read_text() + "\ndef server(model, clients): ...\n")
+    readme.write_text(text.replace("aggregator: {_target_: mine.nearest}", "server_update: {_target_: mine.server}"))
+    assert readme.read_text() != text
+    return readme
+
+
 def pasted(path: Path, algorithm: str) -> list[str]:
     """Return the overrides of the first error's last line, and check that they are enough."""
     chosen = [f"algorithm={algorithm}"]
@@ -75,11 +85,11 @@ def test_one_error_is_enough(algorithm: str, robust: Path, tmp_path: Path) -> No
 
 @pytest.mark.sampled("all_reduce", "ad_psgd", "byzsgd")
 @pytest.mark.parametrize("algorithm", registry.table("algorithm"))
-def test_one_error_is_enough_with_a_server_step(algorithm: str, readme: Path) -> None:
-    pasted(readme, algorithm)
+def test_one_error_is_enough_with_a_server_step(algorithm: str, with_server_step: Path) -> None:
+    pasted(with_server_step, algorithm)
 
 
-def test_every_function_that_the_algorithm_cannot_call_is_listed(readme: Path) -> None:
+def test_every_function_that_the_algorithm_cannot_call_is_listed(readme: Path, with_server_step: Path) -> None:
     code = readme.with_name("mine.py")
     code.write_text(code.read_text() + "\ndef message(model): ...\n\ndef update(model, batches, optimizer): ...\n")
     functions = "server_message: {_target_: mine.message}\n  local_update: {_target_: mine.update}"
