@@ -11,9 +11,10 @@ def factors(change: Tensor, energy: float) -> Tensor | tuple[Tensor, Tensor]:
     """Return a matrix as two thin ones, and any other tensor as it is."""
     if change.dim() != 2:
         return change
-    values, vectors = torch.linalg.eigh(change @ change.T)
+    values, vectors = torch.linalg.eigh((change @ change.T).double())  # In float32, a low rank can give NaN.
     rank = int((values.flip(0).cumsum(0) < energy * values.sum()).sum()) + 1
-    return vectors[:, -rank:], vectors[:, -rank:].T @ change
+    basis = vectors[:, -rank:].to(change.dtype)
+    return basis, basis.T @ change
 
 
 def restored(sent: Tensor | tuple[Tensor, Tensor]) -> Tensor:
