@@ -17,6 +17,7 @@ from kuiper.run import read_config
 from kuiper.runtime.process import Process
 from tests.compat.make_runs import FINISHED, SINCE
 from tests.compat.stored import QUERIES, VERSIONS, expected, lost_keys
+from tests.support import fork_server
 from tests.support.releases import SIMULATED, assert_released_result
 
 each_release = pytest.mark.parametrize("version", VERSIONS)
@@ -44,7 +45,8 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
 @pytest.mark.parametrize(("version", "asks_hosts"), [
     *((version, False) for version in VERSIONS),
     *(pytest.param(version, True, marks=pytest.mark.cluster) for version in VERSIONS[1:])])
-def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any) -> None:
+def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("sys.executable", str(fork_server.python()))  # for the processes of `check --build` and `plan`
     lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]
     lost = {line: lost_keys(version, line, command(line, fails="nothing" in line)) for line in lines}
     assert {line: keys for line, keys in lost.items() if keys} == {}

@@ -1,4 +1,4 @@
-"""What the shipped MNIST configs must reach; all but the first are slow."""
+"""What the shipped MNIST configs must reach; CI runs the first test, and `make test-long` the full runs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.support.jobs import ROOT, follow
 
 
 def study(test):
-    """Takes minutes: left out of the default run."""
-    return pytest.mark.slow(pytest.mark.long(pytest.mark.timeout(1200)(test)))
+    """Takes minutes."""
+    return pytest.mark.exhaustive(pytest.mark.long(pytest.mark.timeout(1200)(test)))
 
 
 @pytest.fixture
