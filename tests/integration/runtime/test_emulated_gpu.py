@@ -73,6 +73,9 @@ def jobs() -> Iterator[tuple[str, Conf]]:
 JOBS = dict(jobs())
 QUICK = ["parameter_server_top_k", "relay_sgd", "relay_sgd-alone", "osgp", "ad_psgd", "scaffold", "fedbuff", "learn",
          "batched-augmented"]
+IN_CI = JOBS.keys() - {"model-resnet50", "model-preact_resnet18"} - {
+    name for name in JOBS if name.startswith("gossip-aggregator-") and name.replace("gossip", "attacked", 1) in JOBS and name != "gossip-aggregator-median"}
+"""All but two more ResNets, and gossip with aggregators that a server runs too."""
 PLACED = FAMILIES | VIRTUAL | {name: conf for name, conf in JOBS.items() if "compressor" in conf} | {
     "collective-server": collective.ROBUST | {"transport": "collective"},
     "collective-all_reduce": collective.ALL_REDUCE | {"transport": "collective"},
@@ -98,7 +101,7 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
 
 
-@pytest.mark.parametrize("job", slow_but(JOBS, QUICK))
+@pytest.mark.parametrize("job", slow_but(JOBS, QUICK, IN_CI))
 def test_a_simulation_and_its_resumption(job: str, tmp_path: Path) -> None:
     spec = spec_of(JOBS[job], tmp_path)
     expected = losses(simulate(spec, tmp_path / "cpu"), "cpu")
