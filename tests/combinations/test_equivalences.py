@@ -38,8 +38,16 @@ def test_the_sample(root, number):
 @pytest.mark.combinations
 @pytest.mark.parametrize("part", range(PARTS))
 def test_the_covering_set(root, part):
-    """To fit the time of CI, each job gets one of its sets of changes. Most pairs occur in several jobs."""
-    assert_equivalent(stored()[SAMPLE + part :: PARTS], root, sets=1)
+    """To fit the time of CI, every job is checked against plain PyTorch, and every second gets one set of changes."""
+    jobs = stored()[SAMPLE + part :: PARTS]
+    assert_equivalent(jobs[part % 2 :: 2], root, sets=1)
+    assert_equivalent(jobs[1 - part % 2 :: 2], root, sets=0)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("part", range(PARTS))
+def test_the_covering_set_with_all_changes(root, part):
+    assert_equivalent(stored()[SAMPLE + part :: PARTS], root)
 
 
 @pytest.mark.combinations

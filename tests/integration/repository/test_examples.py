@@ -474,7 +474,8 @@ LEARNED = {
 
 
 @pytest.mark.docs
-@pytest.mark.parametrize("name", LEARNED)
+@pytest.mark.parametrize("name", [
+    pytest.param(name, marks=pytest.mark.exhaustive) if name in ("moon", "gpt_diloco", "gan") else name for name in LEARNED])
 def test_the_whole_spec_learns(name, tmp_path):
     metric, low, high = LEARNED[name]
     # These two bounds belong to one partition: scores at alpha 0.1 differ by over 10 points between partitions.
