@@ -1,9 +1,8 @@
-"""Generate the inputs of the data benchmarks: `python evals/data/inputs.py FOLDER`. Existing ones are kept."""
+"""Generate the inputs of the memory benchmark. Existing ones are kept."""
 
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import numpy as np
@@ -42,7 +41,3 @@ def prepare(folder: Path) -> None:
                 f"{client},{names[row % PICTURES]},tag{row % TAGS},{row % TAGS}\n" for row, client in enumerate(owners)
             )
     (folder / "complete").touch()
-
-
-if __name__ == "__main__":
-    prepare(Path(sys.argv[1]))

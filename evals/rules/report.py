@@ -1,36 +1,21 @@
-"""Tables and a plot from avx512.json and avx2.json: python -m evals.rules.report."""
+"""The tables of results.md."""
 
 from __future__ import annotations
 
-import json
 import math
-from pathlib import Path
 from typing import Any
 
 from evals.rules.measure import summary
 from evals.rules.pairs import BY_NAME, ONCE
 
 
-def report(found: dict[str, Any], result: Path) -> None:
-    """Write a table and, where sizes grow, a plot: `result` with .md and .png."""
-    lines = [f"{found['threads']} threads, float32; medians in milliseconds.", *found["setups"]]
+def report(found: dict[str, Any]) -> str:
+    """Return one table per size of the input."""
+    lines = [f"{found['threads']} threads, float32; medians in milliseconds.", found["measured_with"]]
     sizes = list(dict.fromkeys((one["n"], one["d"], one["f"]) for one in found["sizes"]))
     for size in sizes:
         lines += _table(size, [one for one in found["sizes"] if (one["n"], one["d"], one["f"]) == size])
-    if found["memory"]:
-        lines += [
-            "",
-            "Peak memory beyond the input, as a multiple of its size (n = 25, d = 1e6):",
-            "",
-            "| aggregator | kuiper | ByzFL |",
-            "|---|---|---|",
-        ]
-        for one in found["memory"]:
-            theirs = one["answer"].get("byzfl")
-            lines.append(f"| {one['rule']} | {one['answer']['ours']:.2f} | {_shown(theirs, '{:.2f}')} |")
-    result.with_suffix(".md").write_text("\n".join(lines) + "\n")
-    if found["growth"]:
-        _plot(found["growth"], result.with_suffix(".png"))
+    return "\n".join(lines) + "\n"
 
 
 def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]:
@@ -65,36 +50,3 @@ def _table(size: tuple[int, int, int], found: list[dict[str, Any]]) -> list[str]
 
 def _shown(value: float | None, pattern: str) -> str:
     return "" if value is None else pattern.format(value)
-
-
-def _plot(growth: list[dict[str, Any]], path: Path) -> None:
-    import matplotlib
-
-    matplotlib.use("Agg")
-    from matplotlib import pyplot
-
-    figure, panels = pyplot.subplots(1, 2, figsize=(13, 6))
-    for panel, key, fixed, label in (
-        (panels[0], "d", ("n", 25), "d (n = 25)"),
-        (panels[1], "n", ("d", 100_000), "n (d = 1e5)"),
-    ):
-        here = [one for one in growth if one[fixed[0]] == fixed[1] and "ours" in one["answer"]]
-        for index, name in enumerate(dict.fromkeys(one["rule"] for one in here)):
-            points = sorted((one[key], summary(one["answer"])["ours"]) for one in here if one["rule"] == name)
-            style = ("-", "--", ":", "-.")[index // 10]
-            panel.plot(*zip(*points, strict=True), style, marker=".", label=name, linewidth=1)
-        reads = {}
-        for one in here:
-            reads.setdefault(one[key], []).append(min(one["answer"]["read"]))
-        points = sorted((size, min(values)) for size, values in reads.items())
-        panel.plot(*zip(*points, strict=True), "k", linewidth=3, label="one read of the input")
-        panel.set(xscale="log", yscale="log", xlabel=label, ylabel="milliseconds")
-        panel.grid(alpha=0.3)
-    panels[1].legend(fontsize=7, loc="center left", bbox_to_anchor=(1, 0.5))
-    figure.tight_layout()
-    figure.savefig(path, dpi=110)
-
-
-if __name__ == "__main__":
-    for file in Path(__file__).parent.glob("avx*.json"):
-        report(json.loads(file.read_text()), file)

@@ -79,9 +79,9 @@ def measure(comparison: Comparison, turns: int, checkout: Path) -> Iterator[str]
         for each in contenders.values():
             each.finish()
     first = next(iter(contenders.values()))
-    for index, (name, each) in enumerate(contenders.items()):
+    for index, (name, each) in list(enumerate(contenders.items()))[1:]:
         low, ratio, high = statistics.quantiles((turn[index] / turn[0] for turn in seconds), method="inclusive")
-        ratios = f"{ratio:.2f} ({low:.2f}-{high:.2f}) | {each.peak / first.peak:.2f}" if index else " | "
+        ratios = f"{ratio:.2f} ({low:.2f}-{high:.2f}) | {each.peak / first.peak:.2f}"
         step = statistics.median(turn[index] for turn in seconds)
         yield f"| `{model}` | {nodes} | {name} | {step:.3f} | {each.peak / 1e9:.2f} | {ratios} |"
 
@@ -93,7 +93,7 @@ def main() -> None:
     parser.add_argument("--checkout", type=Path, default=HERE.parents[2], help="of the kuiper to measure")
     arguments = parser.parse_args()
     print(f"{measured_with()} `--turns {arguments.turns}`\n")
-    print("| Model | Nodes | Contender | Seconds per step | Peak GB | Time ratio (quartiles) | Memory ratio |")
+    print("| Model | Nodes | Job | Seconds per step | Peak GB | Time ratio (quartiles) | Memory ratio |")
     print("|---|---|---|---|---|---|---|", flush=True)
     for comparison in comparisons():
         if all(word in f"{comparison.model} {comparison.nodes} {list(comparison.jobs)}" for word in arguments.only):

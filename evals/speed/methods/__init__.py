@@ -1,4 +1,4 @@
-"""Time per round of each method, against a plain PyTorch loop of the same method."""
+"""Time per round with your own functions, against a plain PyTorch loop over the same functions."""
 
 from __future__ import annotations
 
@@ -12,11 +12,7 @@ class Comparison(NamedTuple):
     Attributes:
         conf: the `job_conf`, without its length, schedule and evaluation interval.
         loop: trains for one round per item of the iterator that it is given.
-        unit: the key of `job_conf` that sets the job's length.
-        steps: calls of the job's learning rate schedule, with different steps, in one round.
     """
 
     conf: Mapping[str, Any]
     loop: Callable[[Iterator[int]], None]
-    unit: str = "rounds"
-    steps: int = 1

@@ -1,4 +1,4 @@
-"""Time per round of each method, against a plain PyTorch loop of the same method.
+"""Time per round with your own functions, against a plain PyTorch loop over the same functions.
 
     python -m evals.speed.methods [--only TEXT ...] [--turns 15]
 
@@ -35,17 +35,14 @@ def comparisons() -> dict[str, Comparison]:
 def measure(name: str, comparison: Comparison, turns: int) -> str:
     """Run a comparison, and return its line of the table."""
     rounds = WARM_UP + turns + 2
-    length = rounds * (comparison.steps if comparison.unit == "steps" else 1)
-    conf = {**comparison.conf, comparison.unit: length, "eval_interval": length}
+    conf = {**comparison.conf, "rounds": rounds, "eval_interval": rounds}
     command = [sys.executable, "-Wignore", "-m", __package__, "--loop", name, str(rounds)]
     with (
         tempfile.TemporaryDirectory() as folder,
         programs(Path(folder), "loop", lambda path: [[*command, path]]) as plain,
         job(Path(folder), "job", conf, 1, HERE.parents[2]) as ours,
     ):
-        seconds = [(plain.step(), sum(ours.step() for _ in range(comparison.steps))) for _ in range(rounds - 1)]
-        for _ in range(comparison.steps - 1):
-            ours.step()
+        seconds = [(plain.step(), ours.step()) for _ in range(rounds - 1)]
         ours.finish()
     seconds = seconds[WARM_UP:]
     low, ratio, high = statistics.quantiles((second / first for first, second in seconds), method="inclusive")

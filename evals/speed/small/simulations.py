@@ -1,4 +1,4 @@
-"""The CPU time of one simulated step. These functions run in a process that can import the kuiper to measure."""
+"""The CPU time of one simulated step."""
 
 from __future__ import annotations
 
@@ -90,9 +90,3 @@ def in_loop(workload: Workload, method: str) -> float:
     for _ in range(steps):
         step()
     return (time.process_time() - began) / steps
-
-
-def version() -> str:
-    import kuiper
-
-    return kuiper.__version__
