@@ -76,7 +76,7 @@ class Wandb:
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
         if self._chosen.uploads:
             with self._optional("continue a run after a resume"):
-                first_step = int(run.summary.get("step", -1)) + 1  # `run.step` can be 0 after a resume
+                first_step = _first_missing_step(run)
             url = None
             with self._optional("give the run's URL"):
                 url = run.url
@@ -238,6 +238,17 @@ def _retire(
         run.summary["superseded_by"] = successor
         if run.summary.get("degraded"):
             run.tags = (*(run.tags or ()), "degraded")
+
+
+def _first_missing_step(run: wandb.Run) -> int:
+    """Return the first step that the history of a resumed run may lack; `run.step` can be 0 after a resume.
+
+    The summary's `step` is uploaded before its row of the history, and a job can be killed in between. `_step` is
+    uploaded after the row, but wandb drops it from a run that is resumed and logs nothing. A row that is sent twice is
+    stored once.
+    """
+    last = run.summary.get("_step")
+    return int(run.summary.get("step", 0)) if last is None else int(last) + 1
 
 
 def _has_setting(name: str) -> bool:

@@ -117,6 +117,23 @@ def test_a_summary_that_lags_behind_the_history_repeats_no_step(tmp_path: Path, 
     assert run.points("train/loss") == losses(8)
 
 
+@pytest.mark.parametrize("last", [1, 5])
+def test_a_summary_that_is_ahead_of_the_history_loses_no_step(
+        last: int, tmp_path: Path, server: WandbServer, capfd: pytest.CaptureFixture[str]) -> None:
+    """wandb can upload a step's summary in one request and its row with `_step` in the next, and a job can die between them."""
+    log_in(server)
+    record(tmp_path, ["wandb"], range(1, last + 1), ONLINE)
+    [run] = server.runs.values()
+    run.lines.pop()
+    summary = {key: value for key, value in json.loads(run.summary).items() if key != "_step"}
+    run.summary = json.dumps(summary | ({"_step": last - 1} if run.lines else {}))
+    record(tmp_path, ["wandb"], range(last + 1, 8), ONLINE)
+    record(tmp_path, ["wandb"], range(8, 9), ONLINE)
+    assert run.points("train/loss") == losses(8) and len(server.runs) == 1
+    assert [step for step, _ in run.points("test/top_1")] == [last, 7, 8]
+    assert "WARNING" not in capfd.readouterr().err
+
+
 def test_a_tracker_that_went_off_is_named_until_it_works_again(tmp_path: Path) -> None:
     (tmp_path / "site").mkdir()
     broken = tmp_path / "site" / "wandb.py"
