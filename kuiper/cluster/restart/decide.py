@@ -68,6 +68,7 @@ def after_try(memory: Memory, restarts: Sequence[Restart], prevented_by: Collect
     memory.broken.update(prevented_by)
     for run_id in (restart.run.job.run_id for restart in restarts):
         memory.tries[run_id] = memory.tries.get(run_id, (0, 0.0))[0] + 1, now
+        memory.preventers[run_id] = frozenset(prevented_by)
     return memory
 
 
@@ -122,9 +123,10 @@ def _next_step(run: Run, seen: Observation, memory: Memory, limits: Limits, is_f
     answering = [host for host in run.candidates if seen.access.get(host) is Access.ANSWERS]
     healthy = [host for host in answering if host not in sick]
     leaving = run.hosts & sick if healthy else set()
+    preventers = leaving & memory.preventers.get(job.run_id, frozenset())
     for one in run.status.processes:
         is_stuck = one.state is State.FAILED and one.pid is not None  # It has survived SIGKILL.
-        prevents_move = one.host in leaving & memory.broken and memory.failures[one.host] > health.FAILURES + 1
+        prevents_move = one.host in preventers and memory.failures[one.host] > health.FAILURES + 1
         if (is_stuck or (prevents_move and fault_of(run))) and run.candidates and one.host not in job.given_up:
             memory.failures[one.host] += health.FAILURES
             return GiveUp(one.host, f"cannot end or hand over {one.name}", run)

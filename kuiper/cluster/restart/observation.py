@@ -87,6 +87,7 @@ class Memory:
         checkpoints: by run id, the highest step that has had a checkpoint.
         tries: by run id, the number of tries since that checkpoint, and the time at which the last one ended.
         suspicions: by run id.
+        preventers: by run id, the hosts that have prevented the last try.
     """
 
     time: float = 0.0
@@ -96,6 +97,7 @@ class Memory:
     checkpoints: dict[str, int] = field(default_factory=dict)
     tries: dict[str, tuple[int, float]] = field(default_factory=dict)
     suspicions: dict[str, Suspicion] = field(default_factory=dict)
+    preventers: dict[str, frozenset[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -90,6 +90,15 @@ def test_the_invariants_hold(sequences: int) -> None:
     explore(sequences)
 
 
+def test_a_host_that_no_longer_prevents_a_move_is_not_given_up() -> None:
+    state = Sequences()
+    state.begin(kind="job", then=0)
+    for host, fault, then in (("a", "off", 0), ("a", "full", 1), ("a", "bad card", 0), ("b", "full", 4)):
+        state.host_fails(host=host, fault=fault, then=then)
+    state.teardown()
+    assert state.cluster.runs[0].has_succeeded
+
+
 def refusal_as_silence(seen, memory, limits, real=decide.decide):
     access = {host: Access.SILENT if one is Access.REFUSED else one for host, one in seen.access.items()}
     return real(Observation(seen.time, seen.runs, access), memory, limits)
