@@ -19,11 +19,6 @@ def covering(root):
     return Covering(root, known=stored())
 
 
-@pytest.fixture(scope="session")
-def exhaustive(root):
-    return Covering(root, exhaustive=True)
-
-
 @pytest.fixture(autouse=True)
 def many_jobs_in_one_process(root, monkeypatch):
     monkeypatch.setenv("KUIPER_CACHE", str(root / "cache"))

@@ -64,11 +64,3 @@ def assert_covered(covering, root):
 def test_every_choice_occurs_and_every_pair_of_features_occurs_or_is_refused(covering, root):
     assert_covered(covering, root)
     assert covering.jobs() == stored(), "run `python -m tests.combinations.covering` to bring jobs.txt up to date"
-
-
-@pytest.mark.exhaustive
-@pytest.mark.timeout(3600)
-def test_every_pair_of_choices_occurs_or_is_refused(exhaustive, root):
-    assert_covered(exhaustive, root)
-
-

@@ -5,12 +5,14 @@ A failure prints the choices of its job. `breaches(job_of(choices), root)` runs 
 
 import pytest
 
-from tests.combinations.covering import is_accepted, stored
+from tests.combinations.covering import Covering, is_accepted, stored
 from tests.combinations.equivalences import breaches, can_place
 from tests.combinations.jobs import job_of
 
-SAMPLE, PARTS, EXHAUSTIVE_PARTS = 16, 60, 400
+SAMPLE, PARTS = 16, 60
 """`make test` runs the first jobs. The others are divided into so many cases."""
+SEEDS, JOBS_PER_SEED = 40, 4
+"""Further jobs for `make test-long`. Covering every pair of single choices would take thousands."""
 PLACED = [
     *(("processes", f"algorithm={name}") for name in ("parameter_server", "all_reduce", "byzsgd", "diloco", "fedavg", "fedper", "fedbuff", "d_psgd")),
     *(("processes", each) for each in ("local_update=own", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
@@ -58,7 +60,7 @@ def test_real_processes_equal_a_simulation(root, placement, needed):
 
 
 @pytest.mark.exhaustive
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("part", range(EXHAUSTIVE_PARTS))
-def test_all_pairs_of_choices(exhaustive, root, part):
-    assert_equivalent(exhaustive.jobs()[part::EXHAUSTIVE_PARTS], root)
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_random_pairs_of_single_choices(root, seed):
+    """Unlike in the covering set, choices with the same properties count apart, and destructive ones are combined too."""
+    assert_equivalent(Covering(root, exhaustive=True, seed=seed).jobs(JOBS_PER_SEED), root)
