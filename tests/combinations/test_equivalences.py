@@ -5,9 +5,11 @@ A failure prints the choices of its job. `breaches(job_of(choices), root)` runs 
 
 import pytest
 
+from kuiper import registry
 from tests.combinations.covering import Covering, is_accepted, stored
 from tests.combinations.equivalences import breaches, can_place
 from tests.combinations.jobs import job_of
+from tests.combinations.running import simulate
 
 SAMPLE, PARTS = 16, 60
 """`make test` runs the first jobs. The others are divided into so many cases."""
@@ -64,3 +66,14 @@ def test_real_processes_equal_a_simulation(root, placement, needed):
 def test_random_pairs_of_single_choices(root, seed):
     """Unlike in the covering set, choices with the same properties count apart, and destructive ones are combined too."""
     assert_equivalent(Covering(root, exhaustive=True, seed=seed).jobs(JOBS_PER_SEED), root)
+
+
+@pytest.mark.combinations
+@pytest.mark.parametrize("attack", ["nan", "inf"])
+def test_every_algorithm_that_takes_the_median_survives_an_attack_that_is_not_finite(root, attack):
+    jobs = [(f"algorithm={name}", "aggregator=median", f"attack={attack}") for name in registry.table("algorithm")]
+    accepted = [ids for ids in jobs if is_accepted(ids, root)]
+    assert len(accepted) > 5
+    for ids in accepted:
+        weights = simulate(job_of(ids), root).of("model")
+        assert weights and all(each.isfinite().all() for each in weights.values()), ids

@@ -14,7 +14,7 @@ from kuiper._base.roles import WORKER
 from kuiper.algorithms.byzantine.lag import reached
 from kuiper.algorithms.byzantine.peers import RobustPeers
 from kuiper.algorithms.parts import JobParts
-from kuiper.link import SHARED, Channel, Link
+from kuiper.link import SHARED, Channel, Link, Received
 from kuiper.optim import State
 
 
@@ -98,7 +98,7 @@ class Learn(RobustPeers):
     ) -> tuple[torch.Tensor, State, np.ndarray]:
         received = await self.send_and_gather(link, self.asking, step, thetas, self.all, self.quorum, self.fewest)
         losses = [self.honest_loss(received.apart[node]) for node in link.nodes.tolist()]
-        directions = self.aggregates(step, link.nodes, received)
+        directions = self._directions(step, link.nodes, received, thetas)
         for number in range(self.rounds(step)):
             tick = rounds_before(step) + number + 1
             received = await self.exchange(link, self.aggregate_of, tick, directions)
@@ -108,3 +108,16 @@ class Learn(RobustPeers):
         self.reached = reached(step, received.gathered, link.nodes, self.job.f)
         thetas = self.aggregates(step, link.nodes, received)
         return thetas, state, np.array([math.nan if loss is None else loss for loss in losses])
+
+    def _directions(self, step: int, nodes: np.ndarray, received: Received, thetas: torch.Tensor) -> torch.Tensor:
+        """Aggregate the gradients of each node. An attacker that has asked at a model that is not finite gets none."""
+        has_gradients = self.honest(nodes)
+        for index in np.flatnonzero(~has_gradients).tolist():
+            rows = received.of(int(nodes[index])).rows
+            has_gradients[index] = int((~rows.isfinite().all(1)).sum()) <= self.job.f
+        if has_gradients.all():
+            return self.aggregates(step, nodes, received)
+        directions = torch.zeros_like(thetas)
+        if has_gradients.any():
+            directions[torch.from_numpy(has_gradients)] = self.aggregates(step, nodes[has_gradients], received)
+        return directions
