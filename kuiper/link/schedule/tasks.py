@@ -72,6 +72,10 @@ class VirtualTasks(Working):
         by_version: dict[int, list[int]] = {}
         for task in tasks:
             by_version.setdefault(task.version, []).append(task.node)
+        if any(version < self.request.step for version in by_version):
+            # Workers checkpoint their state when they learn of a new step, which must be before they answer in it.
+            nobody, row = np.empty(0, np.int64), self._models[self.request.step]
+            await self._compute(self.request.channel, self.request.step, nobody, row, self._server, 0)
         parts = []
         for version, nodes in sorted(by_version.items()):
             part = await self._compute(

@@ -136,10 +136,15 @@ class VirtualSchedule(Schedule):
         minimum: int,
         attached: Attached | None = None,
     ) -> Gathered:
-        """Request answers and wait for all. The nodes of a lost process are asked again if others take them over."""
+        """Request answers and wait for all. The nodes of a lost process are asked again if others take them over.
+
+        A request without nodes only tells the workers that a step has begun.
+        """
         assert model.reply is not None
         parts: list[Gathered] = []
         sender = np.array([asker])
+        if not len(nodes) and model.asynchronous:
+            await self.transport.send(Message(model, step, sender, row[None], Exchange(nodes, nodes)))
         while len(nodes):
             request = Message(
                 model, step, sender, row[None], Exchange(nodes, sender.repeat(len(nodes))), attached=attached

@@ -47,6 +47,7 @@ class NetworkTransport(Transport):
         self.traffic = inbox.traffic
         self._device = device
         self._idle = idle
+        self._newest_request = 0
 
     @abstractmethod
     def post(self, rank: int, content: Content, keep: int | None) -> None:
@@ -62,6 +63,7 @@ class NetworkTransport(Transport):
 
     async def send(self, message: Message, ranks: Iterable[int] | None = None) -> None:
         channel, step = self.inbox.channels.get(message.channel.number, message.channel), message.step
+        has_stale_requests = message.channel.asynchronous
         message = message._replace(channel=channel, rows=message.rows.cpu())  # once, not once per process
         for mailbox in self.inbox.mailboxes.get(channel.number, {}).values():
             mailbox.reach(step)
@@ -71,6 +73,9 @@ class NetworkTransport(Transport):
                 self.inbox.mailbox(channel.reply, node).ask(step, message.along.back.senders_of(node))
             if not self.inbox.channels[channel.reply.number].collected:
                 keep, idle = 1, self._idle  # a request replaces the one before
+                if has_stale_requests:  # These must not replace the empty request that has announced a step.
+                    self._newest_request = max(self._newest_request, step)
+                    keep, idle = 2, idle and step == self._newest_request
         for rank in np.flatnonzero(self.attendance.alive).tolist() if ranks is None else ranks:
             role = self.attendance.placement.roles[rank]
             frames = list(_frames(message, self.attendance.blocks[rank])) if channel.receiver in (role, None) else []

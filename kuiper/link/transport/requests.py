@@ -55,11 +55,13 @@ class Requests:
     def put(self, step: int, asker: int, nodes: np.ndarray, attached: Attached | None = None) -> None:
         """Complete the request whose row has arrived; it replaces one of the same asker that is ready.
 
-        On an asynchronous channel it replaces none that names nodes: their answers are waited for all the same.
+        On an asynchronous channel it replaces none that names nodes, whose answers are waited for all the same, and
+        none of a later step.
         """
         with self._lock:
             its = self._askers.pop(asker)
-            if its.ready and not (self._channel.asynchronous and len(its.ready[-1].nodes)):
+            last = its.ready[-1] if its.ready else None
+            if last is not None and not (self._channel.asynchronous and (len(last.nodes) or last.step > step)):
                 its.free.append(its.ready.pop().row)
             assert its.arriving is not None  # `buffer` comes before
             its.ready.append(Request(step, asker, nodes, its.arriving, attached))

@@ -19,7 +19,7 @@ from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
 from tests.support.faults import at_step, kill, start, wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
-from tests.support.resuming import Killed, dying_spec, killed_and_resumed, simulate
+from tests.support.resuming import Killed, dying_spec, forget_last_checkpoint, killed_and_resumed, simulate
 
 NOT_OF_THE_MODEL = ("wall", "phases", "clock", "train_clock", "bytes_in", "bytes_out")
 
@@ -62,6 +62,19 @@ def test_a_simulation_goes_on_with_the_same_bits(
     simulate(spec, run_dir, resume=True)
     assert trajectory(run_dir) == trajectory(whole)
     assert evaluations(run_dir) == evaluations(whole) and clocks(run_dir) == clocks(whole)
+
+
+@pytest.mark.parametrize("processes", [0, 2])
+def test_the_compression_errors_of_stale_clients_are_those_of_the_checkpoint(processes: int, tmp_path: Path) -> None:
+    algorithm = {"fedbuff": {"buffer": 2, "concurrency": 8, "local_steps": 2}}
+    conf = {**COMMON, **FAMILIES["fedbuff"], "algorithm": algorithm, "compressor": "top_k", "num_workers": 8, "rounds": 7, "checkpoint_interval": 4}
+    spec = write_spec(tmp_path, "job", conf, processes)
+    job = forked.Forked(spec, simulate=not processes)
+    whole = trajectory(job.succeeded())
+    assert max(events(job.run_dir, "step")[4]["staleness"]) > 0
+    forget_last_checkpoint(job.run_dir)
+    job.resume()
+    assert [event["step"] for event in events(job.run_dir, "resumed")] == [4] and trajectory(job.run_dir) == whole
 
 
 def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
