@@ -13,9 +13,16 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from kuiper.boundary.state import flatten, leaves_by_path, replace_tensors
+from kuiper.errors import JobFailed
+
 GENERATORS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
+_LAYERS = "(layers)"
+"""The name under which a checkpoint holds the changed attributes of layers."""
+_ALIASES = "(aliases)"
+"""The name of a list that says for each stored tensor which module or optimizer shares it, if any."""
 
 
 class Attributes:
@@ -24,6 +31,9 @@ class Attributes:
     def __init__(self, instance: Any) -> None:
         self._fingerprints = {name: _fingerprint(each, set()) for name, each in _of(instance).items()}
         self._loadable = {name for name, each in _of(instance).items() if hasattr(each, "load_state_dict")}
+        self._generators = {name for name, each in _of(instance).items() if isinstance(each, GENERATORS)}
+        layers = self._layer_attributes(instance)
+        self._layer_fingerprints = {path: _fingerprint(each, set()) for path, each in layers.items()}
 
     def changed(self, instance: Any) -> list[str]:
         """Return the names of the attributes that have other values now, in the instance or in a copy of it."""
@@ -34,27 +44,113 @@ class Attributes:
     def saved(self, instance: Any) -> Any:
         """Return the instance's own `state_dict()`, or else its changed attributes.
 
-        A module or an optimizer that `__init__` has made is represented by its `state_dict()`.
+        A module or an optimizer that `__init__` has made is represented by its `state_dict()`, and a random number
+        generator by its state.
         """
         if _saves_itself(instance):
             return instance.state_dict()
         now = _of(instance)
+        now |= {name: _state_of(now[name]) for name in self._generators if isinstance(now.get(name), GENERATORS)}
         return {
             name: now[name].state_dict() if name in self._loadable else now[name] for name in self.changed(instance)
         }
 
-    def load(self, instance: Any, saved: Any) -> None:
-        """Give a new instance what `saved` has returned."""
+    def stored(self, instance: Any) -> Any:
+        """Return `saved` for a checkpoint, with what the `state_dict()` of modules and optimizers leaves out."""
+        saved = self.saved(instance)
         if _saves_itself(instance):
-            instance.load_state_dict(saved)
+            return saved
+        settings = {
+            path: value
+            for path, value in self._layer_attributes(instance).items()
+            if _fingerprint(value, set()) != self._layer_fingerprints.get(path) and _can_store(value)
+        }
+        saved |= {_LAYERS: settings} if settings else {}
+        held = self._held_tensors(instance)
+        by_memory = {_memory_of(each): path for path, each in held.items() if each.layout is torch.strided}
+        plain = {name: each for name, each in saved.items() if name not in self._loadable}
+        aliases = []
+        for _, leaf in leaves_by_path(plain):
+            if isinstance(leaf, Tensor):
+                path = by_memory.get(_memory_of(leaf)) if leaf.layout is torch.strided and leaf.numel() else None
+                aliases.append(path and (path, leaf is held[path]))
+        return saved | ({_ALIASES: aliases} if any(aliases) else {})
+
+    def load(self, instance: Any, stored: Any) -> None:
+        """Give a new instance what `stored` has returned."""
+        if _saves_itself(instance):
+            instance.load_state_dict(stored)
             return
-        for name, value in saved.items():
-            if name in self._loadable:
-                getattr(instance, name).load_state_dict(value)
+        plain = {name: each for name, each in stored.items() if name not in (*self._loadable, _ALIASES)}
+        held, aliases = self._held_tensors(instance), iter(stored.get(_ALIASES, ()))
+
+        def linked(value: Tensor) -> Tensor:
+            path, is_same_object = next(aliases, None) or (None, False)
+            if path not in held or held[path].shape != value.shape:
+                return value
+            held[path].detach().copy_(value.detach())
+            return held[path] if is_same_object else held[path].detach()
+
+        replace_tensors(plain, linked)
+        for (name, layer, attribute), value in plain.pop(_LAYERS, {}).items():
+            setattr(getattr(instance, name).get_submodule(layer), attribute, value)
+        for name, value in plain.items():
+            if name in self._generators:
+                _set_state(getattr(instance, name), value)
             elif isinstance(parameter := getattr(instance, name, None), Tensor) and parameter.requires_grad:
-                parameter.data = value.detach()  # An optimizer may refer to it.
+                parameter.data = value.detach()  # It stays a parameter.
             else:
                 setattr(instance, name, value)
+        for name in (name for name in stored if name in self._loadable):
+            getattr(instance, name).load_state_dict(stored[name])
+
+    def _layer_attributes(self, instance: Any) -> dict[tuple[str, str, str], Any]:
+        """Return the modes, plain attributes and unsaved buffers of the layers in the instance's modules."""
+        found = {}
+        for name, module in _of(instance).items():
+            is_saved = name in self._loadable and isinstance(module, nn.Module)
+            for path, layer in module.named_modules() if is_saved else ():
+                own = {key: each for key, each in vars(layer).items() if key == "training" or key not in _OF_MODULE}
+                own |= {key: getattr(layer, key, None) for key in layer._non_persistent_buffers_set}
+                found |= {(name, path, key): each for key, each in own.items()}
+        return found
+
+    def _held_tensors(self, instance: Any) -> dict[tuple[str, str | int], Tensor]:
+        """Return the tensors that the instance's modules and optimizers refer to."""
+        found: dict[tuple[str, str | int], Tensor] = {}
+        for name, owner in _of(instance).items():
+            if name in self._loadable and isinstance(owner, nn.Module):
+                found |= {(name, key): each for key, each in (*owner.named_parameters(), *owner.named_buffers())}
+            elif name in self._loadable and isinstance(owner, torch.optim.Optimizer):
+                tensors = (each for group in owner.param_groups for each in group["params"])
+                found |= {(name, index): each for index, each in enumerate(tensors)}
+        return found
+
+
+def _state_of(generator: Any) -> Any:
+    if isinstance(generator, np.random.Generator):
+        return generator.bit_generator.state
+    return generator.getstate() if isinstance(generator, random.Random) else generator.get_state()
+
+
+def _set_state(generator: Any, state: Any) -> None:
+    if isinstance(generator, np.random.Generator):
+        generator.bit_generator.state = state
+    else:
+        (generator.setstate if isinstance(generator, random.Random) else generator.set_state)(state)
+
+
+def _memory_of(tensor: Tensor) -> tuple[Any, ...]:
+    return tensor.device, tensor.data_ptr(), tensor.shape, tensor.stride()
+
+
+def _can_store(value: Any) -> bool:
+    """Return False for an object that a layer keeps from its last call, such as a distribution."""
+    try:
+        flatten(value, strict=True)
+    except JobFailed:
+        return False
+    return True
 
 
 def _saves_itself(instance: Any) -> bool:
@@ -82,10 +178,8 @@ def _fingerprint(value: Any, seen: set[int]) -> Any:
         return value.shape, zlib.crc32(dense.view(torch.uint8).numpy().data)
     if isinstance(value, np.ndarray):
         return value.shape, zlib.crc32(value.tobytes())
-    if isinstance(value, torch.Generator | np.random.RandomState):
-        return _fingerprint(value.get_state(), set())
-    if isinstance(value, np.random.Generator | random.Random):
-        return _fingerprint(value.getstate() if isinstance(value, random.Random) else value.bit_generator.state, set())
+    if isinstance(value, GENERATORS):
+        return _fingerprint(_state_of(value), set())
     if isinstance(value, Iterator) and not hasattr(value, "write"):
         return object()  # Its position cannot be read.
     if isinstance(value, type | ModuleType) or id(value) in seen or type(value).__module__ == "logging":

@@ -163,7 +163,7 @@ class UserFunction:
             JobFailed: an entry or an attribute cannot be stored.
         """
         tensors = to_tensors(self.values, self.key)
-        if not (saved := self.saved()):
+        if self._attributes is None or not (saved := self._attributes.stored(self.function)):
             return tensors
         try:
             return tensors | {_SELF: torch.frombuffer(encode(saved, "self", self.key, strict=True), dtype=torch.uint8)}

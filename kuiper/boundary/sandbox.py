@@ -12,6 +12,9 @@ from torch import Tensor, nn
 from kuiper._base.tensors import is_persistent, named_tensors, same_values
 from kuiper.boundary.seeding import seeded
 
+_TABLES = [name for name, each in vars(nn.Module()).items() if isinstance(each, dict | set)]
+"""The attributes in which a layer holds its tensors, sublayers and hooks."""
+
 
 class Flags:
     """The train or eval mode of a module's layers, and `requires_grad` of its parameters."""
@@ -27,6 +30,24 @@ class Flags:
         for parameter, requires_grad in self._parameters:
             if parameter.requires_grad != requires_grad:
                 parameter.requires_grad = requires_grad
+
+
+class _LayerAttributes:
+    """The attributes of a module's layers, such as `p` and `track_running_stats`, and their hooks and sublayers."""
+
+    def __init__(self, module: nn.Module) -> None:
+        self._classes = [(layer, type(layer)) for layer in module.modules()]
+        owners = [vars(layer) for layer in module.modules()]
+        tables = [own[name] for own in owners for name in _TABLES if isinstance(own.get(name), dict | set)]
+        self._entries = [(each, each.copy()) for each in (*owners, *tables)]
+
+    def restore(self) -> None:
+        for layer, kind in self._classes:
+            if type(layer) is not kind:  # A parametrization replaces the class.
+                layer.__class__ = kind
+        for table, entries in self._entries:
+            table.clear()
+            table.update(entries)
 
 
 class Snapshot:
@@ -117,7 +138,8 @@ def sandbox(
     """Undo what a `with` block does to a module, to the global generators and to the entries of a dict.
 
     Args:
-        module: its tensors, modes, `requires_grad` and `.grad` are restored. The block begins without gradients.
+        module: its tensors, attributes, hooks, `requires_grad` and `.grad` are restored. The block begins without
+            gradients.
         draws: a key of `kuiper.random.keys` that seeds the generators within the block; None leaves them alone.
         state: gets its earlier entries back. They are not copied, so the block must replace them.
         spared: names of tensors that keep their new values.
@@ -135,6 +157,7 @@ def sandbox(
             snapshot = Snapshot(module, caches=caches, device=device)
             snapshot.values = {name: each for name, each in snapshot.values.items() if name not in spared}
             stack.callback(snapshot.restore)
+            stack.callback(_LayerAttributes(module).restore)
             module.zero_grad()
         yield
 

@@ -92,7 +92,8 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
         if value is None or isinstance(value, int | float | str):
             return value
         if isinstance(value, np.ndarray) and value.dtype.name in DTYPES:
-            tensors.append(torch.from_numpy(np.require(value, value.dtype.name, ["C", "W"])))
+            forward = value.copy() if any(stride < 0 for stride in value.strides) else value
+            tensors.append(torch.from_numpy(np.require(forward, value.dtype.name, ["C", "W"])))
             return ["numpy", value.dtype.name, list(value.shape)]
         head: list[Any] = [kind]
         if type(value) is defaultdict:

@@ -19,6 +19,7 @@ TREES = {
     "defaultdict": {"d": defaultdict(list, {1: [2]}), "e": defaultdict(Counter)},
     "sequences": {"s": [{1}, frozenset([2]), (3,), deque([4], maxlen=2), torch.Size([5]), Pair(6, 7), OrderedDict(b=1, a=2)]},
     "numpy": {"n": [np.float32(0.1), np.bool_(True), np.arange(6, dtype=np.int16).reshape(2, 3)[::-1], np.array(1.5)]},
+    "reversed": {"n": np.arange(5)[::-1][:1]},
     "tensors": {"t": [torch.ones(3, dtype=torch.int8), torch.eye(2).double().t(), torch.empty(0, 2), torch.tensor(2.0, requires_grad=True)]},
     "named tensors": {"b": torch.ones(2), "a": torch.zeros(1)},
 }
