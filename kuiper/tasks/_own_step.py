@@ -36,7 +36,7 @@ class _Call:
     @property
     def logits(self) -> Tensor:
         if self.outputs is None:
-            self.outputs = call_module(self.module, self.inputs)
+            self.outputs = call_module(self.module, cloned(self.inputs))  # The step needs them unchanged.
         return predictions(self.outputs)
 
 
@@ -161,7 +161,7 @@ class StepTask(Task):
 
     def _predictions(self, call: _Call, targets: Any) -> Tensor:
         if self._outputs is not None:
-            call.outputs = self._outputs(call.module, whole_batch(call.inputs, targets))
+            call.outputs = self._outputs(call.module, whole_batch(*cloned((call.inputs, targets))))
         return call.logits
 
 

@@ -48,14 +48,14 @@ class SharedForward:
             state, snapshot = _state(module, inputs), Snapshot(module)
             if self._batches in _COMPARED:
                 generators = global_states()
-                own = predictions(call_module(module, inputs))
+                own = predictions(call_module(module, inputs.clone()))  # The model may write to its input.
                 self.is_possible = generators == global_states()
             loss = step()
         self.is_possible &= all(is_plain) and len(outputs) == 1 + (own is not None)
         if own is not None:
             self.is_possible = self.is_possible and _equal(outputs[1], outputs[0])
             return own, loss
-        return outputs[0] if self.is_possible else predictions(call_module(module, inputs)), loss
+        return outputs[0] if self.is_possible else predictions(call_module(module, inputs.clone())), loss
 
 
 def _equal(first: Any, second: Tensor) -> bool:

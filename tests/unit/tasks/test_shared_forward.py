@@ -85,3 +85,21 @@ def test_scores_are_those_of_two_passes(outputs: Any, noise: bool, passes: int) 
         assert (sums["top_1"], sums["step loss"]) == expected
         model.shift.normal_()
     assert counted == passes and not (model._forward_hooks or model._forward_pre_hooks)
+
+
+class NormalizesInPlace(nn.Linear):
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        x -= 0.5
+        return super().forward(x)
+
+
+@pytest.mark.parametrize("outputs", [plain, lambda model, x: model(2 * x)], ids=["one pass", "two passes"])
+@torch.no_grad()
+def test_a_model_that_writes_to_its_input_gets_it_unchanged_in_every_pass(outputs: Any) -> None:
+    torch.manual_seed(0)
+    model, x, y = NormalizesInPlace(4, 6), torch.randn(200, 4), torch.randint(6, (200,))
+    expected = (model(x.clone()).argmax(1) == y).sum().item(), F.cross_entropy(outputs(model, x.clone()), y).item() * 200
+    task = StepTask(lambda module, batch: F.cross_entropy(outputs(module, batch[0]), batch[1]), Classification("cross_entropy"))
+    for _ in range(3):
+        sums = task.sums(task.forward(model, x), y)
+        assert (sums["top_1"], sums["step loss"]) == expected
