@@ -10,6 +10,7 @@ import random
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 from types import ModuleType
 
@@ -58,11 +59,12 @@ def fresh_modules(folder: Path, names: Collection[str]) -> Iterator[None]:
     """Have the user's top-level modules `names` imported anew, with `folder` first on the path.
 
     A module that was imported earlier may have been edited since, or may come from another folder. The job must run the
-    files that its snapshot records. The caller gets the earlier modules back.
+    files that its snapshot records. The caller gets the earlier modules back. Packages with compiled extensions cannot
+    be imported twice, and stay.
     """
 
     def take_out() -> dict[str, ModuleType]:
-        own = {name for name in names if _is_users_module(name)}
+        own = {name for name in names if _is_users_module(name) and not _has_extensions(name)}
         return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in own}
 
     path, earlier = list(sys.path), take_out()
@@ -74,6 +76,11 @@ def fresh_modules(folder: Path, names: Collection[str]) -> Iterator[None]:
         take_out()
         sys.modules.update(earlier)
         sys.path[:] = path
+
+
+def _has_extensions(package: str) -> bool:
+    modules = (module for name, module in list(sys.modules.items()) if name.partition(".")[0] == package)
+    return any(isinstance(getattr(module, "__loader__", None), ExtensionFileLoader) for module in modules)
 
 
 def _is_users_module(name: str) -> bool:

@@ -121,10 +121,10 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
         stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
         if config["job"]["allow"]:
             code = files.read(str(job.paths.code))
-            stack.enter_context(interpreter.fresh_modules(spec_folder, module_names(code)))
             own = _originals(code, spec_folder)
             imports = [name for path in own.values() if path.suffix == ".py" for name, _, _ in imports_in(path)]
             loaded = {name.partition(".")[0] for name in (*config["job"]["allow"], *imports)}
+            stack.enter_context(interpreter.fresh_modules(spec_folder, {*module_names(code), *loaded}))
             stack.enter_context(recording_used_files(folder, config["job"], own, loaded))
         process = simulation(config, job.run_dir)
         run_here(process, handlers)

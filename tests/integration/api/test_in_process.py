@@ -236,6 +236,19 @@ def test_each_call_runs_the_current_files_and_restores_the_interpreter(project: 
     assert first.loss[-1] < first.loss[0] and set(frozen.loss) == {first.loss[0]}
 
 
+def test_a_module_that_is_imported_in_place_runs_as_it_is_now(project: Path, tmp_path_factory: Any, monkeypatch: Any) -> None:
+    """`__file__` keeps a module of an editable installation from being copied with the job."""
+    helper = tmp_path_factory.mktemp("installed") / "editable_helper.py"
+    monkeypatch.setattr(sys, "path", [*sys.path, str(helper.parent)])
+    Path("mine.py").write_text("import editable_helper" + MINE.replace("return 1.0", "return editable_helper.RATE"))
+    helper.write_text("RATE, HERE = 1.0, __file__")
+    [first] = kuiper.simulate(SPEC, in_process=True)
+    helper.write_text("RATE, HERE = 0.00, __file__")
+    [frozen] = kuiper.simulate(SPEC, in_process=True)
+    sys.modules.pop("editable_helper", None)
+    assert first.loss[-1] < first.loss[0] and set(frozen.loss) == {first.loss[0]}
+
+
 def test_inside_a_running_event_loop() -> None:
     async def cell() -> Any:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
