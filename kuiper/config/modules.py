@@ -123,13 +123,16 @@ def names(module: ast.Module) -> set[str]:
 def unimportable(module: Path, folder: Path, seen: frozenset[Path] = frozenset()) -> tuple[str, str]:
     """Why a module beside the spec cannot be imported on this machine, and what to do; ("", "") if nothing is found.
 
-    Imports within `try`, `if` or a function are left to the module itself.
+    Imports within `try`, `if` or a function are left to the module itself, and so are those of modules that change
+    `sys.path`.
     """
-    return _unimportable(module, folder, {module, *seen})
+    return _unimportable(module, folder, dict.fromkeys(seen, False))
 
 
-def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str]:
-    for node in parsed(module).body:
+def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[str, str]:
+    tree = parsed(module)
+    seen[module] = _edits_path(tree)
+    for node in tree.body:
         location = f"{module.name}:{getattr(node, 'lineno', 0)}"
         if isinstance(node, ast.ImportFrom) and node.level and module.parent == folder:
             return (
@@ -143,7 +146,7 @@ def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str
         )
         for dotted in wanted:
             file, rest = find(dotted.split("."), folder)
-            if file is None and not importable(dotted):
+            if file is None and not importable(dotted) and not any(seen.values()):
                 return (
                     f"{location} imports {dotted!r}, which is neither installed here nor beside the spec",
                     "install it, or correct the name",
@@ -162,11 +165,16 @@ def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str
                         schema.nearest(lacking, sorted(names(parsed(file)))),
                     )
             if own and file not in seen:
-                seen.add(file)
                 found = _unimportable(file, folder, seen)
                 if found[0]:
                     return found
     return "", ""
+
+
+def _edits_path(module: ast.Module) -> bool:
+    """Return True if a module may add folders to `sys.path`. What it can then import is only known when it runs."""
+    attributes = (ast.unparse(node) for node in ast.walk(module) if isinstance(node, ast.Attribute))
+    return not {"sys.path", "site.addsitedir"}.isdisjoint(attributes)
 
 
 def importable(dotted: str) -> bool:

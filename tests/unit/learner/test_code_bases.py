@@ -59,6 +59,13 @@ def write(tmp_path, monkeypatch):
     sys.modules.pop("code_base", None)
 
 
+@pytest.mark.parametrize("first", ["import sys; sys.path.append('/elsewhere')", "import init_paths"])
+def test_an_import_from_a_folder_that_the_code_adds_is_not_refused(first, tmp_path):
+    (tmp_path / "init_paths.py").write_text("import site\nsite.addsitedir('/elsewhere')\n")
+    (tmp_path / "top.py").write_text(f"{first}\nimport lives_elsewhere\n")
+    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
+
+
 def test_each_module_of_a_dense_import_graph_is_walked_once(tmp_path, monkeypatch):
     for number in range(12):
         (tmp_path / f"m{number}.py").write_text("".join(f"import m{other}\n" for other in range(number + 1, 12)))
