@@ -23,8 +23,11 @@ ALIASES = {
 }
 _CLASS = {"label_name": ("label", "class", "category", "label_id")}
 INDEX, LABEL = "sample_index", "label_name"
+POSSIBLE_INDEX = "id"
+"""A column that may or may not hold the positions of samples, such as the index that pandas writes."""
 _OPTIONAL = {
     INDEX: ("sample_idx", "image_index", "data_index", "image_id", "sample_id", "example_id", "index", "idx", "row"),
+    POSSIBLE_INDEX: ("", "Unnamed: 0", "__index_level_0__", "sample", "position", "data_idx", "img_id", "img_idx"),
     LABEL: ("class_name", "label", "class", "label_id", "class_id"),
 }
 _FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
@@ -40,7 +43,7 @@ def map_batches(path: Path, with_paths: bool, optional: str = "") -> Iterator[Ta
 
 
 def map_column(path: Path, name: str) -> list[str]:
-    """Return the column `INDEX` or `LABEL` of a client map; [] if it has none."""
+    """Return the column `INDEX`, `POSSIBLE_INDEX` or `LABEL` of a client map; [] if it has none."""
     with warnings_to(lambda _: None):  # Reading the clients has reported them.
         batches = takewhile(lambda batch: name in batch, map_batches(path, with_paths=False, optional=name))
         return [cell for batch in batches for cell in batch.labels(name, allow_empty=True)]

@@ -24,6 +24,9 @@ def clients(folder, text):
     ("site,idx a,0 a,2 b,1 b,3", [0, 1, 0, 1], "reading by position"),
     ("client,sample_index a,3 b,0", [1, -1, -1, 0], "2 of 4 training samples are not in it"),
     ("client,sample_id a,p7 a,p3 b,p9 b,p1", [0, 0, 1, 1], "row i describes training sample i"),
+    (",client_id 0,a 2,a 1,b 3,b", [0, 0, 1, 1], "name that column sample_index"),
+    ("client_id,id a,1 a,3 b,2 b,4", [0, 0, 1, 1], "name that column sample_index"),
+    (",client_id 0,a 1,a 2,b 3,b", [0, 0, 1, 1], ""),
     ("client,class a,n07 a,n07 b,n03 b,n03", [0, 0, 1, 1], "other labels than the data set for 2 of 4"),
 ])
 def test_client_map(text, expected, warning, tmp_path, caplog):
