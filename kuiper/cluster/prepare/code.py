@@ -290,7 +290,7 @@ def state(folder: Path) -> dict[str, Any] | None:
     if commit is None:
         return None
     changes = _ask_git(folder, "status", "--porcelain", "--untracked-files=no")
-    return {"commit": commit, "modified": bool(changes)}
+    return {"commit": commit, "modified": changes != ""}  # also if git did not answer
 
 
 def _ask_git(folder: Path, *arguments: str) -> str | None:
