@@ -22,8 +22,8 @@ def follow_on_hosts(page: str, lab: Lab) -> dict[str, str]:
     """Run the page's cluster commands with its last spec; return the state of each job."""
     local, remote = split_at_hosts(page)
     for _, text in local:
-        if module := re.match(r"# (\w+\.py)\n", text):
-            Path(module[1]).write_text(text)
+        if file := re.match(r"# (\w+\.(py|yml))\n", text):
+            Path(file[1]).write_text(text)
     name, text = [(named[1], text) for _, text in local if (named := SPEC_NAME.match(text))][-1]
     spec, hosts = yaml.safe_load(text), lab.spec("unused")
     spec |= {"ps_ip": hosts["ps_ip"], "worker_ips": hosts["worker_ips"][: len(spec["worker_ips"])], "auth": hosts["auth"]}
@@ -38,8 +38,10 @@ def follow_on_hosts(page: str, lab: Lab) -> dict[str, str]:
     return {job["job_name"]: job["state"] for job in json.loads(manager("list", "--json").stdout)}
 
 
-def test_the_readme_starts_stops_and_collects_a_job(lab: Lab) -> None:
-    assert follow_on_hosts("README.md", lab)["demo"] in ("STOPPED", "SUCCEEDED")  # it may finish before `stop`
+def test_the_readme_trains_on_hosts_and_collects_the_results(lab: Lab) -> None:
+    assert follow_on_hosts("README.md", lab)["demo"] == "SUCCEEDED"
+    [path] = Path("logs/demo").glob("*/ps/training_perf")
+    assert load_perf(path)["perf"][30]["top_1: "] > 80
     assert len(list(Path("logs/demo").glob("*/*/exit.json"))) == 3
 
 
