@@ -59,6 +59,7 @@ nav:
       - python.md
   - Built-in methods:
       - families.md
+      - Algorithms and features: features.md
       - robustness.md
       - federated.md
       - gossip.md
@@ -69,6 +70,7 @@ nav:
       - server-step.md
       - extending.md
   - Models and data:
+      - saving.md
       - pretrained.md
       - data.md
       - files.md

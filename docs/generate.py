@@ -1,15 +1,15 @@
 """Write the parts of docs/ that repeat what the code says: `python -m docs.generate`.
 
-docs/api.md, docs/choices.md and docs/commands.md are generated in full. In docs/spec.md, the text between
+docs/api.md, choices.md, commands.md and features.md are generated in full. In docs/spec.md, the text between
 `<!-- keys of NAME -->` and `<!-- end -->` is replaced with the table of NAME in kuiper/spec/schema.py.
 The keys of job_conf get one table per entry of `TOPICS`.
-In any page, `<!-- algorithms NAME -->` starts a list of the algorithms that satisfy `ALGORITHMS[NAME]`.
 The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from inspect import cleandoc
 from pathlib import Path
@@ -18,8 +18,7 @@ from typing import Any
 import typer
 import yaml
 
-from docs import api, layers, spec_schema
-from kuiper import registry
+from docs import api, features, layers, spec_schema
 from kuiper.cli import choices
 from kuiper.cli.app import SECTIONS, command
 from kuiper.spec import schema
@@ -29,17 +28,9 @@ SCHEMA = FOLDER.parent / "kuiper" / "spec" / "schema.json"
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
 IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
-LIST = re.compile(r"(<!-- algorithms (\w+) -->).*?(?=<!-- end -->)")
-ALGORITHMS = {
-    "with_central_dp": lambda conf: "_central_dp_" in conf,
-    "without_compressor": lambda conf: not registry.uses(conf, "compressor"),
-    "without_local_update": lambda conf: "local_update" in conf.get("_refuses_", ()),
-    "gossip_with_deadline": lambda conf: registry.uses(conf, "topology") and registry.uses(conf, "deadline"),
-    "federated_without_aggregator": lambda conf: (
-        conf.get("_unit_") == "round" and not registry.uses(conf, "aggregator")
-    ),
-}
 COMMON = ("json", "quiet", "verbose", "help")
+SHARED = 4
+"""An option that at least this many commands have is described once."""
 TOPICS = {
     "Nodes and seed": "num_workers num_servers seed",
     "Length of the run": "steps epochs rounds stop_at patience",
@@ -63,11 +54,9 @@ TOPICS = {
 def pages() -> dict[str, str]:
     """Return name -> text of the pages that are generated, in whole or in part."""
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
-    imports = table(["Package", "Job", "May also import"], layers.rows())
+    imports = table(["Package", "Job"], layers.rows())
     architecture = IMPORTS.sub(lambda _: f"\n{imports}\n\n", (FOLDER / "architecture.md").read_text())
-    texts = {page.name: page.read_text() for page in FOLDER.glob("*.md")}
-    lists = {name: LIST.sub(algorithms, text) for name, text in texts.items() if LIST.search(text)}
-    return lists | {
+    return {
         "api.md": f"{GENERATED}\n\n{api.page()}",
         "architecture.md": architecture,
         "choices.md": choices_page(),
@@ -76,10 +65,10 @@ def pages() -> dict[str, str]:
     }
 
 
-def algorithms(marker: re.Match[str]) -> str:
-    """Return a list's marker and the names of its algorithms."""
-    *names, last = [f"`{name}`" for name, conf in registry.table("algorithm").items() if ALGORITHMS[marker[2]](conf)]
-    return marker[1] + (f"{', '.join(names)} and {last}" if names else last)
+def features_page() -> str:
+    """Return the page of which algorithm accepts which feature. It is slow to make, so `pages` leaves it out."""
+    common, headings, rows = features.matrix(features.accepted())
+    return "\n\n".join([GENERATED, features.HEAD, common, table(headings, rows)]) + "\n"
 
 
 def choices_page() -> str:
@@ -92,19 +81,28 @@ Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`,
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
 updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
 Parameters are shown with their defaults."""
+    index = ", ".join(f"[`{group}`](#{group})" for group in choices.groups())
     tables = [f"## {group}\n\n{choices_table(group)}" for group in choices.groups()]
-    return "\n\n".join([GENERATED, head, choices.groups_markdown(), *tables]) + "\n"
+    return "\n\n".join([GENERATED, head, index, *tables]) + "\n"
 
 
 def choices_table(group: str) -> str:
     """Return a group's choices in three columns; a column per fact would not fit the page."""
     rows = []
-    for choice in choices.listed(group):
+    listed = choices.listed(group)
+    of_fedavg = next((set(map(_parameter, one.parameters)) for one in listed if one.name == "fedavg"), set())
+    for choice in listed:
         facts = [f"*{label}:* {text}" for label, text in {**choice.facts, "source": choice.source}.items() if text]
         name = f"`{choice.name}`" + (" (default)" if choice.is_default else "")
-        parameters = [f"`{parameter}`: {parameter.values}" for parameter in choice.parameters]
+        parameters = list(map(_parameter, choice.parameters))
+        if of_fedavg and choice.name != "fedavg" and of_fedavg <= set(parameters):
+            parameters = ["those of `fedavg`", *(one for one in parameters if one not in of_fedavg)]
         rows.append([name, "<br>".join([choice.about, *facts]), "<br>".join(parameters)])
     return table(["Name", "Description", "Parameters"], rows)
+
+
+def _parameter(parameter: choices.Parameter) -> str:
+    return f"`{parameter}`: {parameter.values}"
 
 
 def verbs_page() -> str:
@@ -117,20 +115,29 @@ study name (all its jobs).
 Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
 and `-h` for help. See also the [exit codes](reliability.md#exit-codes)."""
     verbs = command().commands
-    parts = [GENERATED, head]
+    counts = Counter(row for one in verbs.values() for row in options(one) if row[0].startswith(("`-", "`[")))
+    shared = [row for row, count in counts.items() if count >= SHARED]
+    parts = [GENERATED, head, "## Shared options", table(["Option", "Description"], shared)]
     for heading, names in SECTIONS.items():
-        parts += [f"## {heading}", *(verb(name, verbs[name]) for name in names)]
+        parts += [f"## {heading}", *(verb(name, verbs[name], shared) for name in names)]
     return "\n\n".join(parts) + "\n"
 
 
-def verb(name: str, command: Any) -> str:
-    """Return the section of one verb."""
-    about, rows = cleandoc(command.help or ""), []
-    for parameter in command.params:
-        record = parameter.get_help_record(typer.Context(command))
-        if record and parameter.name not in (*COMMON, "as_json"):
-            rows.append([f"`{record[0]}`", record[1]])
-    return "\n\n".join([f"### {name}", about, *([table(["Argument or option", "Description"], rows)] if rows else [])])
+def options(command: Any) -> list[tuple[str, str]]:
+    """Return the name and description of a command's arguments and options, except those of all commands."""
+    parameters = [one for one in command.params if one.name not in (*COMMON, "as_json")]
+    records = [one.get_help_record(typer.Context(command)) for one in parameters]
+    return [(f"`{name}`", description) for name, description in filter(None, records)]
+
+
+def verb(name: str, command: Any, shared: Sequence[tuple[str, str]]) -> str:
+    """Return the section of one verb. Its `shared` options are only named."""
+    parts, rows = [f"### {name}", cleandoc(command.help or "")], options(command)
+    if own := [row for row in rows if row not in shared]:
+        parts.append(table(["Argument or option", "Description"], own))
+    if names := [f"`{re.split('[ ,]', row[0].strip('`'))[0]}`" for row in rows if row in shared]:
+        parts.append(f"[Shared options](#shared-options): {', '.join(names)}")
+    return "\n\n".join(parts)
 
 
 def keys(name: str) -> str:
@@ -152,8 +159,16 @@ def keys_table(declared: Mapping[str, schema.Key]) -> str:
     rows = []
     for key, one in declared.items():
         default = "required" if one.required else f"`{written(one.default)}`"
-        rows.append([f"`{key}`" + ("" if one.identity else " †"), one.doc, schema.expects(one), default])
+        rows.append(
+            [f"`{key}`" + ("" if one.identity else " †"), one.doc, _without_formats(schema.expects(one)), default]
+        )
     return table(["Key", "Description", "Allowed values", "Default"], rows)
+
+
+def _without_formats(allowed: str) -> str:
+    """Leave out how to write times, sizes and paths, which spec.md says once."""
+    allowed = re.sub(r",? such as [^()]*\(a number alone: \w+\)| and below 30 years", "", allowed)
+    return allowed.replace("text without control characters; of variables, only $HOME and $USER", "a path")
 
 
 def written(value: Any) -> str:
@@ -168,6 +183,6 @@ def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 if __name__ == "__main__":
-    for page, text in pages().items():
+    for page, text in (pages() | {"features.md": features_page()}).items():
         (FOLDER / page).write_text(text)
     SCHEMA.write_text(spec_schema.text())

@@ -26,7 +26,7 @@ MOVED = {
     "kuiper-files.md": "migrating.md#oort-kuiper-and-fedscale",
     "garfield.md": "migrating.md#garfield",
     "tables.md": "data.md#tables",
-    "models.md": "pretrained.md#save-and-load-a-model",
+    "models.md": "saving.md#save-and-load-a-model",
     "hydra.md": "studies.md#hydra",
     "trackers.md": "results.md#experiment-trackers",
     "backdoors.md": "robustness.md#backdoors",

@@ -1,4 +1,4 @@
-"""The import rules of the package. test_layers.py enforces them, and architecture.md shows them."""
+"""The import rules of the package. test_layers.py enforces them, and architecture.md lists the packages."""
 
 from __future__ import annotations
 
@@ -95,9 +95,4 @@ LAYERS = {name: layer for names, layer in TABLE.items() for name in names.split(
 
 def rows() -> list[list[str]]:
     """Return the rows of the table in architecture.md."""
-    shown = []
-    for packages, layer in TABLE.items():
-        names = layer.imports.replace(COMPONENTS, "").split()
-        imports = [f"`{one}`" for one in sorted(names)] + ["the components"] * (COMPONENTS in layer.imports)
-        shown.append([", ".join(f"`{name}`" for name in packages.split()), layer.job, ", ".join(imports)])
-    return shown
+    return [[", ".join(f"`{name}`" for name in packages.split()), layer.job] for packages, layer in TABLE.items()]

@@ -80,8 +80,8 @@ def init(
     The spec is for a cluster, or with --local N for this machine. The job is named after the file.
 
     With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
-    client's and a server's step, and its spec compares them with FedAvg. Other names copy an example, such as moon, or
-    a shipped spec, such as d_psgd. No file is overwritten.
+    client's step and an aggregator, and its spec compares them with FedAvg. Other names copy an example, such as moon,
+    or a shipped spec, such as d_psgd. No file is overwritten.
 
     `logs/` is added to .gitignore.
     """

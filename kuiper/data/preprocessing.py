@@ -1,6 +1,6 @@
 """Scaling, vocabulary and other values that are fitted on a training set, and saved beside a model as JSON.
 
-docs/pretrained.md lists the keys. A job with `init_from` reuses the saved values instead of fitting its own:
+docs/saving.md lists the keys. A job with `init_from` reuses the saved values instead of fitting its own:
 
 - `table` and `huggingface` take the feature columns, categories, imputed values, scaling and vocabulary. They take the
   classes too, if these include all training labels and `classes` is not set.

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 import venv
-from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -69,8 +68,7 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     printed = follow(clone, blocks("docs/results.md"))
     assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
     assert "offline-run-" in printed
-    saved_models = takewhile(lambda block: "pip install" not in block[1], blocks("docs/pretrained.md"))  # the rest downloads
-    assert "SUCCEEDED" in follow(clone, list(saved_models))
+    assert "SUCCEEDED" in follow(clone, blocks("docs/saving.md"))
     for page in ("simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"):
         assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import re
 import shlex
 from pathlib import Path
@@ -10,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from docs import generate, hooks
+from docs import api, generate, hooks
 from kuiper import __version__, registry
 from kuiper.cli.app import command
 from kuiper.config.compose import compose
@@ -27,6 +28,30 @@ BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 @pytest.mark.parametrize("page", GENERATED)
 def test_generated_pages_are_current(page: str) -> None:
     assert (ROOT / "docs" / page).read_text() == GENERATED[page], "run `python -m docs.generate`"
+
+
+@pytest.mark.docs
+def test_the_table_of_features_is_what_check_accepts() -> None:
+    assert (ROOT / "docs" / "features.md").read_text() == generate.features_page(), "run `python -m docs.generate`"
+
+
+def test_the_api_reference_lists_the_names_that_the_guides_mention() -> None:
+    guides = [page for page in ROOT.glob("docs/*.md") if page.name not in ("api.md", "architecture.md")]
+    mentioned = {name for page in guides for name in re.findall(r"`(kuiper(?:\.\w+)+)", page.read_text())}
+    listed = {name.replace(":", ".") for name in api.public()}
+    assert "kuiper.selection.Selector" in mentioned
+    assert not mentioned - listed - {name.rpartition(".")[0] for name in listed}
+
+
+def test_the_install_lines_of_the_extras_are_those_of_the_package() -> None:
+    (setup := configparser.ConfigParser()).read(ROOT / "setup.cfg")
+    extras = setup["options.extras_require"]
+    section = (ROOT / "docs" / "tutorial.md").read_text().partition("## Extras")[2]
+    documented = set()
+    for names, line in re.findall(r"^\| (`.*?) \|.*`pip install (.*)` \|$", section, re.MULTILINE):
+        documented.update(names := re.findall(r"\w+", names))
+        assert set(shlex.split(line)) == {wanted for name in names for wanted in extras[name].split()}
+    assert documented == {name for name in extras if extras[name]} - {"docs", "evals", "lint", "test"}
 
 
 def test_every_key_of_job_conf_has_one_topic() -> None:
@@ -110,6 +135,8 @@ def test_every_whole_spec_of_the_pages_is_one(tmp_path: Path) -> None:
     for page in PAGES:
         for language, text in BLOCK.findall(page.read_text()):
             spec = yaml.safe_load(text) if language == "yaml" else None
+            if spec and (named := re.match(r"# (\w+\.yml)\n", text)):  # A later spec may inherit from it.
+                (tmp_path / named[1]).write_text(text)
             if spec and "job_name" in spec and "allow" not in spec:
                 try:
                     validate(text, tmp_path)
