@@ -21,6 +21,8 @@ _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
 _LAYERS = "(layers)"
 """The name under which a checkpoint holds the changed attributes of layers."""
+_HELD = "(tensors)"
+"""The name under which it holds `requires_grad`, `.grad` and any unsaved values of parameters."""
 _ALIASES = "(aliases)"
 """The name of a list that says for each stored tensor which module or optimizer shares it, if any."""
 
@@ -32,6 +34,7 @@ class Attributes:
         self._fingerprints = {name: _fingerprint(each, set()) for name, each in _of(instance).items()}
         self._loadable = {name for name, each in _of(instance).items() if hasattr(each, "load_state_dict")}
         self._generators = {name for name, each in _of(instance).items() if isinstance(each, GENERATORS)}
+        self._requires_grad = {path: each.requires_grad for path, each in self._held_tensors(instance).items()}
         layers = self._layer_attributes(instance)
         self._layer_fingerprints = {path: _fingerprint(each, set()) for path, each in layers.items()}
 
@@ -74,15 +77,35 @@ class Attributes:
             if isinstance(leaf, Tensor):
                 path = by_memory.get(_memory_of(leaf)) if leaf.layout is torch.strided and leaf.numel() else None
                 aliases.append(path and (path, leaf is held[path]))
-        return saved | ({_ALIASES: aliases} if any(aliases) else {})
+        extras = {_ALIASES: aliases if any(aliases) else None, _HELD: self._unsaved(held)}
+        return saved | {name: each for name, each in extras.items() if each}
+
+    def _unsaved(self, held: dict[tuple[str, str | int], Tensor]) -> dict[Any, Any]:
+        """Return `requires_grad`, the gradient and, if only an optimizer has the tensor, its values."""
+        found, seen = {}, set()
+        for path, each in sorted(held.items(), key=lambda item: isinstance(item[0][1], int)):  # modules first
+            values = each.detach() if isinstance(path[1], int) else None
+            gradient = each.grad if each.is_leaf and _can_store(each.grad) else None
+            is_plain = values is None and gradient is None and each.requires_grad == self._requires_grad.get(path)
+            if not (is_plain or id(each) in seen or not each.is_leaf):
+                found[path] = each.requires_grad, gradient, values
+            seen.add(id(each))
+        return found
 
     def load(self, instance: Any, stored: Any) -> None:
         """Give a new instance what `stored` has returned."""
         if _saves_itself(instance):
             instance.load_state_dict(stored)
             return
-        plain = {name: each for name, each in stored.items() if name not in (*self._loadable, _ALIASES)}
+        plain = {name: each for name, each in stored.items() if name not in (*self._loadable, _ALIASES, _HELD)}
         held, aliases = self._held_tensors(instance), iter(stored.get(_ALIASES, ()))
+        for path, (requires_grad, gradient, values) in stored.get(_HELD, {}).items():
+            if path in held:
+                if values is not None and values.shape != held[path].shape:
+                    held[path].data = values
+                elif values is not None:
+                    held[path].detach().copy_(values)
+                held[path].requires_grad_(requires_grad).grad = gradient
 
         def linked(value: Tensor) -> Tensor:
             path, is_same_object = next(aliases, None) or (None, False)

@@ -146,11 +146,12 @@ def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[s
         )
         for dotted in wanted:
             file, rest = find(dotted.split("."), folder)
-            if file is None and not importable(dotted) and not any(seen.values()):
-                return (
-                    f"{location} imports {dotted!r}, which is neither installed here nor beside the spec",
-                    "install it, or correct the name",
-                )
+            if file is None and not importable(dotted):
+                missing = f"{location} imports {dotted!r}, which is neither installed here nor beside the spec"
+                if not any(seen.values()):
+                    return missing, "install it, or correct the name"
+                if parent := _parent_with(dotted, folder, [each for each, edits in seen.items() if edits]):
+                    return missing, f"a job runs a copy of the spec's folder, so put {parent} on PYTHONPATH"
             if file is None or file.suffix != ".py":
                 continue
             own = is_own(file, folder)
@@ -175,6 +176,17 @@ def _edits_path(module: ast.Module) -> bool:
     """Return True if a module may add folders to `sys.path`. What it can then import is only known when it runs."""
     attributes = (ast.unparse(node) for node in ast.walk(module) if isinstance(node, ast.Attribute))
     return not {"sys.path", "site.addsitedir"}.isdisjoint(attributes)
+
+
+def _parent_with(dotted: str, folder: Path, editors: list[Path]) -> Path | None:
+    """Return the folder above the spec's that has a module, if the code reaches it by a relative path."""
+    nodes = [node for each in editors for node in ast.walk(parsed(each))]
+    texts = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+    uses_file = any(isinstance(node, ast.Name) and node.id == "__file__" for node in nodes)
+    if not (uses_file or any(text.startswith("..") for text in texts)):
+        return None
+    parents = (each for each in folder.absolute().parents if not any(text.rstrip("/") == str(each) for text in texts))
+    return next((each for each in parents if _look([each], dotted.partition(".")[0])[0]), None)
 
 
 def importable(dotted: str) -> bool:

@@ -15,6 +15,7 @@ from pathlib import Path
 from types import ModuleType
 
 from kuiper._base.user_code import is_own
+from kuiper.cluster.prepare.own_modules import imports_in
 
 
 @contextmanager
@@ -63,19 +64,34 @@ def fresh_modules(folder: Path, names: Collection[str]) -> Iterator[None]:
     be imported twice, and stay.
     """
 
-    def take_out() -> dict[str, ModuleType]:
+    def take_out(names: Collection[str]) -> dict[str, ModuleType]:
         own = {name for name in names if _is_users_module(name) and not _has_extensions(name)}
         return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in own}
 
-    path, earlier = list(sys.path), take_out()
+    path, earlier = list(sys.path), take_out(_with_own_imports(names))
+    kept = set(sys.modules)
     sys.path.insert(0, str(folder))
     importlib.invalidate_caches()
     try:
         yield
     finally:
-        take_out()
+        take_out({name for name in sys.modules.keys() - kept if "." not in name})
         sys.modules.update(earlier)
         sys.path[:] = path
+
+
+def _with_own_imports(names: Collection[str]) -> set[str]:
+    """Return top-level names, with those that the user's loaded modules among them import, directly or not."""
+    found, unread = set(names), list(names)
+    while unread:
+        top = unread.pop()
+        modules = [each for name, each in list(sys.modules.items()) if name.partition(".")[0] == top]
+        files = [Path(getattr(each, "__file__", None) or "") for each in modules if _is_users_module(top)]
+        for file in (each for each in files if each.suffix == ".py" and each.is_file()):
+            new = {name.partition(".")[0] for name, _, _ in imports_in(file)} - found
+            found |= new
+            unread += new
+    return found
 
 
 def _has_extensions(package: str) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import cProfile
 import gc
+import importlib
 import io
 import json
 import logging
@@ -241,11 +242,13 @@ def test_a_module_that_is_imported_in_place_runs_as_it_is_now(project: Path, tmp
     helper = tmp_path_factory.mktemp("installed") / "editable_helper.py"
     monkeypatch.setattr(sys, "path", [*sys.path, str(helper.parent)])
     Path("mine.py").write_text("import editable_helper" + MINE.replace("return 1.0", "return editable_helper.RATE"))
-    helper.write_text("RATE, HERE = 1.0, __file__")
+    helper.write_text("from editable_rates import RATE\nHERE = __file__")
+    (rates := helper.with_name("editable_rates.py")).write_text("RATE, HERE = 1.0, __file__")
+    importlib.import_module("editable_helper")
     [first] = kuiper.simulate(SPEC, in_process=True)
-    helper.write_text("RATE, HERE = 0.00, __file__")
+    rates.write_text("RATE, HERE = 0.00, __file__")
     [frozen] = kuiper.simulate(SPEC, in_process=True)
-    sys.modules.pop("editable_helper", None)
+    del sys.modules["editable_helper"], sys.modules["editable_rates"]
     assert first.loss[-1] < first.loss[0] and set(frozen.loss) == {first.loss[0]}
 
 

@@ -100,7 +100,25 @@ class Generators:
         return self.new.random(), self.legacy.randn(), self.python.gauss(), torch.rand((), generator=self.generator).item()
 
 
-@pytest.mark.parametrize("kind", [Generators, ListOfParameters, TensorWithoutAutograd, AliasesOfAModule, Placeholders, SettingsOfLayers, Recurrent])
+class UnfreezesAndAccumulates:
+    def __init__(self):
+        self.net, self.calls = nn.Linear(1, 1).requires_grad_(False), 0
+        self.optimizer = torch.optim.SGD([*self.net.parameters(), torch.zeros(1, requires_grad=True)], 0.1)
+
+    def __call__(self):
+        self.calls += 1
+        if self.calls == 2:
+            self.net.requires_grad_(True)
+        (loss := (self.net(torch.ones(1)) + self.optimizer.param_groups[0]["params"][-1] - 3) ** 2).backward()
+        if self.calls % 2 == 0:
+            self.optimizer.step()
+            self.optimizer.zero_grad()
+        return loss.item()
+
+
+@pytest.mark.parametrize("kind", [
+    Generators, UnfreezesAndAccumulates, ListOfParameters, TensorWithoutAutograd, AliasesOfAModule, Placeholders, SettingsOfLayers, Recurrent,
+])
 def test_a_restored_instance_continues_as_if_uninterrupted(kind):
     plain, function = (UserFunction("server_update", partial(kind)) for _ in range(2))
     expected, found = [plain.function() for _ in range(9)], []

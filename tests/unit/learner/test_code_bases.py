@@ -66,6 +66,14 @@ def test_an_import_from_a_folder_that_the_code_adds_is_not_refused(first, tmp_pa
     assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
 
 
+@pytest.mark.parametrize("parent", ["'..'", "str(Path(__file__).parents[1])"])
+def test_a_relative_path_that_leaves_the_copied_folder_is_refused(parent, tmp_path):
+    (folder := tmp_path / "experiment").mkdir()
+    (tmp_path / "lives_above.py").touch()
+    (folder / "top.py").write_text(f"import sys\nsys.path.append({parent})\nimport lives_above\n")
+    assert f"put {tmp_path} on PYTHONPATH" in modules.unimportable(folder / "top.py", folder)[1]
+
+
 def test_each_module_of_a_dense_import_graph_is_walked_once(tmp_path, monkeypatch):
     for number in range(12):
         (tmp_path / f"m{number}.py").write_text("".join(f"import m{other}\n" for other in range(number + 1, 12)))
