@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
+from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import is_dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import torch
@@ -11,9 +15,6 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import is_persistent, named_tensors, same_values
 from kuiper.boundary.seeding import seeded
-
-_TABLES = [name for name, each in vars(nn.Module()).items() if isinstance(each, dict | set)]
-"""The attributes in which a layer holds its tensors, sublayers and hooks."""
 
 
 class Flags:
@@ -33,13 +34,20 @@ class Flags:
 
 
 class _LayerAttributes:
-    """The attributes of a module's layers, such as `p` and `track_running_stats`, and their hooks and sublayers."""
+    """The attributes of a module's layers, such as `p` and `track_running_stats`, and their hooks and sublayers.
+
+    Of attributes that are containers, configurations or plain tensors, the direct contents are included.
+    """
 
     def __init__(self, module: nn.Module) -> None:
         self._classes = [(layer, type(layer)) for layer in module.modules()]
         owners = [vars(layer) for layer in module.modules()]
-        tables = [own[name] for own in owners for name in _TABLES if isinstance(own.get(name), dict | set)]
+        values = [each for own in owners for each in own.values()]
+        tables = [each for each in values if type(each) in (dict, OrderedDict, defaultdict, list, set)]
+        tables += [vars(each) for each in values if _is_configuration(each)]
         self._entries = [(each, each.copy()) for each in (*owners, *tables)]
+        plain = (each for each in values if type(each) is Tensor and each.layout is torch.strided)
+        self._tensors = [(each.data, each.data.clone()) for each in plain if not (each.requires_grad or each.is_meta)]
 
     def restore(self) -> None:
         for layer, kind in self._classes:
@@ -47,7 +55,15 @@ class _LayerAttributes:
                 layer.__class__ = kind
         for table, entries in self._entries:
             table.clear()
-            table.update(entries)
+            (table.extend if isinstance(table, list) else table.update)(entries)
+        for tensor, values in self._tensors:
+            if _differs(tensor, values):
+                tensor.copy_(values)
+
+
+def _is_configuration(value: Any) -> bool:
+    is_record = isinstance(value, Namespace | SimpleNamespace) or is_dataclass(type(value))
+    return (is_record or hasattr(type(value), "to_json_string")) and hasattr(value, "__dict__")  # as in transformers
 
 
 class Snapshot:

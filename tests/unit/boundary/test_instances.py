@@ -2,6 +2,7 @@
 
 import copy
 import random
+from argparse import Namespace
 from functools import partial
 
 import numpy as np
@@ -156,3 +157,13 @@ def test_a_sandbox_undoes_changes_to_layers(change):
         outputs.append(each(inputs))
     torch.testing.assert_close(*outputs, rtol=0, atol=0)
     torch.testing.assert_close(model.state_dict(), untouched.state_dict(), rtol=0, atol=0)
+
+
+def test_a_sandbox_undoes_changes_inside_attributes():
+    model = nn.Linear(1, 1)
+    model.args, model.options, model.memory, model.prototypes = Namespace(temperature=1), {"p": 0.5}, [], torch.zeros(2)
+    with sandbox(model):
+        model.args.temperature, model.options["p"] = 9, 0
+        model.memory.append(1)
+        model.prototypes += 1
+    assert (model.args.temperature, model.options, model.memory, model.prototypes.tolist()) == (1, {"p": 0.5}, [], [0, 0])
