@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -170,12 +171,15 @@ def authenticate(transport: paramiko.Transport, route: Route, where: str, key: s
             raise LocalFault(f"{where}auth.ssh_private_key {key} {MISSING}", "correct it, or leave it out")
         refused = []
         for name, one in ours.keys:
+            began = time.monotonic()
             try:
                 more = transport.auth_publickey(route.user, one)
             except paramiko.BadAuthenticationType as error:
                 why = f"{where}it refuses keys for {route.user} and allows only {', '.join(error.allowed_types)}"
                 raise Unreachable(why, MASTER_REMEDY.format(route.name)) from error
             except paramiko.AuthenticationException as error:
+                if time.monotonic() - began >= CONNECT_TIMEOUT:  # Paramiko has no other type for that.
+                    raise TimeoutError("no answer to the key") from error
                 refused.append(name)
                 if not transport.is_active():
                     raise _refused(route, where, refused, ours, str(error)) from error
