@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
@@ -63,6 +64,18 @@ def show(value: Any) -> str:
     if isinstance(value, dict) and "_name_" in value:
         return str(value["_name_"])
     return f"{value:g}" if isinstance(value, float) else str(value)
+
+
+def label_on(axis: Collection[str], value: object) -> str:
+    """Return a value as the labels of an axis spell it: 1.0 may be "1" there, and 0.001 "1e-3"."""
+    for text in (str(value), show(value)):
+        if text in axis:
+            return text
+    for label in axis:
+        with suppress(ValueError):
+            if float(label) == float(str(value)):
+                return label
+    return str(value)
 
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from kuiper.analysis.groups import (
     fork_notes,
     length_axes,
 )
+from kuiper.analysis.labels import label_on
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
@@ -147,17 +148,21 @@ class Runs(Sequence[Run]):
         Raises:
             UsageError: there is no such axis, or none of its values is there.
         """
-        listed = {name: [each] if isinstance(each, str | int | float) else each for name, each in values.items()}
-        wanted = {name: [str(one) for one in some] for name, some in listed.items()}
+        listed = {name: [each] if isinstance(each, str | int | float | None) else each for name, each in values.items()}
+        wanted = {name: [label_on(self.axes.get(name, ()), one) for one in some] for name, some in listed.items()}
+        notes = []
         for name, some in wanted.items():
             self.check_axis(name)
             if not set(some) & set(self.axes[name]):
                 raise UsageError(f"no run has {name} {' or '.join(some)}", f"there are {', '.join(self.axes[name])}")
+            if unknown := [one for one in some if one not in self.axes[name]]:
+                notes.append(f"No run has {name} {' or '.join(unknown)}.")
 
         def fits(cell: Cell) -> bool:
             return all(cell.get(name) in some for name, some in wanted.items())
 
-        return self.having([run for run in self if fits(self.cell(run))], [gap for gap in self.gaps if fits(gap)])
+        runs = [run for run in self if fits(self.cell(run))]
+        return self.having(runs, [gap for gap in self.gaps if fits(gap)], notes)
 
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""

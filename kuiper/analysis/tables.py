@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper._base.score import REJECTED, Score
+from kuiper._base.score.names import has_direction
 from kuiper.analysis import formats
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.clocks import TIMES, disturbance_notes, time_text
@@ -16,6 +17,7 @@ from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS, Entry, axis_of, cost_named, entries, mark_best, score_named
 from kuiper.analysis.formats import Grid
 from kuiper.analysis.groups import caveat_notes
+from kuiper.analysis.labels import label_on
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
 from kuiper.analysis.runs import X
 from kuiper.analysis.study import Cell, Runs
@@ -267,6 +269,8 @@ def table(
         notes.append("Runs that ended early have the score of the evaluation at which stop_at or patience ended them.")
     if score.name in REJECTED and any(entry.unmeasured for entry in found.values()):
         notes.append("Not evaluated: the aggregator has no weights, as with median, or there are no such nodes.")
+    if not (score.lower_is_better or has_direction(score.name, runs.score)):
+        notes.append(f"The direction of {score.name} is not known, so the highest value counts as the best.")
     made = Table(
         rows, columns, [*row_parts], [*column_parts], score.name, score, found, notes, worst_over,
         _row_parts=row_parts, _column_parts=column_parts, _std=std, _names=runs.display_names,
@@ -274,7 +278,7 @@ def table(
     )  # fmt: skip
     names = made._names
     if baseline:
-        _add_speedups(made, runs, {axis: str(each) for axis, each in baseline.items()})
+        _add_speedups(made, runs, {axis: label_on(runs.axes.get(axis, ()), each) for axis, each in baseline.items()})
     for column in made.column_values:
         there = {row: found[row, column] for row in made.row_values if (row, column) in found}
         mark_best(list(there.values()), score)

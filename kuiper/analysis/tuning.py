@@ -11,7 +11,7 @@ from statistics import fmean
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, deciding_target, named_metric
+from kuiper._base.score.names import VALIDATION, deciding_target, has_direction, named_metric
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
@@ -93,6 +93,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
 
     per = [axis for axis in others if len(runs.axes[axis]) > 1]
     choices, kept, gaps, notes = [], set(), list[Cell](), []
+    if lower is None and not (score.lower_is_better or has_direction(name, runs.score)):
+        notes.append(f"The direction of {name} is not known, so the highest was chosen; see `by: {{{name}: min}}`.")
     for one in dict.fromkeys(map(method, [*map(runs.cell, runs), *runs.gaps])):
         own = runs.having(
             [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]

@@ -31,7 +31,7 @@ _RECORD_KEYS = (
 _RESERVED = {*_RECORD_KEYS.split(), *vars(logging.makeLogRecord({}))}
 _MINIMIZED = (
     "loss rmse mse mae mape nll fid wer cer ece perplexity distance deviation wait std error late stragglers dropped "
-    "offline epsilon attack_success_rate"
+    "offline epsilon attack_success_rate err errors losses ppl brier regret forgetting cross_entropy"
 )
 _MAXIMIZED = "accuracy acc top f1 auc auroc ap map precision recall iou miou dice r2 mcc kappa bleu rouge psnr ssim"
 
@@ -72,6 +72,13 @@ def lower_is_better(name: str, primary: Score) -> bool:
     if plain == primary.name or summarizes_primary(name):
         return primary.lower_is_better or name == f"{NODES}std"
     return REJECTED[name].lower_is_better if name in REJECTED else primary._directions.get(plain, is_minimized(plain))
+
+
+def has_direction(name: str, primary: Score) -> bool:
+    """Return False if `lower_is_better` can only guess."""
+    plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
+    is_declared = plain in (primary.name, *BUILT_IN, *primary._directions, *REJECTED) or summarizes_primary(name)
+    return is_declared or is_minimized(plain) or is_maximized(plain)
 
 
 def best_possible(score: Score) -> float | None:

@@ -204,3 +204,18 @@ def test_a_wide_table_breaks_its_lines_and_is_fitted_to_the_text() -> None:
     text = "\n".join(latex_table(["first error of the run"], [[("word " * 20, False)]] * 21, "l", "Failures."))
     assert r"first error of\\the run" in text and text.count(r"word\\word") == 21
     assert text.count(r"\resizebox") == 2 and text.count("{") == text.count("}")  # 42 lines are more than a page
+
+
+def test_a_number_selects_its_label_however_it_is_spelled(tmp_path: Path) -> None:
+    runs = study(tmp_path, {"lr": ["1", "1e-3", "0.1"], "seed": ["1"]}, lambda cell: {"top_1": 50.0})
+    assert [runs.axis(run, "lr") for run in runs.where({"lr": [1.0, 0.001]})] == ["1", "1e-3"]
+    assert "No run has lr 0.5." in runs.where({"lr": [0.1, 0.5]}).notes
+
+
+@pytest.mark.parametrize(("name", "chosen", "is_guessed"), [("err", "0.1", False), ("spread", "1", True), ("acc", "1", False)])
+def test_a_direction_that_is_guessed_is_named(name: str, chosen: str, is_guessed: bool, tmp_path: Path) -> None:
+    runs = study(tmp_path, {"lr": ["0.1", "1"], "seed": ["1"]}, lambda cell: {"top_1": 50.0, name: float(cell["lr"])})
+    tuned, [choice] = tuning.choose(runs, {"over": "lr", "by": name})
+    assert choice.chosen == chosen
+    for notes in (tuned.notes, tables.table(runs, "lr", value=name).notes):
+        assert any("direction of" in note for note in notes) == is_guessed
