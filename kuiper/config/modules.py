@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from kuiper.compat.names import current_module
+from kuiper.files.messages import warn
 from kuiper.spec import schema
 
 _KUIPER = Path(__file__).resolve().parents[1]
@@ -146,6 +147,7 @@ def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[s
         )
         for dotted in wanted:
             file, rest = find(dotted.split("."), folder)
+            warn_if_hidden(dotted, folder)
             if file is None and not importable(dotted):
                 missing = f"{location} imports {dotted!r}, which is neither installed here nor beside the spec"
                 if not any(seen.values()):
@@ -170,6 +172,16 @@ def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[s
                 if found[0]:
                     return found
     return "", ""
+
+
+def warn_if_hidden(dotted: str, folder: Path) -> None:
+    """Warn if a module beside the spec is not the one that a job imports, since installed modules come first."""
+    top = dotted.partition(".")[0]
+    beside = None if top == "kuiper" or top in sys.stdlib_module_names else _look([folder], top)[0]
+    used = beside and find([top], folder)[0]
+    if beside and used and used.is_file() and not used.samefile(beside):
+        shown = beside.parent if beside.name == "__init__.py" else beside
+        warn(shown, f"is not used, because {used} has the same name; rename one, or uninstall that")
 
 
 def _edits_path(module: ast.Module) -> bool:

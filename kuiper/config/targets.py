@@ -56,6 +56,8 @@ def refusal(
     module, rest = modules.find(target.split("."), folder)
     if module is None:
         return f"is {target!r}, and no such module is installed or beside the spec", "correct the path"
+    if here:
+        modules.warn_if_hidden(target, folder)
     if len(rest) != 1:
         return f"is {target!r}, which is not one name in a module", "write module.name"
     if module.suffix != ".py":

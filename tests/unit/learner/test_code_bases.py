@@ -74,6 +74,15 @@ def test_a_relative_path_that_leaves_the_copied_folder_is_refused(parent, tmp_pa
     assert f"put {tmp_path} on PYTHONPATH" in modules.unimportable(folder / "top.py", folder)[1]
 
 
+def test_a_module_that_an_installed_one_hides_draws_a_warning(tmp_path, caplog):
+    for name in ("yaml", "random", "not_installed"):
+        (tmp_path / f"{name}.py").touch()
+    (tmp_path / "top.py").write_text("import yaml, random, not_installed, torch\n")
+    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
+    [warning] = caplog.messages
+    assert warning.startswith(f"{tmp_path / 'yaml.py'}: is not used") and "site-packages" in warning
+
+
 def test_each_module_of_a_dense_import_graph_is_walked_once(tmp_path, monkeypatch):
     for number in range(12):
         (tmp_path / f"m{number}.py").write_text("".join(f"import m{other}\n" for other in range(number + 1, 12)))
