@@ -1,7 +1,8 @@
 """Record which of the user's files a process executes or reads, in used.json in its folder.
 
 `snapshot` lists files of the code snapshot by name. `outside` has the path and the digests of every other module that
-is not part of an installed release, and of the small files that were read from its package.
+is not part of an installed release, of the small files that were read from its package, and of the settings files that
+the user's code has read.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import json
 import os
 import sys
 import threading
+import traceback
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -23,6 +25,10 @@ from kuiper.identity.code_digest import NOT_THE_USERS, file_digest, names_in, ru
 RECORD = "used.json"
 MAX_BYTES = 1 << 20
 """Limit on the outside files that are tokenized, and on the outside data that is read. Further modules are hashed."""
+MAX_SETTINGS = 32
+"""Limit on the settings files, since a dataset may have one per sample."""
+_SETTINGS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg")
+_KUIPER = f"{Path(__file__).parents[1]}/"
 _active: list[_Recorder] = []
 
 
@@ -31,7 +37,7 @@ class _Recorder:
         self._record, self._snapshot = record, snapshot
         self._seen: set[str] = set()
         self._packages: tuple[str, ...] = ()
-        self._bytes_left = MAX_BYTES
+        self._bytes_left, self._settings_left = MAX_BYTES, MAX_SETTINGS
 
     def note(self, path: str, is_executed: bool) -> None:
         """Record the first use of a file."""
@@ -40,10 +46,26 @@ class _Recorder:
         if path in self._snapshot:
             self._seen.add(path)
             self.add("snapshot", self._snapshot[path])
-        elif is_executed or (path.startswith(self._packages) and ".py" not in os.path.basename(path)):
+        elif is_executed or self._is_package_data(path) or self._is_settings(path):
             self._seen.add(path)
             if is_own(Path(path)) and (is_executed or os.path.getsize(path) <= self._bytes_left):
                 self._note_outside(Path(path))
+
+    def _is_package_data(self, path: str) -> bool:
+        return path.startswith(self._packages) and ".py" not in os.path.basename(path)
+
+    def _is_settings(self, path: str) -> bool:
+        """Return True for the first few settings files that the user's code reads, outside hidden folders."""
+        if not (self._settings_left and path.endswith(_SETTINGS)) or "/." in path:
+            return False
+        for frame, _ in traceback.walk_stack(None):
+            file = frame.f_code.co_filename
+            if file.startswith(_KUIPER) and file != __file__:
+                return False
+            if is_own(Path(file)):
+                self._settings_left -= 1
+                return True
+        return False
 
     def _note_outside(self, path: Path) -> None:
         top = next((Path(package) for package in self._packages if path.is_relative_to(package)), path)
@@ -67,11 +89,14 @@ class _Recorder:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in ("exec", "open") or not _active:
+    if event not in ("exec", "open", "import") or not _active:
         return
     with suppress(OSError, ValueError):  # The user's own call must not fail here.
         if event == "exec":
             _active[-1].note(os.path.abspath(getattr(arguments[0], "co_filename", "<unknown>")), is_executed=True)
+        elif event == "import":
+            if arguments[1]:  # Only a compiled extension is announced with its file.
+                _active[-1].note(os.path.abspath(arguments[1]), is_executed=True)
         elif not isinstance(arguments[0], int) and arguments[2] & os.O_ACCMODE == os.O_RDONLY:
             _active[-1].note(os.path.abspath(os.fsdecode(arguments[0])), is_executed=False)
 

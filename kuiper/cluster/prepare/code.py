@@ -254,7 +254,9 @@ def pack(
     files |= paths
     if beside is not None:
         files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
-    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE), paths=paths)
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(PACKAGE.parts)  # perhaps in the user's checkout
+    git = None if is_installed else state(PACKAGE)
+    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, git, paths=paths)
 
 
 def snapshot_of(spec: Spec) -> Snapshot:

@@ -104,7 +104,8 @@ class UsedCode:
         for entry in self._outside:
             name, path = entry["name"], Path(Relocation.of(self._run.folder).path(entry["path"]))
             importable = _on_path(name)
-            candidates = [_read(path), _read(importable) if importable else None]
+            as_package = path.with_suffix("") / "__init__.py" if path.suffix == ".py" else None
+            candidates = [_read(each) for each in (path, importable, as_package) if each]
             if any(current != _recorded(entry) for current in candidates if current):
                 found[name] = "changed"
         return found if self._record else {}
@@ -148,7 +149,7 @@ def _in_snapshot(name: str, snapshot: Snapshot) -> Version | None:
 def _on_path(name: str) -> Path | None:
     """Return where this interpreter would find a file such as `package/module.py`."""
     top, _, below = name.partition("/")
-    location = module_location(top.removesuffix(".py"))
+    location = module_location(top.removesuffix(".py")) if below or top.endswith(".py") else None
     return location / below if location else None
 
 

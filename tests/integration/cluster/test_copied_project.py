@@ -104,6 +104,17 @@ def test_an_editable_package_is_tracked(is_copied: bool, tmp_path: Path, monkeyp
     assert stale_notes([job.run_dir]) == [f"Code has changed since the run used it: {name}/__init__.py."]
 
 
+def test_settings_that_the_users_code_reads_by_an_absolute_path_are_tracked(tmp_path: Path) -> None:
+    os.chdir(new_project(tmp_path / "a"))
+    (settings := tmp_path / "settings.json").write_text("1")
+    Path("mine.py").write_text(f"import json\nSIGN = json.load(open({str(settings)!r}))\n" + method("SIGN"))
+    [job] = says("submit conf.yml --follow")
+    assert reason() == ""
+    settings.write_text("-1")
+    assert reason() == "settings.json (changed)"
+    assert stale_notes([Path(job["run_dir"])]) == ["Code has changed since the run used it: settings.json."]
+
+
 def test_init_keeps_logs_out_of_git_and_other_rules_in_place() -> None:
     Path(".gitignore").write_text("*.pdf")
     says("init first.yml"), says("init second.yml")
