@@ -82,7 +82,8 @@ class Attributes:
 
     def _unsaved(self, held: dict[tuple[str, str | int], Tensor]) -> dict[Any, Any]:
         """Return `requires_grad`, the gradient and, if only an optimizer has the tensor, its values."""
-        found, seen = {}, set()
+        found: dict[Any, Any] = {}
+        seen = set()
         for path, each in sorted(held.items(), key=lambda item: isinstance(item[0][1], int)):  # modules first
             values = each.detach() if isinstance(path[1], int) else None
             gradient = each.grad if each.is_leaf and _can_store(each.grad) else None
