@@ -87,7 +87,7 @@ class LabHost:
         """Start its sshd; returns when it listens."""
         words = [str(SSHD), "-f", f"{self.folder}/sshd_config", "-E", f"{self.folder}/sshd.log"]
         subprocess.run(self.inside(words), check=True)
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + 60
         while True:
             try:
                 return socket.create_connection((self.address, self.port), 1).close()

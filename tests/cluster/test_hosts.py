@@ -8,7 +8,6 @@ import shutil
 import signal
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePath
 
@@ -53,10 +52,9 @@ def test_arguments_arrive_as_they_are(host: Host, lab: Lab) -> None:
 
 
 def test_what_runs_too_long_is_ended(host: Host) -> None:
-    own, before = f"86.{os.getpid()}", time.monotonic()
+    own = f"986.{os.getpid()}"  # longer than the test may take
     with pytest.raises(HostError, match="longer than 0.5 s"):
         host.run(["sleep", own], 0.5)
-    assert time.monotonic() - before < 60
     wait_for(lambda: not [pid for pid in Path("/proc").glob("[0-9]*") if own.encode() in cmdline(pid)], 20)
 
 

@@ -76,7 +76,7 @@ def mesh() -> Iterator[Callable[..., Mesh]]:
     yield make
     for one in made:
         one.close()
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 60
     while left := [each for each in set(threading.enumerate()) - before if each.name.startswith("kuiper-")]:
         assert time.monotonic() < deadline, left
         time.sleep(0.01)

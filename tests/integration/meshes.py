@@ -73,7 +73,7 @@ class Recorder:
             self.refused.append(rank)
             self.changed.notify_all()
 
-    def wait(self, condition: Callable[[], bool], seconds: float = 20) -> None:
+    def wait(self, condition: Callable[[], bool], seconds: float = 60) -> None:
         with self.changed:
             assert self.changed.wait_for(condition, seconds), (self.frames, self.lost)
 

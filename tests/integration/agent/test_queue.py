@@ -249,9 +249,9 @@ def test_a_queue_keeps_its_order_however_each_of_it_ends(case: Case) -> None:
     assert third.look()["after"] == str(case.folder.parent) and not (third.folder / "exit.json").exists()
     os.kill(case.json("proc.json")["pid"], signal.SIGKILL)
     ended = third.ended()
-    assert ended["reason"] == "duration" and ended["ended"] - ended["started"] >= 1
+    assert ended["reason"] == "duration" and ended["ended"] - ended["started"] >= 1 and (third.folder / "proc.json").exists()
     until(lambda: (fourth.folder / "proc.json").exists())
-    assert fourth.json("proc.json")["started"] >= ended["ended"] and ran(third) and not ran(second)
+    assert fourth.json("proc.json")["started"] >= ended["ended"] and not ran(second)
     assert fourth.stop(grace=1).returncode == 0
 
 

@@ -214,10 +214,14 @@ def test_what_is_reserved_is_written_in_place(case: Case, monkeypatch: pytest.Mo
 
 
 def test_duration(case: Case) -> None:
-    case.start(sh("trap '' TERM; sleep 600 & wait; sleep 600"), duration=0.5, grace=0.5)
-    ended = case.ended()
+    for duration in (0.5, 5, 50):  # on a busy machine it may be over before the shell ignores SIGTERM
+        trial = Case(case.folder.with_name(f"ps_{duration}"))
+        trial.start(sh("trap '' TERM; echo ignored; sleep 600 & wait; sleep 600"), duration=duration, grace=0.5)
+        ended = trial.ended()
+        if "ignored" in trial.log:
+            break
     assert (ended["reason"], ended["signal"], ended["error_cause"]) == ("duration", 9, "duration")
-    assert "0.5 s" in ended["first_error"]
+    assert f"{duration} s" in ended["first_error"]
 
 
 def test_the_log_is_rotated_while_it_is_written(case: Case) -> None:

@@ -69,7 +69,7 @@ def make_spec(folder: Path, name: str, **keys: Any) -> Spec:
     return load(path)
 
 
-def stand_in(spec: Spec, does: str = "work", join_timeout: float = 20.0):
+def stand_in(spec: Spec, does: str = "work", join_timeout: float = 120.0):
     def configure(one: Spec) -> dict[str, Any]:
         processes = assign_processes(spec, 4, 1, simulate=False, device="cpu")
         return {

@@ -275,6 +275,7 @@ def test_a_frame_has_its_time(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
         server.handler.wait(lambda ended=attempt: len(server.handler.lost) > ended)
         assert server.handler.lost[attempt] == (2, "did not complete a frame in time")
         raw.close()
+    monkeypatch.setattr(stream, "FRAME_SECONDS", 60.0)
     send_small(first, server, 1)
     assert server.alive == {1}
 

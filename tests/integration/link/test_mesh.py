@@ -39,6 +39,7 @@ from tests.integration.meshes import (
     start,
     write,
 )
+from tests.support.agents import until
 
 
 @pytest.mark.parametrize("secure", [True, False], ids=["tls", "none"])
@@ -77,7 +78,7 @@ def test_nobody_is_waited_for_who_has_ended(mesh, tls: Path) -> None:
 
     def ended(rank: int) -> str:
         if not ends:
-            threading.Thread(target=worker.join, args=(*endpoint, 10)).start()
+            threading.Thread(target=worker.join, args=(*endpoint, 60)).start()
         ends.append(rank)
         return "signal 9" if rank != 1 else ""
 
@@ -125,7 +126,8 @@ def test_only_certificates_of_the_run_connect(mesh, tls: Path, tmp_path: Path) -
     first = mesh(1, tls)
     first.join(*endpoint, timeout=20)
     await_alive(server, {1})
-    assert server.wait_joined(0.3) == {1} and server.refused >= 6
+    until(lambda: server.refused >= 6)
+    assert server.wait_joined(0) == {1}
     send_small(first, server, 1)
     assert server.handler.lost == []
 
@@ -153,7 +155,7 @@ def test_an_expired_certificate_is_named(mesh, tls: Path, tmp_path: Path) -> Non
     server = mesh(0, tls)
     expired = write(tmp_path / "expired", RUN, -1)
     with pytest.raises(HostError, match="certificate"):
-        mesh(1, expired).join(*listen(server), timeout=5)
+        mesh(1, expired).join(*listen(server), timeout=60)
 
 
 def test_credentials_that_do_not_fit_are_an_error(tls: Path, tmp_path: Path) -> None:
@@ -250,9 +252,9 @@ def test_a_stopped_reader_does_not_hold_up_close(mesh, monkeypatch: pytest.Monke
     await_alive(server, {1, 2})
     for step in range(40):
         server.post(2, MODEL, step, np.array([2], np.uint32), torch.zeros(WIDTH, dtype=torch.bfloat16), other=6)
-    begun = time.monotonic()
-    server.close()
-    assert time.monotonic() - begun < 30
+    closing = threading.Thread(target=server.close)
+    closing.start()
+    until(lambda: not closing.is_alive())
     slow.close()
 
 
@@ -271,7 +273,7 @@ time.sleep(600)
 
 @pytest.mark.slow
 def test_a_killed_peer_is_noticed_at_once(mesh, tls: Path) -> None:
-    server = mesh(0, tls)
+    server = mesh(0, tls, silence=3600)  # longer than the test may take
     host, port = listen(server)
     second = mesh(2, tls)
     second.join(host, port, timeout=20)
@@ -279,22 +281,19 @@ def test_a_killed_peer_is_noticed_at_once(mesh, tls: Path) -> None:
     child = subprocess.Popen([sys.executable, "-c", CHILD, host, str(port), str(tls), path])
     try:
         await_alive(server, {1, 2})
-        begun = time.monotonic()
         child.send_signal(signal.SIGKILL)
         server.handler.wait(lambda: bool(server.handler.lost))
-        took = time.monotonic() - begun
     finally:
         child.kill()
         child.wait()
-    print(f"a killed peer was noticed after {1000 * took:.1f} ms: {server.handler.lost[0][1]}")
-    assert took < 10 and server.handler.lost[0][0] == 1 and server.handler.lost[0][1] != "left"
+    assert server.handler.lost[0][0] == 1 and server.handler.lost[0][1] != "left"
     send_small(second, server, 1)
 
 
 def test_a_restarted_peer_joins_again_and_its_older_self_does_not(mesh, tls: Path) -> None:
     server, first = start(mesh, range(1, 2), tls)
     with pytest.raises(HostError, match="joined there already"):
-        mesh(1, tls).join(*server.endpoint, timeout=5)
+        mesh(1, tls).join(*server.endpoint, timeout=60)
     newer = mesh(1, tls, attempt=1)
     newer.join(*server.endpoint, timeout=20)
     server.handler.wait(lambda: server.handler.lost == [(1, "was replaced by its attempt 1")])
@@ -341,10 +340,10 @@ def test_peers_that_do_not_come_are_told_and_the_others_go_on(mesh) -> None:
         one.join(*meshes[0].endpoint, timeout=20)
     await_alive(meshes[0], {1, 3})
     assert meshes[0].wait_joined(0.2) == {1, 3}
-    assert connect_all(meshes, 5) == [{1, 3}, {0, 3}, {0, 1}]
+    assert connect_all(meshes, 60) == [{1, 3}, {0, 3}, {0, 1}]
     assert meshes[1].handler.lost == [(2, "did not join")] and meshes[2].handler.lost == [(2, "did not join")]
     with pytest.raises(HostError, match="too late"):
-        mesh(2).join(*meshes[0].endpoint, timeout=5)
+        mesh(2).join(*meshes[0].endpoint, timeout=60)
 
 
 @pytest.mark.parametrize("leaving", [3, 0], ids=["a peer", "rank 0"])

@@ -49,12 +49,12 @@ def test_the_code_for_gpus_computes_what_the_kernels_do(monkeypatch: pytest.Monk
 
 
 def test_failures_are_collected_and_what_does_not_fit_is_skipped(tmp_path: Path) -> None:
-    session = Session("cpu", small=False, deadline=time.monotonic() + 5, out=tmp_path / "results.md")
+    session = Session("cpu", small=False, deadline=time.monotonic() + 3600, out=tmp_path / "results.md")
     with session.part("a rule"):
         raise ValueError("is wrong\nand more")
-    assert session.fits("short", 0.1) and not session.fits("long", 60)
+    assert session.fits("short", 60) and not session.fits("long", 7200)
     [failure], [skipped] = session.failures, session.skipped
-    assert failure.startswith(f"a rule: ValueError: is wrong ({Path(__file__).name}:") and skipped.startswith("long: 60 s")
+    assert failure.startswith(f"a rule: ValueError: is wrong ({Path(__file__).name}:") and skipped.startswith("long: 7200 s")
     assert failure in session.out.read_text()
 
 

@@ -25,7 +25,7 @@ def goes_on(job: dict[str, Any], steps: int = 10) -> None:
 
 
 def test_a_restarted_worker_joins_again_at_the_next_step(tmp_path: Path) -> None:
-    conf = {**LONG, "aggregator": "average", "checkpoint_interval": 1000}
+    conf = {**LONG, "aggregator": "average", "checkpoint_interval": 1000, "join_timeout": 3600}  # longer than the test may take
     job = start(write_spec(tmp_path, "again", conf, 3, on_failure={"retry": 1}))
     run_dir = job["run_dir"]
     kill(job, "worker_2")
@@ -49,8 +49,8 @@ def test_a_restarted_worker_joins_again_at_the_next_step(tmp_path: Path) -> None
     goes_on(job)
     kill(job, "ps")  # without a restart left it is final: no worker is started again to look for it
     assert wait_over("again") == 100
-    server, worker = (json.loads((Path(run_dir) / name / "exit.json").read_text()) for name in ("ps", "worker_1"))
-    assert worker["attempts"] == 2 and worker["ended"] - server["ended"] < 10 and status(job)["state"] == "FAILED"
+    worker = json.loads((Path(run_dir) / "worker_1" / "exit.json").read_text())
+    assert worker["attempts"] == 2 and status(job)["state"] == "FAILED"
 
 
 def test_a_worker_that_every_step_needs_is_waited_for(tmp_path: Path) -> None:

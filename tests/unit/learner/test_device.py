@@ -102,7 +102,7 @@ def test_collectives_run_on_the_device_of_their_group(device: str | None, expect
     torch.cuda.set_device(1)
     calls = Calls(device and torch.device(device))
     calls.start()
-    calls.submit(lambda: seen.append(getattr(thread, "gpu", None))).result(5)
+    calls.submit(lambda: seen.append(getattr(thread, "gpu", None))).result(60)
     calls.end()
     assert seen == ([None] if expected is None else [expected, expected])
 

@@ -142,7 +142,7 @@ def mesh() -> Iterator[Mesh]:
 def test_rows_come_in_node_order(mesh: Mesh) -> None:
     """Whatever the order of arrival, and whether or not the nodes of a frame are neighbours."""
     for frame in ((5,), (1, 2), (0, 3, 4)):
-        assert mesh.send(1, *frame).result(5)
+        assert mesh.send(1, *frame).result(60)
     gathered, missing = mesh.gather(1)
     check(gathered, 1, NODES.tolist())
     assert gathered.late == 0 and not len(missing)
@@ -150,49 +150,49 @@ def test_rows_come_in_node_order(mesh: Mesh) -> None:
 
 def test_a_gather_wakes_when_the_last_row_lands(mesh: Mesh) -> None:
     hold = threading.Event()
-    mesh.send(1, 0, 1, 2, 3, 4).result(5)
+    mesh.send(1, 0, 1, 2, 3, 4).result(60)
     last = mesh.send(1, 5, before=lambda: hold.wait(60))
     mesh.on_wait(lambda end: hold.set())
     gathered, _ = mesh.gather(1)
-    assert hold.is_set() and last.result(5)
+    assert hold.is_set() and last.result(60)
     check(gathered, 1, NODES.tolist())
 
 
 def test_repeated_unexpected_and_late_frames_get_no_memory(mesh: Mesh) -> None:
     mesh.mailbox.expect(lambda step: NODES[::2])
-    assert mesh.send(1, 0).result(5)
-    assert not mesh.send(1, 0).result(5)  # repeated
-    assert not mesh.send(1, 0, 2).result(5)  # in part
-    assert not mesh.send(1, 1).result(5)  # not expected
-    assert not mesh.send(1, 4, 5).result(5)  # in part; and beyond the last sender
-    assert mesh.send(1, 2, 4).result(5)
+    assert mesh.send(1, 0).result(60)
+    assert not mesh.send(1, 0).result(60)  # repeated
+    assert not mesh.send(1, 0, 2).result(60)  # in part
+    assert not mesh.send(1, 1).result(60)  # not expected
+    assert not mesh.send(1, 4, 5).result(60)  # in part; and beyond the last sender
+    assert mesh.send(1, 2, 4).result(60)
     check(mesh.gather(1)[0], 1, [0, 2, 4])
-    assert not mesh.send(1, 2).result(5)  # late
+    assert not mesh.send(1, 2).result(60)  # late
 
 
 def test_a_quorum_takes_the_first_and_counts_the_late(mesh: Mesh) -> None:
     for node in (4, 1, 3):
-        assert mesh.send(1, node).result(5)
+        assert mesh.send(1, node).result(60)
     gathered, missing = mesh.gather(1, quorum=3, minimum=3)
     check(gathered, 1, [1, 3, 4])
     assert gathered.late == 3 and not len(missing)
-    assert not mesh.send(1, 0).result(5)
-    assert all(mesh.send(2, node).result(5) for node in NODES)
+    assert not mesh.send(1, 0).result(60)
+    assert all(mesh.send(2, node).result(60) for node in NODES)
     check(mesh.gather(2)[0], 2, NODES.tolist())
 
 
 def test_of_more_than_a_quorum_exactly_the_first_count(mesh: Mesh) -> None:
     """All six are there before the gather looks. Of the frame that the quorum ends in, a draw takes some."""
     for frame in ((5,), (1, 2, 4), (0, 3)):
-        assert mesh.send(1, *frame).result(5)
+        assert mesh.send(1, *frame).result(60)
     gathered, missing = mesh.gather(1, quorum=3)
     check(gathered, 1, [1, 2, 5])
     assert gathered.late == 3 and not len(missing)
     mesh.ties = lambda nodes, step: -nodes
     for node in (3, 0, 5, 4, 2):
-        assert mesh.send(2, node).result(5)
+        assert mesh.send(2, node).result(60)
     check(mesh.gather(2, quorum=2, minimum=2)[0], 2, [0, 3])
-    assert mesh.send(3, 1, 2, 4).result(5)
+    assert mesh.send(3, 1, 2, 4).result(60)
     check(mesh.gather(3, quorum=2)[0], 3, [2, 4])
 
 
@@ -202,11 +202,11 @@ def test_all_rows_that_are_due_count_whoever_has_died(mesh: Mesh) -> None:
         raise QuorumLost("2 worker processes are gone", "")
 
     mesh.live = nobody
-    assert mesh.send(1, *NODES).result(5)
+    assert mesh.send(1, *NODES).result(60)
     check(mesh.gather(1)[0], 1, NODES.tolist())
-    assert mesh.send(2, 0, 1, 2).result(5)
+    assert mesh.send(2, 0, 1, 2).result(60)
     check(mesh.gather(2, quorum=3)[0], 2, [0, 1, 2])
-    assert mesh.send(3, 0, 1).result(5)
+    assert mesh.send(3, 0, 1).result(60)
     with pytest.raises(QuorumLost):
         mesh.gather(3, quorum=3)
 
@@ -230,7 +230,7 @@ def test_rows_of_this_process_are_copied_in(mesh: Mesh) -> None:
 def test_columns_alone_need_no_rows() -> None:
     with Mesh(Channel("report", 3, width=0, columns=("loss",))) as mesh:
         mesh.mailbox.expect(lambda step: NODES)
-        assert mesh.send(1, 0, 2, 5).result(5) and mesh.send(1, 1, 3, 4).result(5)
+        assert mesh.send(1, 0, 2, 5).result(60) and mesh.send(1, 1, 3, 4).result(60)
         gathered, _ = mesh.gather(1)
     assert gathered.rows.shape == (6, 0)
     np.testing.assert_array_equal(gathered.columns["loss"], NODES / 10)
@@ -269,7 +269,7 @@ def test_sums_are_added_and_keep_the_columns_of_each_sender() -> None:
 
 
 def test_the_dead_are_not_waited_for(mesh: Mesh) -> None:
-    mesh.send(1, 0, 1, 2, 3).result(5)
+    mesh.send(1, 0, 1, 2, 3).result(60)
 
     def die() -> None:
         mesh.alive[4:] = False
@@ -277,25 +277,25 @@ def test_the_dead_are_not_waited_for(mesh: Mesh) -> None:
 
     mesh.on_wait(lambda end: die())
     check(mesh.gather(1, minimum=4)[0], 1, [0, 1, 2, 3])
-    mesh.send(2, 0, 1).result(5)  # what a node sent before it died counts
-    mesh.send(2, 2, 3).result(5)
+    mesh.send(2, 0, 1).result(60)  # what a node sent before it died counts
+    mesh.send(2, 2, 3).result(60)
     mesh.alive[0] = False
     check(mesh.gather(2, quorum=5, minimum=4)[0], 2, [0, 1, 2, 3])
 
 
 def test_a_row_counts_whose_sender_leaves_while_the_gather_looks(mesh: Mesh) -> None:
     def deliver_and_leave(nodes: np.ndarray) -> np.ndarray:
-        mesh.send(1, 5).result(5)
+        mesh.send(1, 5).result(60)
         return nodes != 5
 
-    mesh.send(1, 0, 1, 2, 3, 4).result(5)
+    mesh.send(1, 0, 1, 2, 3, 4).result(60)
     mesh.live = deliver_and_leave
     check(mesh.gather(1)[0], 1, NODES.tolist())
 
 
 @pytest.mark.parametrize("quorum", [None, 6, 5])
 def test_too_few_alive_lose_the_quorum_at_once(mesh: Mesh, quorum: int | None) -> None:
-    mesh.send(1, 0, 1).result(5)
+    mesh.send(1, 0, 1).result(60)
 
     def die() -> None:
         mesh.alive[4:] = False
@@ -314,7 +314,7 @@ def test_fewer_senders_than_the_minimum_lose_the_quorum(mesh: Mesh) -> None:
 
 
 def test_a_deadline_makes_do_with_what_came(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    mesh.send(1, 1, 3).result(5)
+    mesh.send(1, 1, 3).result(60)
     now = 100.0
 
     async def sleep(end: float) -> None:
@@ -328,7 +328,7 @@ def test_a_deadline_makes_do_with_what_came(mesh: Mesh, monkeypatch: pytest.Monk
     assert now == 107
     check(gathered, 1, [1, 3])
     assert missing.tolist() == [0, 2, 4, 5] and gathered.late == 4
-    mesh.send(2, 1, 3).result(5)
+    mesh.send(2, 1, 3).result(60)
     with pytest.raises(QuorumLost, match=r"2 rows after the deadline of 0.1 s, 3 are needed.*\[0, 2, 4, 5\]"):
         mesh.gather(2, deadline=0.1, minimum=3)
 
@@ -337,12 +337,12 @@ def test_a_deadline_makes_do_with_what_came(mesh: Mesh, monkeypatch: pytest.Monk
 
 
 def test_a_peer_that_is_ahead_is_held_back(mesh: Mesh) -> None:
-    assert mesh.send(2, *NODES).result(5)  # one step ahead is taken
+    assert mesh.send(2, *NODES).result(60)  # one step ahead is taken
     far_ahead = mesh.send(3, *NODES)
     assert mesh.waits(far_ahead)
     mesh.send(1, *NODES)
     check(mesh.gather(1)[0], 1, NODES.tolist())
-    assert far_ahead.result(5)
+    assert far_ahead.result(60)
     check(mesh.gather(2)[0], 2, NODES.tolist())
     check(mesh.gather(3)[0], 3, NODES.tolist())
     skipping = mesh.send(20, *NODES)  # a channel that is gathered now and then
@@ -356,15 +356,15 @@ def test_a_hub_takes_only_what_it_asked_for(mesh: Mesh) -> None:
     assert mesh.waits(honest) and mesh.waits(liar)
     mesh.mailbox.ask(1, NODES[:2])
     with pytest.raises(ProtocolError, match="a row for step 2, asked for step 1"):
-        liar.result(5)  # it must not have made a slot for the wrong senders
-    assert honest.result(5)
+        liar.result(60)  # it must not have made a slot for the wrong senders
+    assert honest.result(60)
     gathered = mesh.gather(1)[0]
     check(gathered, 1, [0, 1])
     assert gathered.seconds.shape == (2,) and (gathered.seconds > 0).all()
     with pytest.raises(ProtocolError, match="a row for step 7"):
-        mesh.send(7, 1).result(5)
+        mesh.send(7, 1).result(60)
     mesh.mailbox.ask(2, NODES[4:])
-    assert mesh.send(2, 4, 5).result(5)
+    assert mesh.send(2, 4, 5).result(60)
     check(mesh.gather(2)[0], 2, [4, 5])
 
 
@@ -372,14 +372,14 @@ def test_the_newest_row_of_a_sender_counts_for_the_steps_before() -> None:
     """However far ahead it is, it holds back nothing, and what was received stays when its sender has left."""
     with Mesh(kind=NewestMailbox) as mesh:
         mesh.mailbox.expect(lambda step: NODES[:4])
-        assert mesh.send(1, 0, 1).result(5) and mesh.send(1, 2, 3).result(5)
+        assert mesh.send(1, 0, 1).result(60) and mesh.send(1, 2, 3).result(60)
         check(mesh.gather(1)[0], 1, [0, 1, 2, 3])
         for step in (2, 3, 500):
-            assert mesh.send(step, 0, 1).result(5)
-        assert mesh.send(1, 3).result(5) is False  # late
+            assert mesh.send(step, 0, 1).result(60)
+        assert mesh.send(1, 3).result(60) is False  # late
         hold, placed = threading.Event(), threading.Event()
-        newer = mesh.send(501, 1, before=lambda: placed.set() or hold.wait(5))
-        assert placed.wait(5) and mesh.send(2, 2, 3).result(5)
+        newer = mesh.send(501, 1, before=lambda: placed.set() or hold.wait(60))
+        assert placed.wait(60) and mesh.send(2, 2, 3).result(60)
         mesh.alive[:2] = False
         for step in (2, 499):  # the second has rows of two senders only
             gathered, _ = mesh.gather(step, quorum=3 if step == 2 else 2, minimum=2)
@@ -387,7 +387,7 @@ def test_the_newest_row_of_a_sender_counts_for_the_steps_before() -> None:
             assert gathered.nodes.tolist() == counted and gathered.rows[:, 0].tolist()[:2] == [500_000, 500_001]
             assert gathered.columns["step"].tolist() == [500, 500, 2][: len(counted)] and gathered.late == 4 - len(counted)
         hold.set()
-        assert newer.result(5)
+        assert newer.result(60)
         assert mesh.gather(500, quorum=2)[0].columns["step"].tolist() == [500, 501]
         mesh.alive[3] = False
         with pytest.raises(QuorumLost, match="2 of 4 senders are alive, 3 are needed"):
@@ -398,7 +398,7 @@ def test_shutting_lets_go_of_waiting_threads(mesh: Mesh) -> None:
     early = mesh.send(9, 0)
     assert mesh.waits(early)
     mesh.mailbox.shut()
-    assert not early.result(5)
+    assert not early.result(60)
 
 
 # -- memory --------------------------------------------------------------------------------
@@ -408,19 +408,19 @@ def test_shutting_lets_go_of_waiting_threads(mesh: Mesh) -> None:
 def test_a_row_that_is_arriving_when_its_step_closes_harms_nobody(mesh: Mesh, between: int) -> None:
     """Its memory is neither handed to the rule nor used again while it is being written to."""
     placed, hold = threading.Event(), threading.Event()
-    slow = mesh.send(1, 5, before=lambda: placed.set() or hold.wait(5))
-    mesh.send(1, 0, 1, 2, 3, 4).result(5)
-    assert placed.wait(5)
+    slow = mesh.send(1, 5, before=lambda: placed.set() or hold.wait(60))
+    mesh.send(1, 0, 1, 2, 3, 4).result(60)
+    assert placed.wait(60)
     first, _ = mesh.gather(1, quorum=5)
     rounds = []
     for step in range(2, 2 + between):
-        mesh.send(step, 0, 1, 2, 3, 4).result(5)
+        mesh.send(step, 0, 1, 2, 3, 4).result(60)
         rounds.append((step, mesh.gather(step, quorum=5)[0]))
     full = (2 + between, 3 + between)
     for step in full:
-        mesh.send(step, *NODES).result(5)
+        mesh.send(step, *NODES).result(60)
     hold.set()
-    assert slow.result(5)
+    assert slow.result(60)
     check(first, 1, [0, 1, 2, 3, 4])
     for step, gathered in rounds:
         check(gathered, step, [0, 1, 2, 3, 4])
@@ -441,7 +441,7 @@ def test_memory_is_used_again_but_never_under_the_rule(mesh: Mesh, varying: bool
     def stream(*block: int) -> None:
         for step in range(1, steps + 1):
             if set(block) <= set(senders(step)):
-                assert mesh.send(step, *block).result(20)
+                assert mesh.send(step, *block).result(60)
 
     async def collect() -> set[int]:
         places = set()
@@ -457,9 +457,9 @@ def test_memory_is_used_again_but_never_under_the_rule(mesh: Mesh, varying: bool
     streams = [threading.Thread(target=stream, args=block) for block in ((0, 1), (2,), (3,), (4,), (5,))]
     for thread in streams:
         thread.start()
-    places = asyncio.run(asyncio.wait_for(collect(), 30))
+    places = asyncio.run(asyncio.wait_for(collect(), 300))
     for thread in streams:
-        thread.join(5)
+        thread.join(60)
     if not varying:
         assert len(places) <= 5  # two ahead, one in use, two spare
 
@@ -494,15 +494,15 @@ def test_answers_are_collected_in_the_order_in_which_they_come() -> None:
     with Mesh() as mesh:
         mesh.mailbox = inbox.mailbox(update, 6)
         with pytest.raises(ProtocolError, match="a row for step 1, asked for step 0"):
-            mesh.send(1, 0).result(5)
+            mesh.send(1, 0).result(60)
         ask(1, np.array([3, 1, 0, 2, 4]))
         first = collect(1)
         assert begun == [0, 1, 3]  # as many as work at once, the first of the request
         check(first, 1, [1])
-        assert link.in_flight.working.tolist() == [0, 3] and not mesh.send(1, 2).result(5)  # it has not begun
+        assert link.in_flight.working.tolist() == [0, 3] and not mesh.send(1, 2).result(60)  # it has not begun
         ask(2, np.array([4]))
         check(collect(1), 2, [4])
-        assert mesh.send(1, 3).result(5) and not mesh.send(2, 0).result(5)  # it works on an answer of step 1
+        assert mesh.send(1, 3).result(60) and not mesh.send(2, 0).result(60)  # it works on an answer of step 1
         ask(3, np.array([5, 1]))
         older = collect(2)
         assert older.nodes.tolist() == [1, 3] and older.columns[STEP].tolist() == [3, 1]

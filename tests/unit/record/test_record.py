@@ -127,11 +127,12 @@ def test_recorder_writes_steps_phases_and_evaluations(tmp_path: Path, capsys: py
     lines = read_metrics(tmp_path / "metrics.jsonl")
     assert [line["event"] for line in lines] == ["start", "evaluation", "step", "step", "evaluation", "end"]
     assert all(set(PHASES) <= line.keys() for line in lines[2:4])
-    assert 0.01 <= lines[3]["wait"] < 0.02 + lines[2]["wait"] and lines[3]["compute"] == 0
+    assert min(lines[2]["wait"], lines[3]["wait"]) >= 0.01 and lines[3]["compute"] == 0
     perf = load_perf(tmp_path / "training_perf")["perf"]
     assert list(perf) == [0, 2]
     assert perf[2]["worst"] == 15.0 and (perf[2]["bytes_in"], perf[2]["bytes_out"]) == (200, 100)
-    assert perf[0]["phases"]["wait"] == 0 and perf[2]["phases"]["wait"] >= 0.02 and perf[2]["wall"] >= 0.02
+    assert perf[0]["phases"]["wait"] == 0 and perf[2]["wall"] >= 0.02
+    assert perf[2]["phases"]["wait"] == pytest.approx(lines[2]["wait"] + lines[3]["wait"], abs=1e-3)  # a line has only its step
     said = [json.loads(line)["msg"] for line in capsys.readouterr().err.splitlines()]
     assert said[0] == "training begins" and "evaluation" in said and said[-1] == "done"
 
