@@ -37,6 +37,7 @@ from tests.support import fork_client
 from tests.support.forking import begin
 
 SOCKET = "socket"
+SYS_PIDFD_OPEN = 434
 ABOVE = 500
 """The numbers of files that a process is given are smaller."""
 MAINS: dict[str, Callable[[], object]] = {
@@ -138,7 +139,7 @@ class Server:
                 os.close(number)
         note = self.root / str(who)
         note.write_text(str(pid))
-        ended = os.pidfd_open(pid)
+        ended = pidfd_open(pid)
         self.clients[pid] = client
         self.selector.register(client, selectors.EVENT_READ, functools.partial(self.hear, client, pid))
         self.selector.register(ended, selectors.EVENT_READ, functools.partial(self.reap, ended, client, pid, note))
@@ -192,6 +193,13 @@ def on_host_of(pid: int) -> Iterator[list[int]]:
         enter(own)
         for number in opened:
             os.close(number)
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that becomes readable when a process ends. conda's Python has no `os.pidfd_open`."""
+    if (descriptor := ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)) < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return descriptor
 
 
 def enter(namespace: int) -> None:

@@ -77,7 +77,7 @@ def test_stop_before_the_start(case: Case) -> None:
 
 
 def test_signals_before_python_3_9(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, "pidfd_open")
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
     with subprocess.Popen(SLEEP) as process:
         who = processes.identity(process.pid) or {}
         assert not processes.send({**who, "start_time": 1}, signal.SIGKILL)

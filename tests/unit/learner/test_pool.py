@@ -16,6 +16,7 @@ from kuiper.aggregation.sums import partial_sum
 from kuiper.errors import JobFailed
 from kuiper.learner import Learner, pool
 from kuiper.optim import SGD
+from kuiper.runtime.pool import anonymous_file
 from tests.support.learners import NODES, N, dense, learner, points
 
 SGD_ = SGD(0.2, momentum=0.9)
@@ -28,7 +29,7 @@ def fresh() -> Learner:
 @pytest.fixture
 def pooled() -> Iterator[tuple[pool.PooledLearner, list[socket.socket]]]:
     """A pool of two that are threads, and their ends of the sockets."""
-    memories = [os.memfd_create("test") for _ in range(5)]
+    memories = [anonymous_file() for _ in range(5)]
     take, deal = os.pipe()
     pairs = [socket.socketpair() for _ in range(2)]
     ours = pool.PooledLearner(fresh(), SGD_, memories, deal, [here for here, _ in pairs])

@@ -3,6 +3,7 @@
 import json
 import random
 import socket
+import sys
 import tracemalloc
 from collections import Counter
 from dataclasses import replace
@@ -74,7 +75,7 @@ def test_a_request_has_one_attachment_or_one_for_each_receiver(per_receiver):
     ["cpu", "float32", [1 << 40]], ["cpu", "float32", [-1]], ["cpu", "float32", [0, 1 << 47, 1 << 47]], ["cpu", "float32", [1] * 99],
     ["cpu", "object", []], ["numpy", "bfloat16", [0]], ["scalar", "O", 1], ["scalar", "int8", 1e400], ["namedtuple", ["a", "b"], 1],
     ["dict", 1], ["dict", ["list"], 1], ["dict", 1 << 70, 1], ["Size", "a"], [], {"a": 1}, "[1", '["list"]', '["dict","upload",3]',
-    pytest.param("[" * 100_000, id="unclosed"), pytest.param(json.loads('["list",' * 40 + "1" + "]" * 40), id="deep"),
+    pytest.param(json.loads('["list",' * 40 + "1" + "]" * 40), id="deep"),
     pytest.param("[" + "[]," * 300_000 + "[]]", id="many"), pytest.param('"' + "a" * (1 << 24) + '"', id="long"),
 ])
 def test_a_malformed_outline_is_refused_before_it_takes_memory(outline):
@@ -84,6 +85,19 @@ def test_a_malformed_outline_is_refused_before_it_takes_memory(outline):
         with pytest.raises(ProtocolError):
             messages.unpack(data, CPU)
         assert tracemalloc.get_traced_memory()[1] < 2 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_an_outline_that_exhausts_the_stack_is_refused():
+    """From Python 3.14 the parser goes as deep as the C stack allows, so only MAX_ENTRIES bounds the lists that it makes."""
+    depth = 100_000
+    data = with_outline("[" * depth)
+    tracemalloc.start()
+    try:
+        with pytest.raises(ProtocolError, match="malformed outline"):
+            messages.unpack(data, CPU)
+        assert tracemalloc.get_traced_memory()[1] < 2 * depth * sys.getsizeof([])
     finally:
         tracemalloc.stop()
 
