@@ -1,4 +1,4 @@
-# study.yml with 0%, 10% and 25% corrupted clients. Oort's authors give a blacklist of 50 rounds for their Figure 15,
+# Oort with 0%, 10% and 25% corrupted clients. Its authors give a blacklist of 50 rounds for their Figure 15,
 # and Plato's default is 10. See docs/reproductions.md.
 job_name: oort-blacklist
 mode: simulate

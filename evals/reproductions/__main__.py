@@ -16,6 +16,7 @@ import sys
 from pathlib import Path
 
 from evals.reproductions import runner
+from evals.reproductions.controls import CONTROLS
 from evals.reproductions.results import EVALS, Study
 from evals.reproductions.studies import SUMMARIES
 from evals.reproductions.tables import TABLES
@@ -32,9 +33,11 @@ def page(path: Path = PAGE) -> str:
     """Return a page with current tables."""
 
     def filled(found: re.Match[str]) -> str:
-        table = TABLES.get(found[2])
         try:
-            text = table.text(Study(EVALS / table.spec)) if table else SUMMARIES[found[2]].text()
+            if table := TABLES.get(found[2]):
+                text = table.text(Study(EVALS / table.spec))
+            else:
+                text = CONTROLS[found[2]]() if found[2] in CONTROLS else SUMMARIES[found[2]].text()
         except RecordError:
             if UNRECORDED not in found[0]:
                 raise

@@ -97,7 +97,8 @@ class Table:
             groups.setdefault(tuple(cell.cell.labels[key] for key in self.keys), []).append(
                 (cell.job_conf["seed"], line)
             )
-        headings = [*self.keys.values(), *self.headings(), "Seeds", "Runs done", "CPU minutes"]
+        unfinished = not all(lines)
+        headings = [*self.keys.values(), *self.headings(), "Seeds", *["Runs done"] * unfinished, "CPU minutes"]
         rows = []
         for labels, runs in groups.items():
             done = [line for _, line in runs if line]
@@ -105,7 +106,7 @@ class Table:
                 *(NAMES.get(label, label) for label in labels),
                 *self.results(labels, done if len(done) == len(runs) else [], lines),
                 str(len({seed for seed, _ in runs})),
-                f"{len(done)} of {len(runs)}",
+                *[f"{len(done)} of {len(runs)}"] * unfinished,
                 f"{sum(line['cpu_seconds'] for line in done) / 60:.1f}" if done else "",
             ])  # fmt: skip
         return markdown(headings, *rows)

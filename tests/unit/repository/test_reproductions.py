@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from itertools import pairwise
+from itertools import pairwise, permutations
 from pathlib import Path
 
 import numpy as np
@@ -16,6 +16,7 @@ from torch.nn import functional as F
 from evals.byzfl import byzfl_split
 from evals.reproductions import __main__ as reproductions
 from evals.reproductions import studies, tables
+from evals.robust_gossip import masks
 from evals.robust_gossip.cliques import cliques
 from kuiper import aggregation, attacks, registry
 from kuiper.errors import RecordError
@@ -130,6 +131,25 @@ def test_the_cliques_share_no_digit() -> None:
     assert len(set(np.concatenate(parts))) == 160
 
 
+def test_the_mask_experiment_mixes_by_the_published_rule() -> None:
+    """x_i + sum over neighbours j of clip(x_j - x_i, 1) / 11, where nodes 0 and 19 hold the bridge."""
+    torch.manual_seed(1)
+    models = [torch.nn.Linear(6, 2) for _ in range(20)]
+
+    def vectors() -> np.ndarray:
+        return np.stack([torch.cat([model.weight.flatten(), model.bias]).detach().numpy() for model in models])
+
+    before = vectors()
+    expected, norms = before.copy(), []
+    for i, j in permutations(range(20), 2):
+        if i // 10 == j // 10 or {i, j} == {0, 19}:
+            norms.append(np.linalg.norm(before[j] - before[i]))
+            expected[i] += (before[j] - before[i]) * min(1, 1 / norms[-1]) / 11
+    masks.gossip(models)
+    assert min(norms) < 1 < max(norms)
+    np.testing.assert_allclose(vectors(), expected, atol=1e-6)
+
+
 @pytest.mark.parametrize("page", reproductions.PAGES, ids=lambda page: page.parent.name)
 def test_the_page_shows_the_committed_lines(page: Path) -> None:
     assert page.read_text() == reproductions.page(page), "run `python -m evals.reproductions page`"
@@ -151,7 +171,7 @@ def test_tables_tell_agreement_misses_and_missing_runs(tmp_path: Path) -> None:
     table = tables.Table("", {"selector": "S"}, tables.final, {("random",): (90, 1), ("oort",): (90, 1)})
     seconds = {"random": 1, "oort": 1}
     text = table.text(study_with(tmp_path, {"random": [9, 95, 89.5], "oort": [9, 90, 88]}, seconds))
-    assert "| random | 90 | 89.50 | -0.50, agrees | 1 | 1 of 1 | 1.5 |" in text and "-2.00, **miss**" in text
+    assert "| random | 90 | 89.50 | -0.50, agrees | 1 | 1.5 |" in text and "-2.00, **miss**" in text
     assert "| Oort | 90 | not run yet |  | 1 | 0 of 1 |" in table.text(study_with(tmp_path, {"random": [9, 9, 9]}, seconds))
 
 
