@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import is_dataclass
 from types import SimpleNamespace
 from typing import Any
@@ -46,8 +46,11 @@ class _LayerAttributes:
         tables = [each for each in values if type(each) in (dict, OrderedDict, defaultdict, list, set)]
         tables += [vars(each) for each in values if _is_configuration(each)]
         self._entries = [(each, each.copy()) for each in (*owners, *tables)]
-        plain = (each for each in values if type(each) is Tensor and each.layout is torch.strided)
-        self._tensors = [(each.data, each.data.clone()) for each in plain if not (each.requires_grad or each.is_meta)]
+        self._tensors = []
+        for each in (each for each in values if type(each) is Tensor and each.layout is torch.strided):
+            with suppress(RuntimeError):  # An activation that was kept under `vmap` cannot be read.
+                if not each.requires_grad and each.data_ptr():
+                    self._tensors.append((each.data, each.clone()))
 
     def restore(self) -> None:
         for layer, kind in self._classes:

@@ -58,7 +58,7 @@ class _Recorder:
         """Return True for the first few settings files that the user's code reads, outside hidden folders."""
         if not (self._settings_left and path.endswith(_SETTINGS)) or "/." in path:
             return False
-        for frame, _ in traceback.walk_stack(None):
+        for frame, _ in traceback.walk_stack(sys._getframe()):
             file = frame.f_code.co_filename
             if file.startswith(_KUIPER) and file != __file__:
                 return False

@@ -167,3 +167,11 @@ def test_a_sandbox_undoes_changes_inside_attributes():
         model.memory.append(1)
         model.prototypes += 1
     assert (model.args.temperature, model.options, model.memory, model.prototypes.tolist()) == (1, {"p": 0.5}, [], [0, 0])
+
+
+def test_a_sandbox_takes_a_model_that_has_kept_an_activation_under_vmap():
+    model = nn.Linear(1, 1)
+    torch.vmap(lambda x: setattr(model, "features", x + 1) or x)(torch.ones(2, 1))
+    with sandbox(model):
+        model.in_features = 2
+    assert model.in_features == 1
