@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
+from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import is_dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import torch
@@ -27,6 +31,42 @@ class Flags:
         for parameter, requires_grad in self._parameters:
             if parameter.requires_grad != requires_grad:
                 parameter.requires_grad = requires_grad
+
+
+class _LayerAttributes:
+    """The attributes of a module's layers, such as `p` and `track_running_stats`, and their hooks and sublayers.
+
+    Of attributes that are containers, configurations or plain tensors, the direct contents are included.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self._classes = [(layer, type(layer)) for layer in module.modules()]
+        owners = [vars(layer) for layer in module.modules()]
+        values = [each for own in owners for each in own.values()]
+        tables = [each for each in values if type(each) in (dict, OrderedDict, defaultdict, list, set)]
+        tables += [vars(each) for each in values if _is_configuration(each)]
+        self._entries = [(each, each.copy()) for each in (*owners, *tables)]
+        self._tensors = []
+        for each in (each for each in values if type(each) is Tensor and each.layout is torch.strided):
+            with suppress(RuntimeError):  # An activation that was kept under `vmap` cannot be read.
+                if not each.requires_grad and each.data_ptr():
+                    self._tensors.append((each.data, each.clone()))
+
+    def restore(self) -> None:
+        for layer, kind in self._classes:
+            if type(layer) is not kind:  # A parametrization replaces the class.
+                layer.__class__ = kind
+        for table, entries in self._entries:
+            table.clear()
+            (table.extend if isinstance(table, list) else table.update)(entries)
+        for tensor, values in self._tensors:
+            if _differs(tensor, values):
+                tensor.copy_(values)
+
+
+def _is_configuration(value: Any) -> bool:
+    is_record = isinstance(value, Namespace | SimpleNamespace) or is_dataclass(type(value))
+    return (is_record or hasattr(type(value), "to_json_string")) and hasattr(value, "__dict__")  # as in transformers
 
 
 class Snapshot:
@@ -117,7 +157,8 @@ def sandbox(
     """Undo what a `with` block does to a module, to the global generators and to the entries of a dict.
 
     Args:
-        module: its tensors, modes, `requires_grad` and `.grad` are restored. The block begins without gradients.
+        module: its tensors, attributes, hooks, `requires_grad` and `.grad` are restored. The block begins without
+            gradients.
         draws: a key of `kuiper.random.keys` that seeds the generators within the block; None leaves them alone.
         state: gets its earlier entries back. They are not copied, so the block must replace them.
         spared: names of tensors that keep their new values.
@@ -135,6 +176,7 @@ def sandbox(
             snapshot = Snapshot(module, caches=caches, device=device)
             snapshot.values = {name: each for name, each in snapshot.values.items() if name not in spared}
             stack.callback(snapshot.restore)
+            stack.callback(_LayerAttributes(module).restore)
             module.zero_grad()
         yield
 

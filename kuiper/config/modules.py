@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from kuiper.compat.names import current_module
+from kuiper.files.messages import warn
 from kuiper.spec import schema
 
 _KUIPER = Path(__file__).resolve().parents[1]
@@ -123,13 +124,16 @@ def names(module: ast.Module) -> set[str]:
 def unimportable(module: Path, folder: Path, seen: frozenset[Path] = frozenset()) -> tuple[str, str]:
     """Why a module beside the spec cannot be imported on this machine, and what to do; ("", "") if nothing is found.
 
-    Imports within `try`, `if` or a function are left to the module itself.
+    Imports within `try`, `if` or a function are left to the module itself, and so are those of modules that change
+    `sys.path`.
     """
-    return _unimportable(module, folder, {module, *seen})
+    return _unimportable(module, folder, dict.fromkeys(seen, False))
 
 
-def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str]:
-    for node in parsed(module).body:
+def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[str, str]:
+    tree = parsed(module)
+    seen[module] = _edits_path(tree)
+    for node in tree.body:
         location = f"{module.name}:{getattr(node, 'lineno', 0)}"
         if isinstance(node, ast.ImportFrom) and node.level and module.parent == folder:
             return (
@@ -143,11 +147,13 @@ def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str
         )
         for dotted in wanted:
             file, rest = find(dotted.split("."), folder)
+            warn_if_hidden(dotted, folder)
             if file is None and not importable(dotted):
-                return (
-                    f"{location} imports {dotted!r}, which is neither installed here nor beside the spec",
-                    "install it, or correct the name",
-                )
+                missing = f"{location} imports {dotted!r}, which is neither installed here nor beside the spec"
+                if not any(seen.values()):
+                    return missing, "install it, or correct the name"
+                if parent := _parent_with(dotted, folder, [each for each, edits in seen.items() if edits]):
+                    return missing, f"a job runs a copy of the spec's folder, so put {parent} on PYTHONPATH"
             if file is None or file.suffix != ".py":
                 continue
             own = is_own(file, folder)
@@ -162,11 +168,37 @@ def _unimportable(module: Path, folder: Path, seen: set[Path]) -> tuple[str, str
                         schema.nearest(lacking, sorted(names(parsed(file)))),
                     )
             if own and file not in seen:
-                seen.add(file)
                 found = _unimportable(file, folder, seen)
                 if found[0]:
                     return found
     return "", ""
+
+
+def warn_if_hidden(dotted: str, folder: Path) -> None:
+    """Warn if a module beside the spec is not the one that a job imports, since installed modules come first."""
+    top = dotted.partition(".")[0]
+    beside = None if top == "kuiper" or top in sys.stdlib_module_names else _look([folder], top)[0]
+    used = beside and find([top], folder)[0]
+    if beside and used and used.is_file() and not used.samefile(beside):
+        shown = beside.parent if beside.name == "__init__.py" else beside
+        warn(shown, f"is not used, because {used} has the same name; rename one, or uninstall that")
+
+
+def _edits_path(module: ast.Module) -> bool:
+    """Return True if a module may add folders to `sys.path`. What it can then import is only known when it runs."""
+    attributes = (ast.unparse(node) for node in ast.walk(module) if isinstance(node, ast.Attribute))
+    return not {"sys.path", "site.addsitedir"}.isdisjoint(attributes)
+
+
+def _parent_with(dotted: str, folder: Path, editors: list[Path]) -> Path | None:
+    """Return the folder above the spec's that has a module, if the code reaches it by a relative path."""
+    nodes = [node for each in editors for node in ast.walk(parsed(each))]
+    texts = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+    uses_file = any(isinstance(node, ast.Name) and node.id == "__file__" for node in nodes)
+    if not (uses_file or any(text.startswith("..") for text in texts)):
+        return None
+    parents = (each for each in folder.absolute().parents if not any(text.rstrip("/") == str(each) for text in texts))
+    return next((each for each in parents if _look([each], dotted.partition(".")[0])[0]), None)
 
 
 def importable(dotted: str) -> bool:

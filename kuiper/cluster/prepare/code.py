@@ -254,7 +254,9 @@ def pack(
     files |= paths
     if beside is not None:
         files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
-    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, state(PACKAGE), paths=paths)
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(PACKAGE.parts)  # perhaps in the user's checkout
+    git = None if is_installed else state(PACKAGE)
+    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, git, paths=paths)
 
 
 def snapshot_of(spec: Spec) -> Snapshot:
@@ -290,7 +292,7 @@ def state(folder: Path) -> dict[str, Any] | None:
     if commit is None:
         return None
     changes = _ask_git(folder, "status", "--porcelain", "--untracked-files=no")
-    return {"commit": commit, "modified": bool(changes)}
+    return {"commit": commit, "modified": changes != ""}  # also if git did not answer
 
 
 def _ask_git(folder: Path, *arguments: str) -> str | None:
