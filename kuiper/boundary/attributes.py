@@ -130,7 +130,7 @@ class Attributes:
 
     def _layer_attributes(self, instance: Any) -> dict[tuple[str, str, str], Any]:
         """Return the modes, plain attributes and unsaved buffers of the layers in the instance's modules."""
-        found = {}
+        found: dict[tuple[str, str, str], Any] = {}
         for name, module in _of(instance).items():
             is_saved = name in self._loadable and isinstance(module, nn.Module)
             for path, layer in module.named_modules() if is_saved else ():
