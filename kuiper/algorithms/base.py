@@ -463,13 +463,8 @@ class Algorithm(ABC):
             return {}
         return rejection(rule or self.job.rule, self.honest(gathered.nodes), self.job.trusted)
 
-    def aggregate(self, step: int, gathered: Gathered, f: int, rule: Rule | SplitRule | None = None) -> torch.Tensor:
-        """Apply a rule, by default that of the job, to the rows of a gather, -> (d,).
-
-        Raises:
-            JobFailed: the row that the rule trusts is missing; or the rule fails.
-            SpecError: the rule takes context that the algorithm does not supply.
-        """
+    def require_trusted_row(self, step: int, gathered: Gathered) -> None:
+        """Raise JobFailed if the row that the rule trusts is not that of the trusted node."""
         node, nodes = self.job.trusted, gathered.nodes
         if node is not None and (len(nodes) <= node or nodes[node] != node):
             absent = np.setdiff1d(np.arange(node + 1), nodes).tolist()
@@ -478,6 +473,15 @@ class Algorithm(ABC):
                 f"of nodes {absent}",
                 "resume the job with these nodes, or choose a rule that trusts none",
             )
+
+    def aggregate(self, step: int, gathered: Gathered, f: int, rule: Rule | SplitRule | None = None) -> torch.Tensor:
+        """Apply a rule, by default that of the job, to the rows of a gather, -> (d,).
+
+        Raises:
+            JobFailed: the row that the rule trusts is missing; or the rule fails.
+            SpecError: the rule takes context that the algorithm does not supply.
+        """
+        self.require_trusted_row(step, gathered)
         rule = rule or self.job.rule
         assert rule is not None
         if not _takes(rule):

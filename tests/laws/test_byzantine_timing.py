@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from kuiper.errors import SpecError
+from kuiper.errors import JobFailed, SpecError
 from kuiper.selection import Oort
 from tests.reference.simulation import BATCH, UNEQUAL_DEVICES, Simulation
 
@@ -58,3 +58,10 @@ def test_arrival_follows_the_timing_and_the_selector_learns_device_times(attack,
 def test_first_is_refused_where_it_would_be_ignored(conf: dict, tmp_path: Path) -> None:
     with pytest.raises(SpecError, match="byzantine_timing is first"):
         Simulation(tmp_path, conf | {"byzantine_timing": "first"})
+
+
+@pytest.mark.parametrize("name", ["collectives", "learn"])
+def test_no_other_row_is_trusted_in_place_of_a_missing_one(name: str, tmp_path: Path) -> None:
+    attacked = {"num_byzantine": 1, "byzantine": [0], "attack": "nan", "on_nan": "drop", "aggregator": {"monna": {"reference": 1}}}
+    with pytest.RaisesGroup(pytest.RaisesExc(JobFailed, match="the rule trusts row 1, that of node 1"), flatten_subgroups=True):
+        Simulation(tmp_path, {"algorithm": name} | attacked)

@@ -82,6 +82,7 @@ class RobustPeers(PeerAlgorithm):
 
     def _aggregate_at(self, node: int, step: int, gathered: Gathered) -> torch.Tensor:
         usable, rule = self.policy.gathered(step, gathered), self.rule_of[node]
+        self.require_trusted_row(step, usable)
         result = rule(usable.rows, self.job.f, step, nodes=usable.nodes)
         if self._rejection_columns and node not in self._rejections:
             self._rejections[node] = self._rejection(usable, rule)

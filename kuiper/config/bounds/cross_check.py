@@ -55,7 +55,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", "aggregator", "pre_aggregator", "attack"}, rule.context),
         ({"algorithm", "aggregator", "pre_aggregator", "num_servers"}, rule.model_rule),
         ({"aggregator", "pre_aggregator", "dataset", "validation"}, rule.root_samples),
-        ({*COUNTS, "algorithm", "aggregator", "quorum", "deadline", "byzantine", "seed"}, rule.trusted_row),
+        ({*COUNTS, "algorithm", "aggregator", "quorum", "deadline", "byzantine", "seed", "attack"}, rule.trusted_row),
         ({*COUNTS, "quorum", "deadline", "algorithm", "aggregator", "pre_aggregator", "attack"}, rule.needed_rows),
         ({"clock", "algorithm", "transport", "num_servers"}, run.clock),
         ({"pool", "device"}, processes.pool),

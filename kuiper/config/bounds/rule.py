@@ -92,6 +92,12 @@ def trusted_row(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
             f"{start}, which with a {key} may come too late",
             f"leave {key} out, or choose a rule that trusts no row",
         )
+    elif arrival(conf).rows < n - silent_nodes(conf):
+        report(
+            "aggregator",
+            f"{start}, which with `asynchronous: true` may come too late",
+            "write `asynchronous: false`, or choose a rule that trusts no row",
+        )
     from kuiper import random
 
     attackers = conf["byzantine"]

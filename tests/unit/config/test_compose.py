@@ -152,6 +152,7 @@ def test_ways_to_set_a_parameter(job, form):
         ({"aggregator": {"ctma": {"base": "monna"}}, "pre_aggregator": ["nnm", "bucketing"]},
          "pre_aggregator", "monna trusts row 0, and behind bucketing"),
         ({"aggregator": "monna", "quorum": 9}, "aggregator", "which with a quorum may come too late"),
+        ({"aggregator": "monna", "f": 1, "algorithm": {"learn": {"asynchronous": True}}}, "aggregator", "may come too late"),
         ({"aggregator": {"ctma": {"base": "fltrust"}}, "byzantine": [3, 0], "num_byzantine": 2, "attack": "ipm"},
          "aggregator", "fltrust trusts the row of node 0, which is Byzantine"),
         ({"aggregator": "monna", "algorithm": {"fedavg": {"clients_per_round": 5}}, "steps": ..., "rounds": 2},
