@@ -5,8 +5,9 @@ Dimension letters: k nodes of a block, d parameters, b bytes of a row on the wir
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 import torch
@@ -143,6 +144,21 @@ def _batches(count: int, width: int) -> list[slice]:
     """Split rows into batches of at most _VALUES values, or of one row."""
     size = max(1, _VALUES // width)
     return [slice(start, start + size) for start in range(0, count, size)]
+
+
+def shapes_in_span(shapes: Sequence[Sequence[int]], start: int, stop: int) -> list[torch.Size]:
+    """Return the shapes within columns start..stop-1. A cut tensor keeps its whole rows, and the rest are vectors."""
+    found, offset = [], 0
+    for shape in shapes:
+        size, width = math.prod(shape), math.prod(shape[1:])
+        first, last = max(start - offset, 0), min(stop - offset, size)
+        if first < last:
+            head = min(-first % width, last - first)
+            rows, tail = divmod(last - first - head, width)
+            parts = [shape] if last - first == size else [(head,), (rows, *shape[1:]), (tail,)]
+            found += [torch.Size(part) for part in parts if math.prod(part)]
+        offset += size
+    return found
 
 
 def piece_bounds(width: int) -> list[tuple[int, int]]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -31,21 +32,24 @@ class CodecCompressor(RowCompressor):
     """Sends the bytes of the tensors that `codec.encode(vector)` returns, for `codec.decode(encoded, size)`.
 
     A method that names `generator` gets one that is keyed by seed, sender and step, so both ends draw the same.
-    The same holds for the global generators.
+    The same holds for the global generators. `for_span` builds the compressor again, with the `shapes` of a fragment.
     """
 
-    def __init__(self, codec: Any, seed: int) -> None:
+    def __init__(self, codec: Any, seed: int, for_span: Callable[[int, int], Any]) -> None:
         if not all(callable(getattr(codec, name, None)) for name in _METHODS):
             raise SpecError(
                 f"its target returns {type(codec).__name__}",
                 "name a class with the methods `encode(vector)` and `decode(encoded, size)`",
                 key="compressor",
             )
-        self._codec, self._seed = codec, seed
+        self._codec, self._seed, self._for_span = codec, seed, for_span
         self._methods = {
             name: UserFunction("compressor", partial(getattr(codec, name)), ["generator"]) for name in _METHODS
         }
         self._forms: dict[int, tuple[bool, _Form]] = {}
+
+    def for_span(self, start: int, stop: int) -> CodecCompressor:
+        return cast(CodecCompressor, self._for_span(start, stop))
 
     def row_bytes(self, width: int) -> int:
         return sum(dtype.itemsize * shape.numel() for dtype, shape in self._expected(width)[1])

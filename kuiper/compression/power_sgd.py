@@ -11,7 +11,7 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper._base.memory.pieces import is_large, spans
-from kuiper.compression.base import BatchedCompressor
+from kuiper.compression.base import BatchedCompressor, shapes_in_span
 
 
 class PowerSGD(BatchedCompressor):
@@ -42,21 +42,14 @@ class PowerSGD(BatchedCompressor):
         self, rank: int = 2, shapes: Sequence[Sequence[int]] = (), seed: int = 0, error_feedback: bool = True
     ) -> None:
         self.rank = rank
-        self.shapes = [(int(np.prod(shape[:1])), int(np.prod(shape[1:]))) for shape in shapes]
+        self.shapes = _as_matrices(shapes)
         self.seed = seed
         self.error_feedback = error_feedback
 
     def for_span(self, start: int, stop: int) -> PowerSGD:
         """Treat the whole rows that a matrix has within the span as a matrix, and send its cut rows as they are."""
-        part, offset = copy.copy(self), 0
-        part.shapes = []
-        for n, m in self.shapes:
-            first, last = max(start - offset, 0), min(stop - offset, n * m)
-            if first < last:
-                head = min(-first % m, last - first)
-                rows, tail = divmod(last - first - head, m)
-                part.shapes += [shape for shape in ((head, 1), (rows, m), (tail, 1)) if shape[0]]
-            offset += n * m
+        part = copy.copy(self)
+        part.shapes = _as_matrices(shapes_in_span(self.shapes, start, stop))
         return part
 
     def row_bytes(self, width: int) -> int:
@@ -158,3 +151,7 @@ def _factors_in_pieces(matrix: Tensor, start: Tensor) -> tuple[Tensor, Tensor]:
     for rows in tiles:
         weights.addmm_(basis[rows].T, matrix[rows].double())
     return basis, weights.T
+
+
+def _as_matrices(shapes: Sequence[Sequence[int]]) -> list[tuple[int, int]]:
+    return [(int(np.prod(shape[:1])), int(np.prod(shape[1:]))) for shape in shapes]

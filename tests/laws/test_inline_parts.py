@@ -49,6 +49,7 @@ SAME = {
     "compressor": (ROUNDS | BATCH_NORM, "compressor", mine("TopK", ratio=0.2), {"top_k": {"ratio": 0.2, "error_feedback": False}}),
     "error feedback": (ROUNDS, "compressor", mine("TopK", ratio=0.2, error_feedback=True), {"top_k": {"ratio": 0.2}}),
     "dtypes of a compressor": (ROUNDS, "compressor", mine("Mixed"), "bfloat16"),
+    "shapes of a fragment": (STEPS | BATCH_NORM | {"algorithm": {"diloco": {"local_steps": 3, "fragments": 3}}}, "compressor", mine("PerTensor"), "none"),
     "class of a selector": (ROUNDS, "selector", {"_target_": "kuiper.selection.round_robin.RoundRobin"}, "round_robin"),
     "partition": (ROUNDS, "partition", {"_target_": "kuiper.data.partition.dirichlet", "alpha": 0.5}, "dirichlet"),
     "server_optimizer": (ROUNDS | BATCH_NORM, "server_optimizer", *MOMENTUM),

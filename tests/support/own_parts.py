@@ -55,6 +55,20 @@ class TopK:
         return torch.zeros(size).index_put((encoded[1],), encoded[0])
 
 
+class PerTensor:
+    """Sends every tensor as it is."""
+
+    def __init__(self, shapes):
+        self.shapes = shapes
+
+    def encode(self, vector):
+        parts = vector.split([shape.numel() for shape in self.shapes])
+        return [part.view(shape) for part, shape in zip(parts, self.shapes, strict=True)]
+
+    def decode(self, encoded, size):
+        return torch.cat([each.flatten() for each in encoded])
+
+
 class Mixed:
     """Sends tensors whose sizes are no multiples of each other's items."""
 

@@ -13,6 +13,7 @@ import torch
 from kuiper.attacks.adversary import OFFERED
 from kuiper.boundary.calling import UserFunction, is_callable_class, is_users
 from kuiper.compression import Compressor
+from kuiper.compression.base import shapes_in_span
 from kuiper.compression.codec import CodecCompressor
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
@@ -44,7 +45,7 @@ def compressor(conf: Conf, allow: Sequence[str], seed: int, shapes: list[torch.S
         offered["error_feedback"] = conf.get("error_feedback", False)
     made = offer(factory(conf, allow), **offered)
     if made is not None and not hasattr(made, "row_bytes"):
-        made = CodecCompressor(made, seed)
+        made = CodecCompressor(made, seed, lambda *span: compressor(conf, allow, seed, shapes_in_span(shapes, *span)))
         made.error_feedback = conf.get("error_feedback", False)
     return made
 
