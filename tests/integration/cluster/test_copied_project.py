@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import json
 import os
 import shutil
@@ -15,6 +15,7 @@ import pytest
 
 import kuiper
 from kuiper.api.in_process import job as in_process
+from kuiper.cluster.prepare import code
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.cluster.study.reuse import Need, search
@@ -113,6 +114,36 @@ def test_settings_that_the_users_code_reads_by_an_absolute_path_are_tracked(tmp_
     settings.write_text("-1")
     assert reason() == "settings.json (changed)"
     assert stale_notes([Path(job["run_dir"])]) == ["Code has changed since the run used it: settings.json."]
+
+
+def test_an_extension_and_a_module_that_becomes_a_package_are_tracked(tmp_path: Path) -> None:
+    os.chdir(new_project(tmp_path / "a"))
+    (lib := tmp_path / "lib").mkdir()
+    extension = Path(shutil.copy(importlib.util.find_spec("markupsafe._speedups").origin, lib))
+    (lib / "helper.py").write_text("SIGN = 1")
+    head = f"import sys\nsys.path.append({str(lib)!r})\nimport _speedups, helper\n"
+    Path("mine.py").write_text(head + method("helper.SIGN"))
+    says("submit conf.yml --follow")
+    assert reason() == ""
+    extension.write_bytes((built := extension.read_bytes()) + b"\0")
+    assert reason() == f"{extension.name} (changed)"
+    extension.write_bytes(built)
+    (lib / "helper").mkdir()
+    (lib / "helper.py").rename(lib / "helper" / "__init__.py")
+    assert reason() == ""
+    (lib / "helper" / "__init__.py").write_text("SIGN = -1")
+    assert reason() == "helper.py (changed)"
+
+
+def test_no_commit_is_recorded_that_may_not_be_the_code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    for words in (["init", "-q"], ["commit", "--allow-empty", "-qm", "Begin"]):
+        subprocess.run([*git, *words], check=True)
+    (installed := tmp_path / ".venv" / "site-packages" / "kuiper").mkdir(parents=True)
+    monkeypatch.setattr(code, "PACKAGE", installed)
+    assert code.state(installed)["modified"] is False and code.pack().record["git"] is None
+    (tmp_path / ".git" / "index").write_text("damaged")
+    assert code.state(installed)["modified"] is True
 
 
 def test_init_keeps_logs_out_of_git_and_other_rules_in_place() -> None:
