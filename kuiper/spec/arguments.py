@@ -51,6 +51,8 @@ def parse(
 def _selects_file(override: Override, folder: Path, names: Names) -> bool:
     """Return True if an argument selects a file from a folder beside the spec, and False if it sets a key."""
     key = override.key_or_group
+    if override.is_add() and key in folder_keys(folder, names) and not override.is_sweep_override():
+        return any(os.path.isfile(folder / key / f"{override.value()}.{suffix}") for suffix in ("yml", "yaml"))
     if key in (*RESERVED_SECTIONS, *folder_keys(folder, names)) or not os.path.isdir(folder / key):
         return False
     if key in (*schema.VALUES, *names):  # a newer key; the folder may be a Python package of the same name

@@ -101,6 +101,12 @@ def name_choices(conf: Node, names: Names) -> None:
             conf.value = {group: Node(rest[0], node.location)} | conf.value
 
 
+def choice_of(spec: Node, group: str, names: Names) -> Any:
+    """Return the choice or `_target_` that the job_conf of a spec names for a group, or None."""
+    setting = spec.children["job_conf"].children.get(group) if "job_conf" in spec.children else None
+    return _split(setting, names.get(group, ()))[0] if setting else None
+
+
 def _unshadowed(conf: Node, names: Names) -> Names:
     """Leave out the choices that are also arguments of an inline object, as in `model: {_target_: ..., lstm: ...}`."""
     inline = {group: node.children for group, node in conf.children.items() if group in names and _target(node)}

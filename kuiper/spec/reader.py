@@ -69,7 +69,7 @@ def read(
         trailing, selections = parse_arguments(arguments, multirun, document, path.parent, choices())
         edits += trailing
         if selections or "defaults" in document.data:
-            inherit(document, path.parent, choices(), selections)
+            edits = inherit(document, path.parent, choices(), selections, edits)
             theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     if theirs:
         replaced = [edit.key for edit in edits if edit.prefix != "~"]

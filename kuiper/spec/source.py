@@ -46,6 +46,7 @@ class Document:
         problems: duplicate keys and the like, which do not keep the rest from being checked.
         words: "group.parameter" -> its name in a file with words of its own, as Kuiper's.
         replaced: key of job_conf -> the `Node` that it held before an override named a choice.
+        files: the names of the files that a defaults list merged into it, in that order.
     """
 
     name: str
@@ -55,6 +56,7 @@ class Document:
     text: str = ""
     words: dict[str, str] = field(default_factory=dict)
     replaced: dict[str, Any] = field(default_factory=dict)
+    files: list[str] = field(default_factory=list)
 
     def location(self, *path: str | int) -> str:
         """Return the location of the key at `path`, or of its nearest ancestor that has one."""
