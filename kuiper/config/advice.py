@@ -112,6 +112,8 @@ def for_parameter(
         return f"leave out the choice: write {_written(group, choice, rest or next(iter(own), ''), option)}"
     if first in known.files[group]:
         return f"{first} is another choice of {group}: write {_written(group, first, rest, option, taken=False)}"
+    if first in own and rest.isdecimal():
+        return f"{first} has no item {rest}, counted from 0: set {group}.{first} as a whole"
     if close := difflib.get_close_matches(first.lower(), own, n=1):
         return f"did you mean {close[0]!r}?"
     if first in VALUES or first in GROUPS:
@@ -119,7 +121,14 @@ def for_parameter(
             f"-o {name}=..." if option else f"`{first}: ...` beside {group}"
         )
     word = ALIASES.get(first, first)
-    for owner, other, taken in _owners(word, job_conf, known):
+    owners = list(_owners(word, job_conf, known))
+    siblings = [other for other in known.files[group] if word in _parameters(group, other, known)]
+    is_chosen_elsewhere = any(taken for _, _, taken in owners) and choice != known.defaults.get(group)
+    if siblings and choice not in siblings and not is_chosen_elsewhere:
+        example = _written(group, siblings[0], word, option, taken=False)
+        known_here = f"{schema.nearest(name, own)}; " if own else ""
+        return f"{known_here}{word} is a parameter of {group} {', '.join(siblings)}: write {example}"
+    for owner, other, taken in owners:
         if (owner, other) == (group, choice):
             return f"did you mean {word!r}?"
         if owner != group:

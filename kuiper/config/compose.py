@@ -151,7 +151,7 @@ def _constant(value: str, *ignored: Any) -> str:
 def _merged(choice: Choice, keys: dict[str, Key], defaults: dict[str, Any]) -> dict[str, Any]:
     """Return the parameters of a choice, without the nulls that mean "absent".
 
-    A dotted parameter, such as `lora.r`, moves into the mapping that it belongs to, or into its default.
+    A dotted parameter, such as `lora.r` or `hidden.0`, moves into the value that it belongs to, or into its default.
     """
     merged = dict(choice.parameters)
     for name in choice.parameters:
@@ -162,6 +162,9 @@ def _merged(choice: Choice, keys: dict[str, Key], defaults: dict[str, Any]) -> d
                 merged[outer] = mapping and {key: item for key, item in mapping.items() if key != inner}
             else:
                 merged[outer] = _updated(mapping or {}, inner, value)
+        elif inner.isdecimal() and isinstance(items := merged.get(outer, defaults.get(outer)), list):
+            if int(inner) < len(items):
+                merged[outer] = [*items[: int(inner)], merged.pop(name), *items[int(inner) + 1 :]]
         elif name in choice.nulls and not (name in keys and keys[name].null):
             del merged[name]
     return merged

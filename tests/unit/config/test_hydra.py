@@ -206,3 +206,66 @@ def test_inside_a_hydra_application(tmp_path, monkeypatch):
     with hydra.initialize_config_dir(str(tmp_path / "app"), version_base="1.3"):
         assert conf({"defaults": ["base"], "job_conf": hydra.compose("main").job}) == expected
         assert problems(hydra.compose("main", ["~rate"]))[0].key == "job.optimizer.lr"
+
+
+def write_optimizer_files(defaults="[base, {optimizer: heavy}, _self_]", rest=""):
+    write("optimizer/heavy.yaml", "{_target_: torch.optim.SGD, lr: 0.5, momentum: 0.9}")
+    write("optimizer/light.yaml", "{_target_: torch.optim.SGD, lr: 0.25}")
+    write("optimizer/adam.yaml", "adam: {lr: 0.0003}")
+    write("optimizer/adamw.yaml", "lr: 0.0004")
+    return write("conf.yaml", f"defaults: {defaults}\n{rest}")
+
+
+@pytest.mark.parametrize("name", ["light", "adam"])
+def test_an_override_selects_the_file_that_hydra_selects(name, tmp_path):
+    os.rename("base.yml", "base.yaml")
+    write_optimizer_files()
+    with hydra.initialize_config_dir(str(tmp_path), version_base="1.3"):
+        expected = OmegaConf.to_container(hydra.compose("conf", [f"optimizer={name}"]).optimizer)
+    for how in ("arguments", "overrides"):
+        assert load("conf.yaml", **{how: [f"optimizer={name}"]}).job_conf["optimizer"] == expected
+
+
+@pytest.mark.parametrize("rest, arguments, expected", [
+    ("", ["optimizer=adamw"], [("adamw", 0.0004)]),
+    ("", ["optimizer.lr=2", "optimizer=adam"], [("adam", 2)]),
+    ("", ["optimizer=adam", "optimizer=rmsprop"], [("rmsprop", 0.01)]),
+    ("", ["optimizer=rmsprop", "optimizer=adam"], [("adam", 0.0003)]),
+    ("job_conf: {optimizer: {lr: 3}}", ["optimizer=adam"], [("adam", 3)]),
+    ("job_conf: {optimizer: rmsprop}", ["optimizer=adam"], [("adam", 0.0003)]),
+    ("study: {grid: {optimizer: [sgd, rmsprop]}}", ["optimizer=adam"], [("adam", 0.0003)]),
+    ("", ["optimizer=light,adam,rmsprop"], [("torch.optim.SGD", 0.25), ("adam", 0.0003), ("rmsprop", 0.01)]),
+    ("", ["optimizer=light,adam", "optimizer.lr=2"], [("torch.optim.SGD", 2), ("adam", 2)]),
+])
+def test_a_selected_file_combines_with_other_settings(rest, arguments, expected):
+    jobs = load(write_optimizer_files(rest=rest), arguments=arguments, multirun=True).each()
+    optimizers = [compose(job)["conf"]["optimizer"] for job in jobs]
+    assert [(one["_name_"], one["lr"]) for one in optimizers] == expected
+
+
+@pytest.mark.parametrize("defaults, name", [
+    ("[base, {optimizer: adamw}]", "adamw"), ("[base, optimizer/light, {optimizer: adamw}]", "torch.optim.SGD"),
+])
+def test_a_file_of_parameters_makes_the_choice_of_its_name(defaults, name):
+    optimizer = conf(write_optimizer_files(defaults))["optimizer"]
+    assert (optimizer["_name_"], optimizer["lr"]) == (name, 0.0004)
+
+
+@pytest.mark.parametrize("rest", ["", "study: {grid: {optimizer: [sgd, rmsprop]}}"])
+def test_a_plus_appends_the_file_of_a_choice(rest):
+    [job] = load(write_optimizer_files("[base]", rest), arguments=["+optimizer=adam"]).each()
+    assert compose(job)["conf"]["optimizer"]["lr"] == 0.0003
+
+
+def test_a_file_that_sets_other_keys_can_be_selected_but_not_swept():
+    write("optimizer/wide.yaml", "# @package job_conf\n{optimizer: adam, batch_size: 7}")
+    assert conf(write_optimizer_files(), "optimizer=wide")["batch_size"] == 7
+    [problem] = problems("conf.yaml", "optimizer=light,wide", multirun=True)
+    assert "wide also changes other keys" in problem.message
+
+
+def test_an_index_sets_one_item_of_a_parameter():
+    path = spec("model.hidden: [3, 4]")
+    assert conf(path, "model.hidden.1=9")["model"]["hidden"] == [3, 9]
+    assert conf("base.yml", "model.hidden.0=9")["model"]["hidden"] == [9]
+    assert "has no item 2" in problems(path, "model.hidden.2=9")[0].remedy

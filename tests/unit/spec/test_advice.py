@@ -38,6 +38,7 @@ def problem(folder: Path, option: str = "", top: dict[str, Any] | None = None, *
     ("optimizer.batch_size=1", "write -o batch_size=..."), ("aggregator.f=1", "write -o f=..."),
     ("model.lr=1", "write -o optimizer.lr=..."), ("batch=3", "did you mean 'batch_size'?"),
     ("step=3", "did you mean 'steps'?"), ("workers=3", "did you mean 'num_workers'?"),
+    ("partition.alpha=0.1", "write -o 'partition={dirichlet: {alpha: ...}}'"), ("schedule.factor=1", "exponential, multistep, step"),
     ("duration=1h", "write -o limits.duration=..."), ("optimizer.foo=1", "known: lr, momentum, nesterov"),
 ])  # fmt: skip
 def test_options(tmp_path: Path, option: str, remedy: str) -> None:
