@@ -63,6 +63,11 @@ class _Job:
             return _COMMAND_LINE
         return _IN_SPEC if self.spec.document.name in (location, location.rpartition(":")[0]) else _INHERITED
 
+    def is_merged_after(self, leaf: _Leaf, other: _Leaf) -> bool:
+        """Return True if the defaults list merges the file of `leaf` after that of `other`."""
+        order = {name: index for index, name in enumerate(self.spec.document.files)}
+        return order.get(leaf.location.rpartition(":")[0], -1) > order.get(other.location.rpartition(":")[0], math.inf)
+
 
 def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> list[str]:
     """Return a warning for each written parameter that no job uses.
@@ -152,7 +157,7 @@ def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:
         key = f"{leaf.group}.{name}"
         other = job.written.get(key)
         lead = job.precedence(leaf.location) - job.precedence((other or leaf).location)
-        if choice[name] == needed or lead < 0:
+        if choice[name] == needed or (lead < 0 and not job.is_merged_after(leaf, other or leaf)):
             continue
         override = f"{key}={_yaml(needed)}"
         reason = f"{key} is {_yaml(choice[name])}" + (f" ({other.location})" if other else "")

@@ -89,6 +89,14 @@ def test_inherited_values():
     assert "base.yml:2: algorithm.local_steps" in note
 
 
+def test_a_file_that_is_merged_after_the_spec_counts_as_the_later_value():
+    Path("short.yml").write_text("job_conf: {algorithm.local_steps: 3}")
+    write("algorithm: {fedavg: {local_epochs: 1}}")
+    Path("conf.yml").write_text(Path("conf.yml").read_text() + "defaults: [_self_, short]")
+    [note] = check()["notes"]
+    assert "short.yml:1: algorithm.local_steps is 3, but no job uses it" in note
+
+
 def test_an_override_that_the_file_excludes_is_refused():
     write("algorithm: {fedavg: {local_epochs: 1}}")
     [problem] = check("algorithm.local_steps=50")["problems"]
