@@ -79,18 +79,19 @@ class Table:
         """Return a column of file names without surrounding spaces. An empty cell is an error."""
         return self._filled(name, list(map(str.strip, self._strings(name))))
 
-    def labels(self, name: str, *, allow_empty: bool = False) -> list[str]:
+    def labels(self, name: str, *, allow_empty: bool = False, quiet: bool = False) -> list[str]:
         """Return a column of identifiers, such as classes or clients, in the form that `label` gives them.
 
         Equal labels of a batch are one object, so a long column takes little memory.
 
         Args:
             allow_empty: return "" for an empty cell, with a warning, instead of raising an error.
+            quiet: leave out that warning.
         """
         cells = self._strings(name)
         cleaned = {cell: label(cell) for cell in set(cells)}
         labels = list(map(cleaned.__getitem__, cells))
-        if all(cleaned.values()):
+        if all(cleaned.values()) or (allow_empty and quiet):
             return labels
         if allow_empty:
             return self._report_gap(name, labels, "all rows without one count as having the same")

@@ -12,6 +12,7 @@ from kuiper.data.table.store import Store
 from kuiper.errors import SpecError
 from kuiper.files import numerals
 from kuiper.files.cells import BOOLEANS, MISSING, has_padded_twins, is_text, label, warn_of_similar
+from kuiper.files.messages import warn
 
 _NUMBER = re.compile(r"[+-]?\d+([.,]\d*)?([eE][+-]?\d+)?", re.ASCII)
 _LEADING_ZERO = re.compile(r"[+-]?0\d")
@@ -90,6 +91,12 @@ def _training_classes(train: Store, column: str) -> list[str]:
             "missing value among numeric labels",
             "remove such rows, or list all classes under `classes` if it is one",
             key="dataset.train",
+        )
+    if markers := [value for value in missing if value != "None"]:  # None is a common class, as in None, Mild, Severe.
+        warn(
+            "dataset.train",
+            f"data row {_first_row(train, markers[0])} has the label {markers[0]!r}, which counts as a class; "
+            "remove such rows if their label is missing, or list all classes under `classes`",
         )
     names = distinct(values)
     for name in names if all(map(numerals.is_number, names)) else ():

@@ -120,7 +120,7 @@ def _convert(batches: Iterable[Table], layout: Layout, entry: Entry) -> None:
             entry.append(f"{role}-ends", ends)
             entry.append(role, np.frombuffer(b"".join(encoded), np.uint8))
         for role, column in layout.categories.items():
-            known, labels = codes[role], batch.labels(column, allow_empty=role in layout._categorical)
+            known, labels = codes[role], batch.labels(column, allow_empty=role in layout._categorical, quiet=True)
             entry.append(role, np.fromiter(map(known.__getitem__, labels), np.int32, len(labels)))
         for role, columns in layout.numbers.items():
             matrices = [_matrix(batch, column, widths) for column in columns]

@@ -106,6 +106,18 @@ def test_a_table_that_does_not_fit_is_refused(tmp_path, options, message) -> Non
         read(tmp_path, **options)
 
 
+@pytest.mark.parametrize("marker, classes, warns", [("NA", [], True), ("?", [], True), ("None", [], False), ("NA", ["NA", "f", "m"], False)])
+def test_a_missing_marker_among_class_names_is_reported(tmp_path, caplog, marker, classes, warns) -> None:
+    rows = TRAIN.assign(label=["f", "m", marker, "f"])
+    assert read(tmp_path, rows, rows, features=["size"], classes=classes).classes == 3
+    assert (f"data row 3 has the label '{marker}', which counts as a class" in caplog.text) == warns
+
+
+def test_an_empty_category_draws_no_warning(tmp_path, caplog) -> None:
+    data = read(tmp_path, test=TRAIN, features=["size"], categorical=["note"])
+    assert data.train.take(np.arange(4))[0].shape == (4, 5) and not caplog.text
+
+
 def test_a_job_learns_from_files_beside_its_spec(tmp_path) -> None:
     dataset = text_table(tmp_path, train="rows.jsonl", test="rows.jsonl", client="other")
     run_dir = simulate(tmp_path, dataset=dataset, model="bag_of_words", partition="natural", num_workers=4, steps=30,
