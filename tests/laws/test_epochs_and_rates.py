@@ -125,6 +125,12 @@ def test_an_early_decay_draws_one_warning(schedule, length, warns):
     assert sum("lr is" in line for line in (*summary(config), *report["job"].get("inferred", ()))) == 1
 
 
+@pytest.mark.parametrize("warmup, steps, expected", [(50, 100, ["about 51% of lr"]), (10, 100, []), (50, 2, [])])
+def test_a_warm_up_that_overlaps_the_decay_draws_a_warning(warmup, steps, expected):
+    lines = warnings(config_of({"polynomial": {"warmup": warmup}}, steps=steps)["conf"])
+    assert len(lines) == len(expected) and all(text in line for text, line in zip(expected, lines))
+
+
 def early_drop(step):
     return 0.1 if step else 1
 

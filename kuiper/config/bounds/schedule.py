@@ -19,6 +19,7 @@ Factors = Mapping[int, float]
 """The factors of the learning rate at the `sampled_steps` of a job."""
 BUILT_IN = "kuiper.optim.schedules."
 _EARLY = 0.05  # of the job's length
+_LOW_PEAK = 0.7  # of lr; a linear decay with a warm-up over a fifth of the job reaches 0.8
 _SAMPLES = 64
 
 
@@ -84,10 +85,18 @@ def summary_rows(conf: Conf) -> list[tuple[str, str]]:
 
 
 def warnings(conf: Conf, factors: Factors) -> list[str]:
-    """Warn if the decay is over early. A short warm-up, a cycle or a power law such as 1/t draws no warning."""
+    """Warn if the decay is over early, or if a warm-up keeps the learning rate far below its value.
+
+    A short warm-up, a cycle or a power law such as 1/t draws no warning.
+    """
     if not factors:
         return []
     group, steps, peak = conf["schedule"], max(factors) + 1, max(factors.values())
+    if group["_target_"].startswith(BUILT_IN) and 0 < group.get("warmup", 0) < steps and peak < _LOW_PEAK:
+        return [
+            f"schedule: the learning rate reaches only about {peak:.0%} of lr, because its decay starts during "
+            "the warm-up; shorten `schedule.warmup`"
+        ]
     late = [factor for step, factor in factors.items() if step >= int(_EARLY * steps)]
     settled = min(late) == max(late) < peak
     vanished = max(late) < 0.01 * peak and factors[steps - 1] < 1e-6 * peak
