@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from kuiper.analysis.labels import differing_keys, settings_of, show
@@ -13,15 +13,18 @@ CONDITIONS = ("attack", "num_byzantine", "f", "dataset", "partition", "devices")
 """Axes that methods are compared under, which stand in the columns unless said otherwise."""
 
 
-def cells(configs: Sequence[dict[str, Any]]) -> list[dict[str, str]]:
+def cells(configs: Sequence[dict[str, Any]], tuned: Collection[str] = ()) -> list[dict[str, str]]:
     """Return the settings in which resolved configurations differ: {key: short value} of each, the seed last.
 
     A choice of a group names its parameters only where the same choice was made with others: `ipm eps=10`.
+    A `tuned` parameter gets an axis of its own instead.
     """
     configs = [{**config, "conf": effective(config["conf"])} for config in configs]
     different = differing_keys(configs)
+    different |= {key for key in tuned if len({show(_get(config, key)) for config in configs} - {show(None)}) > 1}
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
-    columns = {key: _values([_get(config, key) for config in configs]) for key in keys}
+    apart = {key: [each.partition(".")[2] for each in tuned if each.startswith(f"{key}.")] for key in keys}
+    columns = {key: _values([_get(config, key) for config in configs], apart[key]) for key in keys}
     return [{key: columns[key][index] for key in keys} for index in range(len(configs))]
 
 
@@ -59,8 +62,12 @@ def _get(config: Mapping[str, Any], key: str) -> Any:
     return value.get(parameter) if parameter and isinstance(value, Mapping) else value
 
 
-def _values(values: Sequence[Any]) -> list[str]:
-    """Return a short text for each value; equal only for equal values."""
+def _values(values: Sequence[Any], ignored: Collection[str]) -> list[str]:
+    """Return a short text for each value; equal only for values that differ at most in the ignored parameters."""
+    values = [
+        {key: each for key, each in value.items() if key not in ignored} if isinstance(value, Mapping) else value
+        for value in values
+    ]
     seen: dict[str, list[Mapping[str, Any]]] = {}  # by the name of the choice
     for value in values:
         if isinstance(value, Mapping) and value not in seen.setdefault(show(value), []):

@@ -214,7 +214,7 @@ def _check_options(runs: Runs, numbers: Sequence[Sequence[Curve]], x: X | None, 
 def _at_tuned_values(runs: Runs, panels: str | None) -> Runs:
     """Return the runs that a table shows. While a study runs, or if nothing can be chosen, return all."""
     if not runs.tune or runs.tune["over"] == panels or any(run.state in ("QUEUED", "RUNNING") for run in runs):
-        return runs
+        return runs.without_chosen([panels])
     chosen = choose(runs)[0]
     return chosen if any(run.rounds for run in chosen) else runs
 

@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
-from kuiper.analysis.cells import CONDITIONS, cells, without_seed
+from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import (
@@ -23,7 +23,7 @@ from kuiper.analysis.groups import (
     fork_notes,
     length_axes,
 )
-from kuiper.analysis.labels import label_on
+from kuiper.analysis.labels import label_on, show
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
@@ -75,6 +75,7 @@ class Runs(Sequence[Run]):
         self.tune, self.gaps, self.notes = tune, tuple(gaps), tuple(notes)
         self._search: SearchState | None = None
         self._tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
+        self.chosen_axes: Collection[str] = ()  # the axes that hold chosen values, in a comparison of several studies
         given = {name: list(values) for name, values in (axes or {}).items()}
         present: dict[str, dict[str, None]] = {name: {} for name in given}
         for cell in (*cells, *gaps):
@@ -123,6 +124,11 @@ class Runs(Sequence[Run]):
         """The `labels` of the runs' specs. Where these disagree, the earlier run decides."""
         return DisplayNames({key: text for run in self._runs[::-1] for key, text in run.display_names.labels.items()})
 
+    @property
+    def tuned_keys(self) -> list[str]:
+        """The keys that the study of these runs tunes or searches."""
+        return [self.tune["over"]] if self.tune else list(self._search.labels if self._search else ())
+
     def cell(self, run: Run) -> Cell:
         """Return the run's value on every axis."""
         return self._cells[run.folder]
@@ -167,8 +173,27 @@ class Runs(Sequence[Run]):
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
         some = Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self.notes, *notes], self.axes)
-        some._tuned_per = self._tuned_per
+        some._tuned_per, some.chosen_axes = self._tuned_per, self.chosen_axes
         return some
+
+    def is_bound(self, axis: str, others: Collection[str]) -> bool:
+        """Return True if runs that are equal on the other axes are equal on this one too."""
+        found: dict[tuple[str, ...], str] = {}
+        return all(
+            found.setdefault(tuple(cell.get(each, "") for each in others), cell.get(axis, "")) == cell.get(axis, "")
+            for cell in (*self._cells.values(), *self.gaps)
+        )
+
+    def without_chosen(self, keep: Collection[str | None] = ()) -> Runs:
+        """Return these runs without the axes of tuned keys, unless they are in `keep` or tell configurations apart."""
+        chosen = [axis for axis in self.chosen_axes if axis not in keep]
+        others = [axis for axis in self.axes if axis not in (SEED, *chosen)]
+        if not (hidden := [axis for axis in chosen if self.is_bound(axis, others)]):
+            return self
+        left = [{axis: value for axis, value in self.cell(run).items() if axis not in hidden} for run in self]
+        found = Runs(self, left, self.tune, self.gaps, self.notes, self.axes)
+        found._tuned_per, found.chosen_axes = self._tuned_per, set(self.chosen_axes) - set(hidden)
+        return found
 
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
         """Build the trained model of the only run, see `Run.model`.
@@ -249,6 +274,7 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
     study: dict[str, Any] = {}
     searches: list[SearchState] = []
     renamed: dict[Path, DisplayNames] = {}
+    tuned: dict[Path, Collection[str]] = {}
     for key in names_or_paths:
         if not isinstance(key, str | Path):
             raise UsageError(f"{key!r} is no name or path", "give names one by one: load('first', 'second')")
@@ -258,6 +284,7 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
             continue
         jobs, states, search = _observed(str(key))
         searches += [search] if search else []
+        tuned |= {job.run_dir: search.labels for job in jobs if search}
         found |= {job.run_dir: state for job, state in zip(jobs, states, strict=True)}
         renamed |= _study_names(str(key), jobs)
         if len(names_or_paths) == 1:
@@ -272,7 +299,7 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
     ]
     if searches and study:
         return _at_chosen_values(runs, study, searches[0])
-    loaded = compared(runs, study)
+    loaded = compared(runs, study, tuned)
     notes = [note for search in searches for note in _search_notes(search, loaded.display_names)]
     return loaded.having(loaded, loaded.gaps, notes) if notes else loaded
 
@@ -324,19 +351,24 @@ def _each(names: DisplayNames, axes: Collection[str]) -> str:
     return " and each ".join(["method", *(names.key(axis) for axis in axes if axis in CONDITIONS)])
 
 
-def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({})) -> Runs:
+def compared(
+    runs: Sequence[Run],
+    study: Mapping[str, Any] = MappingProxyType({}),
+    tuned: Mapping[Path, Collection[str]] = MappingProxyType({}),
+) -> Runs:
     """Return runs with the axes along which they differ.
 
     Args:
         study: the record of the study that all of them belong to.
+        tuned: the keys whose values were chosen, by run directory, for runs of several studies.
     """
     notes = environment_notes([read_json(run.folder / "environment.json") for run in runs])
     notes += privacy_notes([(run.config["conf"], run.evaluations) for run in runs])
     notes += code_notes(runs) + fork_notes(runs) + compression_notes(runs)
     recorded = _recorded(runs, study)
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
-        if not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):
-            recorded = _told_apart(runs, cells([run.config for run in runs]))
+        if tuned or not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):
+            return _by_settings(runs, notes, tuned)
         return Runs(_including_single(runs, recorded), recorded, notes=notes)
     there = {tuple(cell.values()) for cell in recorded}
     named = [_parsed(name, study) for name in study.get("cells", ())]
@@ -347,6 +379,42 @@ def compared(runs: Sequence[Run], study: Mapping[str, Any] = MappingProxyType({}
     shown = {axis for length in lengths for axis in length}
     axes = {axis: values for axis, values in study.get("axes", {}).items() if axis not in shown}
     return Runs(_including_single(runs, [*recorded, *gaps]), recorded, study.get("tune"), gaps, notes, axes)
+
+
+def _by_settings(runs: Sequence[Run], notes: Sequence[str], tuned: Mapping[Path, Collection[str]]) -> Runs:
+    """Return runs with the settings in which they differ as axes, and mark those that tuning chose."""
+    keys = {folder: {_axis_name(key) for key in each} for folder, each in tuned.items()}
+    every = set[str]().union(*keys.values())
+    found = _told_apart(runs, cells([run.config for run in runs], every))
+    made = Runs(_including_single([*map(_relabelled, runs, found)], found), found, notes=notes)
+    names, chosen = made.display_names, []
+    for axis in (axis for axis in made.axes if axis in every):
+        untuned = [run for run in made if axis not in keys.get(run.folder, ())]
+        fixed = {made.axis(run, axis) for run in untuned} - {show(None)}
+        if len(fixed) == 1:
+            said = f"Runs that were not tuned over {names.key(axis)} have the value {names.value(axis, min(fixed))}."
+            made.notes += (said,)
+        if len(fixed) <= 1:  # A difference that tuning does not explain stays visible.
+            chosen.append(axis)
+    made.chosen_axes = chosen
+    return made
+
+
+def _axis_name(key: str) -> str:
+    """Return a key without the name of its choice: `optimizer.lr` for `optimizer.sgd.lr`."""
+    parts = key.split(".")
+    return ".".join(parts[::2]) if len(parts) == 3 else key
+
+
+def _relabelled(run: Run, cell: Cell) -> Run:
+    """Carry the labels of a study's values over to their spelling in `cell`: from `ipm.10` to `ipm eps=10`."""
+    names, own = run.display_names, read_json(run.folder / "job.json").get("cell") or {}
+    more = {
+        f"{axis}={cell[axis]}": label
+        for axis, value in own.items()
+        if axis in cell and (label := names.value(axis, value)) != value
+    }
+    return replace(run, display_names=DisplayNames({**names.labels, **more})) if more else run
 
 
 def _including_single(runs: Sequence[Run], every: Sequence[Cell]) -> list[Run]:

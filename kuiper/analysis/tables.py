@@ -79,7 +79,7 @@ class Table:
         every = [entry for entry in self.cells.values() if entry.count]
         if not every:
             return "No run has a score yet."
-        counts = sorted({entry.count for entry in every})
+        counts = sorted({entry.count for entry in every if entry.mean is not None} or {every[0].count})
         worst = f", the worst over {self._names.key(self.worst_over)}" if self.worst_over else ""
         unit = f" ({self._scale[1]})" if self.score.unit else ""
         baseline = ", ".join(self._names.setting(*each) for each in self._baseline.items())
@@ -237,11 +237,16 @@ def table(
         )
     if runs.tune and runs.tune["over"] not in (worst_over, *asked):
         runs, _ = choose(runs)
+    runs = runs.without_chosen([worst_over, *asked, *(baseline or ())])
     free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis not in (SEED, worst_over, *asked)]
     if columns is None:
         others = free if rows else free[1:]  # a single axis is that of the rows
-        columns = next((axis for axis in CONDITIONS if axis in free and others), others[-1] if others else "")
+        # An axis that the rows determine would give a diagonal table, in which no two rows are compared.
+        crossed = [axis for axis in others if not runs.is_bound(axis, axis_names(rows) or set(free) - {axis})]
+        columns = next((axis for axis in CONDITIONS if axis in free and others), crossed[-1] if crossed else "")
         free = [axis for axis in free if axis != columns]
+        if rows and not columns:
+            rows = ",".join([rows, *free])
     if rows is None:
         rows = ",".join(free) or next(
             (axis for axis in runs.axes if axis not in (SEED, worst_over, *axis_names(columns))), ""
@@ -318,11 +323,21 @@ def _add_speedups(made: Table, runs: Runs, baseline: Mapping[str, str]) -> None:
     if outside := baseline.keys() - {*axis_names(made.rows), *axis_names(made.columns)}:
         raise UsageError(f"the baseline's {min(outside)} is no axis of the table", "add it to the rows or columns")
     made._baseline = baseline
+    # Tuned keys, and settings that only follow the method, may differ between an entry and its baseline.
+    shown = axis_names(f"{made.rows},{made.columns}")
+    following = {
+        axis
+        for axis in set(shown) - {*baseline, *CONDITIONS}
+        if runs.is_bound(axis, set(shown) - set(runs.chosen_axes) if axis in runs.chosen_axes else baseline)
+    }
+    equal = ",".join(axis for axis in shown if axis not in following)
+    by_values = {
+        joined(cell, equal): made.cells.get((joined(cell, made.rows), joined(cell, made.columns)))
+        for cell in map(runs.cell, runs)
+    }
     for cell in map(runs.cell, runs):
-        entry, base = (
-            made.cells.get((joined(each, made.rows), joined(each, made.columns)))
-            for each in (cell, {**cell, **baseline})
-        )
+        entry = made.cells.get((joined(cell, made.rows), joined(cell, made.columns)))
+        base = by_values.get(joined({**cell, **baseline}, equal))
         if entry and entry.mean and base and base.mean:
             entry.speedup = base.mean / entry.mean
     if any(entry.mean is not None and entry.speedup is None for entry in made.cells.values()):

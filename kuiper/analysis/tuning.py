@@ -167,12 +167,19 @@ def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Se
     """
     if len(names) == 1:
         return load_reusing(names, include_degraded, loaded)
-    parts = [choose(load_reusing([name], include_degraded, loaded))[0] for name in names]
+    studies = [load_reusing([name], include_degraded, loaded) for name in names]
+    parts = [choose(study)[0] for study in studies]
+    tuned = {
+        run.folder: keys
+        for study, part in zip(studies, parts, strict=True)
+        if (keys := study.tuned_keys)
+        for run in part
+    }
     runs = list({run.folder: run for part in parts for run in part}.values())
     found = compared([
         replace(run, label=label, _included=include_degraded)
         for run, label in zip(runs, labels([run.config for run in runs]), strict=True)
-    ])  # fmt: skip
+    ], tuned=tuned)  # fmt: skip
     notes = dict.fromkeys(note for part in parts for note in part.notes if note not in found.notes)
     found._tuned_per = {axis for part in parts for axis in part._tuned_per}
     return found.having(found, notes=list(notes))

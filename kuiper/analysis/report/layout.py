@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import product
 
@@ -52,14 +52,14 @@ class Layout:
             free = [axis for axis in free if axis != rows]
         if columns is None:
             # An axis that the rows determine would give a diagonal table, so its values join the rows' names.
-            while free and set(free).isdisjoint(CONDITIONS) and _is_bound(runs, free[0], axis_names(rows)):
+            while free and set(free).isdisjoint(CONDITIONS) and runs.is_bound(free[0], axis_names(rows)):
                 rows += f",{free.pop(0)}"
             columns = next((axis for axis in [*CONDITIONS, *free] if axis in free), "")
             free = [axis for axis in free if axis != columns]
         bound: list[str] = []
         for axis in reversed(free):
             others = [*axis_names(rows), *axis_names(columns), *(each for each in free if each not in (axis, *bound))]
-            if _is_bound(runs, axis, others):
+            if runs.is_bound(axis, others):
                 bound.insert(0, axis)
         free = [axis for axis in free if axis not in bound]
         if math.prod(len(runs.axes[axis]) for axis in free) > MOST_TABLES:
@@ -85,14 +85,4 @@ def sentence(shared: Mapping[str, str], names: DisplayNames) -> str:
         ", ".join(f"{names.key(axis)}: {names.value(axis, value)}" for axis, value in shared.items()) + ". "
         if shared
         else ""
-    )
-
-
-def _is_bound(runs: Runs, axis: str, others: Sequence[str]) -> bool:
-    """Return True if runs that are equal on the other axes are equal on this one too."""
-    found: dict[tuple[str, ...], str] = {}
-    cells = [*(runs.cell(run) for run in runs), *runs.gaps]
-    return all(
-        found.setdefault(tuple(cell.get(each, "") for each in others), cell.get(axis, "")) == cell.get(axis, "")
-        for cell in cells
     )

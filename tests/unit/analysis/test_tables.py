@@ -7,6 +7,7 @@ import itertools
 import json
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +17,13 @@ import scipy.stats
 import yaml
 
 from kuiper.analysis import tables, tuning
+from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import latex_table
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
-from kuiper.analysis.study import Runs, load
+from kuiper.analysis.study import Runs, compared, load
 from kuiper.errors import UsageError
+from kuiper.files.display_names import DisplayNames
 from kuiper.record import Recorder
 
 HEADER = {"data_set": "digits", "model": "mlp", "sample_mode": "all", "gradient_policy": "average", "task": "cv"}
@@ -149,6 +152,69 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     assert len(both.notes) == 3 and "was chosen for each method" in both.notes[0]
     assert [note.partition(" of the")[0] for note in both.notes[1:]] == [
         "a: optimizer.lr 0.2 is at the upper edge", "b: optimizer.lr 0.3 is at the upper edge"]
+
+
+def tuned_studies(folder: Path, monkeypatch: pytest.MonkeyPatch, attacks: list[str]) -> Runs:
+    """Two studies at their chosen values. Mine has the best scores, and its values depend on the attack."""
+    def tuned(name: str, over: str, best: Mapping[str, float], score: float) -> Runs:
+        cells, folders = [], []
+        for attack, value, seed in itertools.product(attacks, (0.1, 0.5), (1, 2)):
+            rule, lr = ({"tau": value}, 0.7) if name == "mine" else ({}, value)
+            conf = {"aggregator": {"_name_": name, **rule}, "attack": {"_name_": attack}, "optimizer": {"_name_": "sgd", "lr": lr}}
+            top_1 = score + seed - 10 * (attack == "ipm") - 30 * (value != best[attack])
+            folders.append(write_run(folder / f"{name}{len(cells)}", {**conf, "seed": seed}, top_1=top_1, validation_top_1=top_1))
+            cells.append({"attack": attack, over: str(value), "seed": str(seed)})
+        return Runs(load_runs(folders), cells, tune={"over": over})
+
+    known = {"mine": tuned("mine", "aggregator.tau", {"alie": 0.1, "ipm": 0.5}, 90),
+             "median": tuned("median", "optimizer.sgd.lr", {"alie": 0.5, "ipm": 0.1}, 70)}
+    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
+    return tuning.load_chosen([*known])
+
+
+def test_methods_of_two_tuned_studies_are_compared_in_one_column(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    runs = tuned_studies(tmp_path, monkeypatch, ["alie"])
+    made = tables.table(runs)
+    assert {at: (entry.mean, entry.best) for at, entry in made.cells.items()} == {
+        ("mine", ""): (91.5, True), ("median", ""): (71.5, False)}
+    assert "Runs that were not tuned over optimizer.lr have the value 0.7." in made.notes
+    shown = tables.table(runs, "aggregator,optimizer.lr", target=50, baseline={"aggregator": "median"})
+    assert {row: entry.speedup for (row, _), entry in shown.cells.items()} == {"mine, 0.7": 1, "median, 0.5": 1}
+
+
+def test_values_that_were_chosen_per_attack_do_not_split_a_method(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    runs = tuned_studies(tmp_path, monkeypatch, ["alie", "ipm"])
+    made = tables.table(runs, columns="attack", worst_over="attack")
+    assert {row: [made.cells[row, column].mean for column in made.column_values] for row in made.row_values} == {
+        "mine": [91.5, 81.5, 81.5], "median": [71.5, 61.5, 61.5]}
+    [legend] = plot(runs, panels="attack").legends
+    assert [text.get_text() for text in legend.get_texts()] == ["mine", "median"]
+
+
+@pytest.mark.parametrize("rows", [None, "local_update"])
+def test_keys_that_change_together_give_no_diagonal_table(tmp_path: Path, rows: str | None) -> None:
+    methods = [("none", "average", 70.0), ("mine", "clipped", 90.0)]
+    folders = [write_run(tmp_path / step, {"seed": 1}, top_1=score) for step, _, score in methods]
+    runs = Runs(load_runs(folders), [{"local_update": step, "aggregator": rule} for step, rule, _ in methods])
+    made = tables.table(runs, rows)
+    assert {at: entry.best for at, entry in made.cells.items()} == {("none, average", ""): False, ("mine, clipped", ""): True}
+    costs = tables.table(runs, rows, target=50, baseline={"local_update": "none"})
+    assert [entry.speedup for entry in costs.cells.values()] == [1, 1]
+
+
+def test_labels_of_values_with_parameters_hold_beside_other_jobs(tmp_path: Path) -> None:
+    runs = []
+    for text, attack in (("ipm.10", {"_name_": "ipm", "eps": 10.0}), ("alie", {"_name_": "alie"})):
+        folder = write_run(tmp_path / text, {"attack": attack, "seed": 1}, top_1=50.0)
+        (folder / "job.json").write_text(json.dumps({"final": {"state": "SUCCEEDED"}, "series": text, "cell": {"attack": text}}))
+        runs += [replace(run, display_names=DisplayNames({"attack=ipm.10": "Strong"})) for run in load_runs([folder])]
+    assert "| Strong " in tables.text(tables.table(compared(runs)), "md")
+
+
+def test_the_caption_counts_the_seeds_of_the_means_that_are_shown(tmp_path: Path) -> None:
+    runs = study(tmp_path, {"aggregator": ["a", "b"], "seed": ["1", "2"]},
+                 lambda cell: {"top_1": 40.0 if [*cell.values()] == ["b", "2"] else 90.0})  # fmt: skip
+    assert "over 2 seeds" in tables.table(runs, target=80).caption
 
 
 def test_axes_of_jobs_are_the_settings_that_differ(tmp_path: Path) -> None:
