@@ -67,14 +67,16 @@ def plan(
     for line in () if quiet else spec.notes:
         note(line)
     jobs = planned.plan(spec, simulate or spec.mode == "simulate", ask, measure)
+    reused: dict[str, str] = {}
     if spec.study or measure:
         fit = not any(job["memory"]["refused"] for job in jobs)  # else measuring would run out of memory
-        jobs = [job | more for job, more in zip(jobs, _needs(spec, accept_code, measure and fit), strict=True)]
+        needs, reused = _needs(spec, accept_code, measure and fit)
+        jobs = [job | more for job, more in zip(jobs, needs, strict=True)]
     if as_json:
         print_json(jobs)
         return
     if spec.study:
-        _print_cells(spec, jobs)
+        _print_cells(spec, jobs, reused)
     search = spec.study and spec.study.search
     if spec.study and search:
         print(f"search: {cost_text(spec.study)}")
@@ -110,20 +112,23 @@ def _print_compression_cost(jobs: Sequence[Mapping[str, Any]]) -> None:
         print(f"    {name}: {{encode: {encode:.2f}, decode: {decode:.2f}}}")
 
 
-def _needs(spec: Spec, accept_code: bool, measure: bool) -> Iterator[dict[str, Any]]:
-    """Yield for each job its need to run, the cause where it has run before, and an estimate of time and bytes."""
+def _needs(spec: Spec, accept_code: bool, measure: bool) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return each job's need to run, its cause and an estimate of time and bytes; and the reused runs by cell."""
     from kuiper.cli.estimate import estimates
     from kuiper.cluster.prepare.compose import composed
-    from kuiper.cluster.study.reuse import Finding, Need, search
+    from kuiper.cluster.study.reuse import Finding, Need, remaining, search
 
     jobs = composed(spec, spec.mode == "simulate")
     partial = bool(spec.study and spec.study.search)
     found = search(jobs, accept_code, partial) if spec.study else [Finding(one, Need.NEW) for one, _ in jobs]
-    for one, estimate in zip(found, estimates(found, [config for _, config in jobs], measure), strict=True):
-        yield {"need": one.need, "because": one.because, "estimate": estimate._asdict() if estimate else None}
+    needs = [
+        {"need": one.need, "because": one.because, "estimate": estimate._asdict() if estimate else None}
+        for one, estimate in zip(found, estimates(found, [config for _, config in jobs], measure), strict=True)
+    ]
+    return needs, remaining(spec, found)[1] if spec.study else {}
 
 
-def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
+def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[str, str]) -> None:
     """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.runs.studies import left_grid, of_spec
@@ -139,7 +144,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]]) -> None:
     for job in jobs:
         table.add_row(job["job_name"].partition("/")[2], job["need"], job["because"])
     console().print(table)
-    if (study := of_spec(spec, {})) and (left := left_grid(absolute(spec.log_path) / study.name, study)):
+    if (study := of_spec(spec, reused)) and (left := left_grid(absolute(spec.log_path) / study.name, study)):
         print(left)
 
 

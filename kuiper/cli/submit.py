@@ -173,7 +173,7 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
             note(f"{queued} of {len(found)} jobs are already queued or running")
         return left, reused
     if study := of_spec(spec, reused):
-        record_study(study, absolute(spec.log_path), lambda line, host="": note(line))
+        record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
     save_labels(spec)
     if as_json:
         print_json([job_json(job, status) for job, status in zip(jobs, statuses, strict=True)])

@@ -123,10 +123,10 @@ def run_directories(
                 _create(job)
                 created.append(job)
             ledger.save(jobs)
-            if study and not (jobs[0].smoke and _newest_runs(folder)):  # A smoke test does not replace results.
+            if study:
                 if before := studies.load(folder):
                     before = replace(before, submitted=studies.submitted(folder))
-                record_study(study, jobs[0].paths.log_path, progress)
+                record_study(study, jobs[0].paths.log_path, progress, smoke=jobs[0].smoke)
         yield
     except BaseException:
         if before:
@@ -141,10 +141,15 @@ def run_directories(
                 _discard(old)
 
 
-def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent) -> None:
-    """Save the record of a study, and report earlier jobs that are no longer in its grid. Their runs are kept."""
+def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent, smoke: bool = False) -> None:
+    """Save the record of a study, and report earlier jobs that are no longer in its grid. Their runs are kept.
+
+    A smoke test does not replace the record of a study that has results, whether its own or reused ones.
+    """
     ledger.register(log_path)
     folder = make_folder(log_path / study.name)
+    if smoke and (_newest_runs(folder) or ledger.reuses_results(studies.load(folder))):
+        return
     left = studies.left_grid(folder, study)
     runs = {cell: run for cell, run in _newest_runs(folder).items() if cell in study.cells and cell not in study.reused}
     replace(study, runs=runs, submitted=time.time()).save(folder)

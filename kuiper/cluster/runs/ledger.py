@@ -383,8 +383,14 @@ def _find(key: str, project: Project | None, destructive: bool) -> tuple[list[Jo
     if newest.series != key and (not cells or studies.submitted(folder) < newest.created):
         return [newest], []
     if study := studies.load(folder):
-        return _runs_of(study, folder, cells)
+        return _runs_of(study, folder, [] if newest.smoke and reuses_results(study) else cells)
     return list({job.job_name: job for job in cells}.values()), []
+
+
+def reuses_results(study: studies.StudyRecord | None) -> bool:
+    """Return True if a study reuses a run that is no smoke test."""
+    reused = (load(Path(run_dir)) for run_dir in (study.reused.values() if study else ()))
+    return any(job and not job.smoke for job in reused)
 
 
 def _distance(log_path: Path) -> tuple[int, int]:

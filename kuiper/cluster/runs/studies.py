@@ -75,9 +75,16 @@ def save_labels(spec: Spec) -> None:
 
 
 def left_grid(folder: Path, study: StudyRecord) -> str:
-    """Return a line about the cells on record in a folder that a study no longer has; '' without any."""
-    before = load(folder)
-    left = [cell for cell in (before.cells if before else ()) if cell not in study.cells]
+    """Return a line about the cells on record in a folder that a study no longer has; '' without any.
+
+    A cell whose run the study reuses has only changed its name, as all cells do when an axis is added or fixed.
+    """
+    before = load(folder) or StudyRecord(study.name)
+    reused = {Path(run_dir).parent for run_dir in study.reused.values()}
+    earlier = {
+        cell: Path(before.reused[cell]).parent if cell in before.reused else folder / cell for cell in before.cells
+    }
+    left = [cell for cell, job_folder in earlier.items() if cell not in study.cells and job_folder not in reused]
     return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept" if left else ""
 
 

@@ -129,3 +129,9 @@ def test_a_study_whose_jobs_all_ran_under_another_name_has_their_results(tmp_pat
     assert [job.run_id for job in ledger.find("second")] == [job["run_id"] for job in ran]
     runs = kuiper.load("second")
     assert runs.axes == {"seed": ["1", "2", "3"]} and [run.state for run in runs] == ["SUCCEEDED"] * 3
+    for _ in range(2):  # The second smoke test reuses the first.
+        says("submit", second, "--simulate", "--smoke", "--follow", "-o", "seed=[1,2]")
+        assert [job.run_id for job in ledger.find("second")] == [job["run_id"] for job in ran]
+    renamed = (second, "--simulate", "--set", "steps=6", "-o", "seed=[1,2]")
+    left = "1 earlier jobs are no longer in the grid, such as seed=3"
+    assert left in manager("plan", *renamed).stdout and left in manager("submit", *renamed).stderr
