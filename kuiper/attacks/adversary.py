@@ -52,6 +52,7 @@ class Adversary:
         attack: the attack's function; None when there is nothing to call. One that takes `generator`, `rule`,
             `state` or `n` is given them; one that takes `before`, if it attacks models, the model before each; one
             that takes `across`, in gossip, a mask of the honest neighbours on the other side of the graph.
+            A built-in one that takes `parameters` gets that of a `SplitRule`.
         seed: of what attacks draw, by node and step.
         rule: what the receiver applies; of a job, known once its model is.
         tolerated: the f that the receiver tells its rule for so many rows; None for the rule's own.
@@ -175,6 +176,7 @@ class Adversary:
             nodes: (b,) their ids, by which draws are keyed; None for their indices.
         """
         given = self._given(rule=self._copied(rows_bkd.shape[1] + len(self.byzantine), step), n=self.nodes)
+        given |= self._given(parameters=getattr(self.rule, "parameters", None))
         if "rule" in given:
             given["rule"].state, given["rule"].context = {}, Context()
         count, width = len(self.byzantine), rows_bkd.shape[2]
@@ -214,6 +216,7 @@ class Adversary:
         if (count := int(np.count_nonzero(is_bad))) in (0, len(nodes)):
             return rows
         given = self._given(rule=self._copied(len(nodes), step, rule) if "rule" in self.takes else None, state=state)
+        given |= self._given(parameters=getattr(rule or self.rule, "parameters", None))
         if (tried := given.get("rule")) is not None and tried.takes:  # it is tried on honest rows, then attackers'
             tried.context = replace(tried.context, nodes=np.concatenate([nodes[~is_bad], nodes[is_bad]]))
         draw = (step if draw is None else draw) or 0

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable
 
 import numpy as np
+import torch
 from torch import Tensor
 
 from kuiper.attacks._moments import mean_and_deviation, shifted
@@ -17,7 +18,7 @@ Largest = Callable[[np.ndarray, np.ndarray, np.ndarray, float], float]
 """(squared distances (h, h), b (h,), a (h,), c) -> the largest gamma allowed; letters as in `_pushed`."""
 
 
-def min_max(honest_hd: Tensor, count: int, *, direction: str = "std") -> Tensor:
+def min_max(honest_hd: Tensor, count: int, *, direction: str = "std", parameters: int | None = None) -> Tensor:
     """mu - gamma p with the largest gamma for which no honest row is farther from it than two are from each
     other (section IV-B; by the quadratic equation, not by bisection).
 
@@ -25,6 +26,8 @@ def min_max(honest_hd: Tensor, count: int, *, direction: str = "std") -> Tensor:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
         direction: p: `std`, the deviation per coordinate; `unit`, mu / ||mu||; `sign`, the sign of mu.
+        parameters: the number of leading columns that are parameters; None for all. The others, such as BatchNorm's
+            statistics, are attacked separately, because they are aggregated separately and would dominate mu.
 
     Returns:
         (count, d) in the input's dtype: one row expanded: copy it before you write to it.
@@ -40,10 +43,11 @@ def min_max(honest_hd: Tensor, count: int, *, direction: str = "std") -> Tensor:
         lambda squared, b_h, a_h, c: min(
             _root(c, float(b), float(a) - float(squared.max())) for a, b in zip(a_h, b_h, strict=True)
         ),
+        parameters,
     )
 
 
-def min_sum(honest_hd: Tensor, count: int, *, direction: str = "std") -> Tensor:
+def min_sum(honest_hd: Tensor, count: int, *, direction: str = "std", parameters: int | None = None) -> Tensor:
     """mu - gamma p with the largest gamma for which its squared distances to the honest rows sum to no more
     than an honest row's do (section IV-C).
 
@@ -56,10 +60,14 @@ def min_sum(honest_hd: Tensor, count: int, *, direction: str = "std") -> Tensor:
         lambda squared, b_h, a_h, c: _root(
             c * len(a_h), float(b_h.sum()), float(a_h.sum()) - float(squared.sum(1).max())
         ),
+        parameters,
     )
 
 
-def _pushed(honest_hd: Tensor, count: int, direction: str, largest: Largest) -> Tensor:
+def _pushed(honest_hd: Tensor, count: int, direction: str, largest: Largest, parameters: int | None = None) -> Tensor:
+    if parameters is not None and parameters < honest_hd.shape[1]:
+        parts = honest_hd.tensor_split((parameters,), dim=1)
+        return torch.cat([_pushed(part, 1, direction, largest) for part in parts], dim=1).expand(count, -1)
     mean_d, deviation_d = mean_and_deviation(honest_hd)
     if direction not in DIRECTIONS:
         raise SpecError(f"direction = {direction!r}", f"choose one of {', '.join(DIRECTIONS)}")

@@ -14,6 +14,7 @@ import pytest
 import torch
 
 from kuiper import aggregation, attacks, registry
+from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.gossip import DPSGD
 from kuiper.attacks import (
     alie,
@@ -332,6 +333,21 @@ def test_an_attacker_that_knows_only_its_own_batches(name: str) -> None:
         attack(honest)
 
 
+@pytest.mark.parametrize("knowledge", ["omniscient", "own"])
+@pytest.mark.parametrize("name", ["min_max", "min_sum"])
+def test_batch_norm_statistics_do_not_weaken_an_attack_on_distances(name: str, knowledge: str) -> None:
+    honest = torch.randn(5, 12, generator=torch.Generator().manual_seed(0))
+    honest[:, 8:] += 100
+    rule = SplitRule(aggregation.make("median", f=1), 8)
+    attack = attacks.make({name: {"direction": "unit", "knowledge": knowledge}}, n=6, f=1, rule=rule)
+    [sent] = attack(honest, own=honest[None])
+    reduce = torch.amax if name == "min_max" else torch.sum
+    for columns in (slice(8), slice(8, None)):
+        rows = honest[:, columns]
+        bound = reduce((rows[:, None] - rows).square().sum(2), 1).max()
+        assert float(reduce((sent[columns] - rows).square().sum(1), 0)) == pytest.approx(float(bound), rel=1e-3)
+
+
 @pytest.mark.parametrize("name", ["ipm", "alie", "mimic", "min_max", "optimal_ipm"])
 def test_no_honest_row_is_refused(name: str) -> None:
     parameters = {"rule": aggregation.make("median", f=0)} if name == "optimal_ipm" else {}
@@ -351,7 +367,7 @@ def test_every_yaml_is_in_the_table() -> None:
         module, _, name = conf["_target_"].rpartition(".")
         parameters = inspect.signature(getattr(import_module(module), name)).parameters.values()
         taken = {p.name: p.default for p in parameters if p.kind is p.KEYWORD_ONLY}
-        assert given.keys() == taken.keys() - {"generator", "state", "rule", "n", "before", "across"}
+        assert given.keys() == taken.keys() - {"generator", "state", "rule", "n", "before", "across", "parameters"}
         if name == conf["_name_"]:
             assert {key: taken[key] for key in given} == given
         assert not any(isinstance(value, float) and math.isnan(value) for value in given.values())
