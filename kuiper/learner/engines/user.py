@@ -128,32 +128,32 @@ class UpdateEngine(StepEngine):
                 raise _not_applied("it takes no `optimizer`")
             return own.update(batches)
         optimizer = own.make_optimizer(self.model.module)
-        rates = [group["lr"] for group in optimizer.param_groups]
+        rates = _LearningRates(optimizer)
         if "optimizer" in kept:
             load_snapshot(optimizer, kept["optimizer"])
+            rates.factors = kept["optimizer"][0].get("lr factors", rates.factors)  # Checkpoints of 0.5.0 have none.
         steps, add_terms = 0, self._terms(first, training, index) if adjusts else None
-
-        def set_rates() -> None:
-            for group, rate in zip(optimizer.param_groups, rates, strict=True):
-                group["lr"] = rate * scales[min(steps, len(scales) - 1)]
 
         def before_step(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
             if len(scales) > 1:
-                set_rates()
+                rates.read_factors()
+                rates.set(scales[min(steps, len(scales) - 1)])
             steps += 1
             if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
                 raise _not_applied("it passes a closure to `optimizer.step`")
             if add_terms is not None:
                 add_terms()
 
-        set_rates()
+        rates.set(scales[0])
         with innermost(optimizer).register_step_pre_hook(before_step):
             loss = own.update(batches, optimizer)
         if adjusts and not steps:
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
+            rates.read_factors()
             kept["optimizer"] = snapshot(optimizer)
+            kept["optimizer"][0]["lr factors"] = rates.factors
         return loss
 
     def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:
@@ -176,6 +176,30 @@ class UpdateEngine(StepEngine):
                 torch.nn.utils.clip_grad_norm_(model.trainable.values(), max_norm)
 
         return add
+
+
+class _LearningRates:
+    """Applies the schedule to a new optimizer without undoing the user's changes of its learning rates.
+
+    Attributes:
+        factors: by which the user's function has changed the learning rate of each parameter group.
+    """
+
+    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
+        self._optimizer, self._scale = optimizer, 1.0
+        self._initial = [group["lr"] for group in optimizer.param_groups]
+        self.factors = [1.0] * len(self._initial)
+
+    def set(self, scale: float) -> None:
+        self._scale = scale
+        for group, initial, factor in zip(self._optimizer.param_groups, self._initial, self.factors, strict=True):
+            group["lr"] = initial * scale * factor
+
+    def read_factors(self) -> None:
+        """Update `factors` with the changes since the last `set`."""
+        for index, (group, initial) in enumerate(zip(self._optimizer.param_groups, self._initial, strict=True)):
+            if (scheduled := initial * self._scale) and group["lr"] != scheduled * self.factors[index]:
+                self.factors[index] = float(group["lr"] / scheduled)
 
 
 def plain_steps(

@@ -167,9 +167,12 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
             key="self_check",
         )
     if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):
+        remedy = "write the loop as a `local_update`, which kuiper runs as it is"
+        if builder.values.local_update:
+            remedy = "keep what the function needs in its next call in its `state` argument"
         raise SpecError(
             f"fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
-            f"write the loop as a `local_update`, which kuiper runs as it is; {_SKIP}",
+            f"{remedy}; {_SKIP}",
             key="self_check",
         )
     if name := next((each for each in wrong_scores if each not in unsteady), ""):
