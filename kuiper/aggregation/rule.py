@@ -48,6 +48,7 @@ class Rule:
         weights: (n,) float64, what each row counted in the last result; None for a rule without weights.
         takes: names of the values of a `Context` that the parts declare in `_context_`.
         context: of the next calls, and of attacks that search against the rule. An algorithm replaces it each step.
+        reorder: converts vectors for the user's parts, and back with `inverse=True`; None passes them as they are.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class Rule:
         self.weights: np.ndarray | None = None
         self.takes = tuple(registry.context(pre, rule))
         self.context = Context()
+        self.reorder: Callable[..., Tensor] | None = None
         self._calls = 0
 
     def __call__(
@@ -256,10 +258,35 @@ class Rule:
         if isinstance(part.func, UserFunction):
             inner = tuple(f"{role}.{name}." for name, value in part.keywords.items() if isinstance(value, partial))
             own = part.func.kept_in(self.state, f"{role}.", inner)
-            return partial(own.call_with_state, int(random.keys(self.seed, f"{role} globals", 0, step)), **given)
+            call = partial(own.call_with_state, int(random.keys(self.seed, f"{role} globals", 0, step)))
+            if self.reorder is not None:
+                call = partial(_call_reordered, call, self.reorder, False)
+            return partial(call, **given)
         if "state" in taken:
             given["state"] = _PartState(self, role)
         return partial(part, **given) if given else part
+
+
+def _call_reordered(
+    call: Callable[..., Any],
+    reorder: Callable[..., Tensor],
+    inverse: bool,
+    rows_nd: Tensor,
+    /,
+    *args: Any,
+    **given: Any,
+) -> Any:
+    """Call a part with its vectors converted by `reorder`, and convert its result back."""
+
+    def convert(value: Any, inverse: bool) -> Any:
+        if isinstance(value, partial):  # an inner aggregator, which expects the original order
+            return partial(_call_reordered, value, reorder, not inverse)
+        return reorder(value, inverse=inverse) if isinstance(value, Tensor) else value
+
+    result = call(convert(rows_nd, inverse), *args, **{name: convert(each, inverse) for name, each in given.items()})
+    if isinstance(result, tuple) and len(result) == 2:
+        return convert(result[0], not inverse), result[1]
+    return convert(result, not inverse)
 
 
 def _taken(function: Callable[..., Any]) -> frozenset[str]:

@@ -6,7 +6,7 @@ is torch's channels_last. Messages and checkpoints use this layout, whatever mem
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import torch
 from torch import Tensor
@@ -25,6 +25,27 @@ def to_flat(parameter: Tensor, lead: int) -> Tensor:
     if parameter.dim() == lead:
         return parameter.unsqueeze(-1)
     return (parameter.movedim(lead + 1, -1) if parameter.dim() == lead + 4 else parameter).flatten(lead)
+
+
+def reorder(flat: Tensor, shapes: Sequence[torch.Size], *, inverse: bool = False) -> Tensor:
+    """Return vectors (..., size) in the order of `torch.nn.utils.parameters_to_vector`.
+
+    Vectors of another size, such as BatchNorm's statistics or a fragment of the model, are returned as they are.
+
+    Args:
+        inverse: True to convert from that order to the layout.
+    """
+    if flat.shape[-1:] != (sum(shape.numel() for shape in shapes),) or all(len(shape) != 4 for shape in shapes):
+        return flat
+    result, lead, start = flat.new_empty(flat.shape), flat.shape[:-1], 0
+    for shape in shapes:
+        source, target = (each.narrow(-1, start, shape.numel()) for each in (flat, result))
+        if inverse:
+            _from_flat(target, shape).copy_(source.view((*lead, *shape)))
+        else:
+            target.view((*lead, *shape)).copy_(_from_flat(source, shape))
+        start += shape.numel()
+    return result
 
 
 def _copy_to_flat(tensor: Tensor, part: Tensor) -> None:

@@ -56,6 +56,31 @@ def mixed_mean(gradients, f):
     return (gradients.new_full((2, len(gradients)), 1 / len(gradients)) @ gradients)[0]
 
 
+def without_first_channel(updates, f, model):
+    """Average the updates, and zero the first input channel of the convolution of `net`."""
+    after = model + updates.mean(0)
+    if len(after) > 54:
+        after[:54].view(3, 2, 3, 3)[:, 0] = 0
+    return after - model, torch.ones(len(updates))
+
+
+def mean_without_first_channel(models, f):
+    return without_first_channel(models, f, torch.zeros_like(models[0]))[0]
+
+
+def first_row(models, f):
+    return models[0]
+
+
+def decaying(model, batches, optimizer, step):
+    for batch in batches:
+        optimizer.zero_grad()
+        F.cross_entropy(model(batch[0]), batch[1]).backward()
+        optimizer.step()
+        if step in (1, 4):
+            optimizer.param_groups[0]["lr"] *= 0.5
+
+
 def evaluate_with_torchmetrics(model, batches):
     from torchmetrics.classification import MulticlassAccuracy
 

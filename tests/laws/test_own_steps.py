@@ -152,6 +152,37 @@ def test_a_step_with_two_backward_passes_equals_a_plain_loop(tmp_path):
     close(weights(run(tmp_path, conf)), plain.train(sgd(plain.model), partial(mine.sam, rho=0.1)))
 
 
+@pytest.mark.parametrize(("conf", "calls"), [
+    ({"algorithm": "no_comm"}, [[1], [2], [3], [4], [5], [6]]),
+    ({"algorithm": {"diloco": {"local_steps": 3, "outer_lr": 1.0, "outer_momentum": 0.0}}}, [[1, 2, 3], [4, 5, 6]]),
+], ids=["gossip", "diloco"])
+def test_a_learning_rate_that_a_local_update_changes_lasts_and_follows_the_schedule(conf, calls, tmp_path):
+    conf = conf | {"model": own("mlp"), "local_update": own("decaying"), "schedule": {"exponential": {"factor": 0.9}}}
+    plain = Plain(tmp_path, conf, mine.mlp)
+    optimizer = sgd(plain.model)
+    scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)
+    for numbers in calls:
+        for number in numbers:
+            mine.decaying(plain.model, plain.batches(number), optimizer, numbers[0])
+            scheduler.step()
+    close(weights(run(tmp_path, conf)), plain.weights)
+
+
+@pytest.mark.parametrize("conf", [
+    job("fedavg") | {"aggregator": own("without_first_channel", _context_=["model"])},
+    job("fedbn") | {"aggregator": own("without_first_channel", _context_=["model"])},
+    job("robust_gossip") | {"aggregator": own("mean_without_first_channel")},
+], ids=["context", "private tensors", "gossip"])
+def test_an_aggregator_sees_a_model_in_the_order_of_parameters_to_vector(conf, tmp_path):
+    weight = weights(run(tmp_path, conf))["0.weight"]
+    assert weight[:, 0].abs().max() < 1e-7 < weight[:, 1].abs().min()
+
+
+def test_a_gossip_aggregator_gets_the_nodes_own_model_first(tmp_path):
+    conf = job("robust_gossip") | {"aggregator": own("first_row"), "topology": "ring"}
+    close(weights(run(tmp_path, conf)), weights(run(tmp_path, job("no_comm"))))
+
+
 def test_layers_that_a_step_freezes_are_skipped_and_restored(tmp_path):
     conf, steps = {"train_step": own("alternating")}, iter(range(1, 7))
     plain = Plain(tmp_path, conf)

@@ -19,6 +19,7 @@ from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.rejection import rejection
+from kuiper.boundary.calling import is_users
 from kuiper.errors import SpecError
 from kuiper.link import Gathered, Received
 from kuiper.optim import State
@@ -98,8 +99,11 @@ class RobustGossip(GossipMethod):
 
     def aggregated(self, block: Block, node: int, own: torch.Tensor, got: Gathered) -> torch.Tensor:
         """Return the rule's result (d,) for a node's own row and the rows that it has got."""
-        rule, place = self.rule_of[node], int(np.searchsorted(got.nodes, node))
+        rule = self.rule_of[node]
         first = rule if isinstance(rule, Rule) else rule.rules[0]
+        # The user's functions recognize the node's own model by its position. Built-in ones break ties by node id.
+        own_first = any(map(is_users, registry.parts(first.pre_confs, first.conf)))
+        place = 0 if own_first else int(np.searchsorted(got.nodes, node))
         if registry.refusal(first.pre_confs, first.conf, 1 + len(got.nodes), self.job.f)[0]:
             return own
         rows = torch.cat([got.rows[:place], own[None], got.rows[place:]])

@@ -36,6 +36,7 @@ from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter
 from kuiper.learner.user_code.steps import UserStep
 from kuiper.link.clock import Clock, VirtualClock, WallClock
+from kuiper.optim.layout import reorder
 from kuiper.optim.local_dp import _Forked
 from kuiper.optim.torch_schedule import Plateau
 from kuiper.privacy.gaussian import Gaussian
@@ -135,6 +136,9 @@ class Builder(ServerBuilder):
         self, learner: Learner, aggregator: registry.Conf, before: Sequence[registry.Conf], f: int
     ) -> Rule | SplitRule:
         rule = Rule(aggregator, before, f, self.seed, partial(factory, allow=self._allow))
+        if "model" in rule.takes or self.conf["algorithm"].get("_sends_models_"):  # It may load a model into a module.
+            shapes = [each.shape for name, each in learner.model.trainable.items() if name not in learner.private]
+            rule.reorder = partial(reorder, shapes=shapes)
         return SplitRule(rule, learner.parameters) if learner.size > learner.parameters else rule
 
     def compressor(self, learner: Learner) -> Compressor | None:
