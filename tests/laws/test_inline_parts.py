@@ -138,6 +138,7 @@ def checked(conf):
 @pytest.mark.parametrize("conf, says", [
     (STEPS | {"aggregator": mine("median", trim=1)}, "takes no parameter 'trim'"),
     (STEPS | {"aggregator": mine("by_sender")}, r"add `_context_: \[nodes\]`"),
+    (STEPS | {"algorithm": "robust_gossip", "aggregator": mine("near_model", _context_=["model"])}, "the first row is the node.s own"),
     (STEPS | {"aggregator": mine("median", _needs_={"f": 7})}, "needs n >= 7 f"),
     (STEPS | {"aggregator": mine("median", _args_=[1])}, "give each argument by name"),
     (STEPS | {"aggregator": {"_target_": "os.system"}}, "not in a module that may be built from"),

@@ -125,6 +125,10 @@ def one_shard(labels, nodes, rng):
     return [np.arange(len(labels))]
 
 
+def near_model(gradients, f, model):
+    return gradients[(gradients - model).norm(dim=1).argmin()]
+
+
 def of_model(model):
     return torch.optim.SGD(model.parameters(), lr=1)
 

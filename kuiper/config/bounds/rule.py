@@ -124,10 +124,13 @@ def context(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     on_models, withheld = algorithm.get("_sends_models_"), algorithm.get("_no_context_") or {}
     if on_models and not (rule.get("_gossips_") and set(takes) <= {"model", "scale"}):
         suits = [one["_name_"] for one in registry.table("aggregator").values() if one.get("_gossips_")]
+        remedy = f"choose another aggregator, such as {' or '.join(suits)}, or an algorithm with a server"
+        if rule.get("_inline_") and list(takes) == ["model"] and registry.uses(algorithm, "topology"):
+            remedy = "remove `_context_`: in gossip, the first row is the node's own model"
         report(
             "aggregator",
             f"is {name}, which is defined for gradients or updates, and {algorithm['_name_']} aggregates models",
-            f"choose another aggregator, such as {' or '.join(suits)}, or an algorithm with a server",
+            remedy,
         )
     elif lacking := next((one for one in (*takes, "scale") if one in withheld), None):  # without a scale: no updates
         report(
