@@ -344,11 +344,11 @@ class Supervisor:
                 send(who, signal.SIGKILL)
 
     def _interrupt(self, reason: str) -> None:
-        """Send SIGTERM to the process group, once. `_tick` sends SIGKILL after the grace period."""
+        """Send SIGTERM to the process group, once. `_tick` sends SIGKILL after the shortest grace period so far."""
+        grace = (read(self.folder, "stop") or {}).get("grace", self.order.get("grace", 30))
+        self.kill_at = min(self.kill_at or float("inf"), time.monotonic() + grace)
         if not self.interrupted:
             self.interrupted = reason
-            grace = (read(self.folder, "stop") or {}).get("grace", self.order.get("grace", 30))
-            self.kill_at = time.monotonic() + grace
             if self.pid:  # not reaped yet, so the pid is still its own
                 signal_group(self.pid, signal.SIGTERM)
 

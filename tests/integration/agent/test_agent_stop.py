@@ -35,6 +35,18 @@ def test_stop_finds_everything_and_only_that(case: Case, tmp_path: Path) -> None
     assert other.stop().returncode == 0
 
 
+def test_a_second_stop_shortens_the_grace_period(case: Case) -> None:
+    stubborn = "signal.signal(signal.SIGTERM, lambda *_: print('term', flush=True)); print('up', flush=True); time.sleep(600)"
+    case.start([sys.executable, "-c", "import signal, time; " + stubborn])
+    until(lambda: "up" in case.log)
+    with subprocess.Popen([*case.program, "stop", RUN_ID, "600", str(case.folder)]) as first:
+        until(lambda: "term" in case.log)
+        first.kill()
+    assert case.stop(grace=0).returncode == 0
+    ended = case.json("exit.json")
+    assert (ended["reason"], ended["signal"]) == ("stopped", signal.SIGKILL)  # only its own agent records the signal
+
+
 def test_stop_of_one_host_of_two_on_one_machine(case: Case) -> None:
     """A process of the other host is not killed behind its agent's back, who would call that a failure."""
     other = Case(case.folder.parent / "worker_0")
