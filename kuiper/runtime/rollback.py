@@ -64,7 +64,8 @@ class Rollback:
             rolls_back = self.at_any_loss and self._possible and self.restarts > 0
         if rolls_back:
             self._ending.acquire()  # for good: only the first loss is reported
-            log.warning("%s is lost: all processes go back to their last checkpoint", name)
+            if not mesh.is_stopping:
+                log.warning("%s is lost: all processes go back to their last checkpoint", name)
             cause = Cause.SERVER_GONE if name == mesh.names[0] else Cause.QUORUM_LOST
             report = {"type": "JobFailed", "message": f"{name} is lost: it {reason}", "cause": cause, "peers": [name]}
             with suppress(OSError):

@@ -75,6 +75,8 @@ class TimedCheckpoints(Timer):
     def stop(self) -> None:
         """On SIGTERM, have all processes of a mesh write a checkpoint. Rank 0 then ends, and the others follow it."""
         self._is_stopping = True
+        if self._mesh:
+            self._mesh.is_stopping = True
         if self._rank and self._mesh:  # in a thread, because the signal may have interrupted another message
             threading.Thread(target=self._mesh.send_timing, args=(_STOP, 0), daemon=True).start()
 

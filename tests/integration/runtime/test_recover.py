@@ -70,6 +70,8 @@ def test_a_stop_of_any_process_leaves_a_checkpoint_that_all_have(name: str, rank
     assert job.codes[0] == 143, forked.logs(job.run_dir)
     [[step]] = {tuple(CheckpointManager(folder).undamaged()) for folder in job.run_dir.glob("*/checkpoint")}
     assert 7 < step < 30
+    log = (job.run_dir / ("ps" if rank == 0 else f"worker_{rank}") / "log").read_text()
+    assert '"level": 40' not in log  # the process that was asked to stop expects the end of the others
     job.resume()
     assert [event["step"] for event in events(job.run_dir, "resumed")] == [step]
     assert trajectory(job.run_dir) == undisturbed(tmp_path, name)

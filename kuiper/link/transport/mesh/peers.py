@@ -110,6 +110,7 @@ class Mesh:
         self._returning: list[int] = []
         """On rank 0, restarted processes that do not take part yet; the first one connects to the others."""
         self._closing = False
+        self.is_stopping = False  # the job was asked to stop, so the end of a peer is no fault
         self._watch: threading.Thread | None = None
         self._changed = threading.Condition()
 
@@ -324,7 +325,7 @@ class Mesh:
         """Remove a peer whose streams have ended, and report it."""
         if not self._closing:
             log.log(
-                logging.INFO if reason == LEFT else logging.WARNING,
+                logging.INFO if reason == LEFT or self.is_stopping else logging.WARNING,
                 "%s %s",
                 self.names[peer.rank],
                 reason,
