@@ -138,6 +138,7 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.reuse import CHANGED, Need, remaining, search
+    from kuiper.display.called import program
     from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
@@ -158,6 +159,13 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     if lost := [one for one in found if one.missing]:
         which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
         note(f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again")
+    if resumable := [one.resumable for one in found if one.resumable]:
+        which = resumable[0].job_name + (f" and {len(resumable) - 1} more jobs start" if resumable[1:] else " starts")
+        resumes = ", ".join(f"`{program()} resume {job.run_id}`" for job in resumable)
+        note(
+            f"{which} from the beginning. To continue from a checkpoint instead, run "
+            f"`{program()} stop {spec.job_name}`, then {resumes}, and submit the rest when that has ended"
+        )
     changed = sorted({name for one in found for name in one.files})
     if changed:
         files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -72,6 +72,7 @@ class Finding:
         degraded: the run lost nodes or their state, so it is never reused.
         missing: why the results of the run are neither here nor can be fetched; "" if they are here.
         wrong: a fault of its release may have made its scores wrong, so it is never reused.
+        resumable: an interrupted run of this job, with the same code, that `resume` would continue from a checkpoint.
     """
 
     spec: Spec
@@ -86,10 +87,13 @@ class Finding:
     degraded: bool = False
     missing: str = ""
     wrong: bool = False
+    resumable: Job | None = None
 
     @property
     def because(self) -> str:
         """Keys, files or versions that have changed, the first three of them."""
+        if self.resumable:
+            return "the earlier run was interrupted; `resume` would continue from its checkpoint"
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
@@ -169,7 +173,27 @@ def search(
             found.append(Finding(one, Need.AGAIN, last, keys=_reasons(last, one, config)))
         else:
             found.append(Finding(one, Need.NEW))
-    return found
+    if partial:  # A search continues its runs by itself.
+        return found
+
+    over = {job.job_name: job for job, status in seen if newest[job.job_name] is job and _is_interrupted(status)}
+    same = [
+        over[one.job_name]
+        for each, (one, config) in zip(found, jobs, strict=True)
+        if each.need in (Need.NEW, Need.AGAIN) and one.job_name in over
+        if over[one.job_name].spec_hash == spec_hash(one, config)
+    ]
+    resumable = {
+        job.job_name: job
+        for job, status in zip(same, watch.observe(same, detailed=True), strict=True)
+        if status.processes[0].checkpoint and (accept_code or not UsedCode(job.run_dir).changes(now))
+    }
+    return [replace(each, resumable=resumable.get(each.spec.job_name)) for each in found]
+
+
+def _is_interrupted(status: JobStatus) -> bool:
+    """Return True if a run has ended before its last step, and only `resume` would continue it."""
+    return status.over and status.state is not State.SUCCEEDED and not status.awaits_recovery
 
 
 def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:

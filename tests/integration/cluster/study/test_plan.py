@@ -23,6 +23,20 @@ RULE = "TABLE = 'table.txt'\ndef mine(rows_nd, f):\n    return rows_nd.mean(0)\n
 
 
 @pytest.mark.cluster
+def test_plan_and_submit_point_to_the_checkpoint_of_an_interrupted_job(tmp_path: Path) -> None:
+    own_choice(tmp_path, "schedule", "fails", "def fails(step, steps):\n    assert step != 5\n    return 1.0\n")
+    conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
+    path = str(write_spec(tmp_path, "rules", conf, 0, mode="simulate", allow=["fails"], study={"grid": {"seed": [1]}}))
+    assert manager("submit", path, "--follow").returncode == 100
+    assert says("plan", path)[0]["because"].endswith("`resume` would continue from its checkpoint")
+    assert says("plan", path, "-o", "optimizer.lr=0.007")[0]["because"] == ""
+    [first] = (tmp_path / "logs" / "rules" / "seed=1").iterdir()
+    assert re.search(f"rules/seed=1 starts from the beginning.* resume {first.name}`", manager("submit", path, "--follow").stderr)
+    (tmp_path / "fails.py").write_text("def fails(step, steps):\n    return 1.0\n")  # `resume` would run the old code
+    assert says("plan", path)[0]["because"] == ""
+
+
+@pytest.mark.cluster
 @pytest.mark.usefixtures("cold")
 def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     own_choice(tmp_path, "aggregator", "mine", RULE)
