@@ -297,6 +297,7 @@ class SurveyOrder(TypedDict):
     modules: list[str]  # to look for
     code: str  # the folder of snapshots and environments, relative to kuiper's folder; "" to skip it
     system: bool  # describe the system even if the host has no environment
+    job: str  # the job or study whose live runs to list
 
 
 class Survey(TypedDict, total=False):
@@ -324,6 +325,7 @@ class Survey(TypedDict, total=False):
     slow: bool  # thorough: the import has not ended in time, so the answer is that of a quick survey
     kuiper: str  # thorough: why it cannot be imported, or ""
     missing: list[str]
+    live: dict[str, list[int]]  # pids by run id, of the runs that have the job's name
     cards: list[Card]
     smi_fails: bool
     environments: dict[str, dict[str, Any]]  # recipes by path

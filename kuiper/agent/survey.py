@@ -51,6 +51,7 @@ def survey_command(words: list[str]) -> int:
     order: SurveyOrder = json.loads(words[0])
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
+    facts["live"] = _live_runs(os.path.join(facts["base"], "runs", order["job"]))
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     reading = Reading(ask_smi) if smi() else None
     facts.update({"cards": reading.cards(claims()) if reading else [], "smi_fails": bool(reading and reading.failed)})
@@ -58,6 +59,13 @@ def survey_command(words: list[str]) -> int:
         facts.update({"system": _system(), "nvidia": nvidia_driver(), "cuda": torch_cuda()})
     answer(facts)
     return 0
+
+
+def _live_runs(folder: str) -> dict[str, list[int]]:
+    """Return the pids of the live runs in the folder of a job or study, by run id."""
+    paths = [path for run in ("*", "*=*/*") for path in glob.glob(os.path.join(glob.escape(folder), run))]
+    run_ids = {os.path.basename(path).partition("+")[0] for path in paths}  # a moved run is in RUN_ID+1
+    return {run_id: pids for run_id, pids in marked_runs().items() if run_id in run_ids} if run_ids else {}
 
 
 def probe(python: str, folder: str, depth: str, *files: str) -> Survey:

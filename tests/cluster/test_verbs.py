@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -85,6 +86,19 @@ def test_retry_runs_the_same_code_and_show_compares(lab: Lab, tmp_path: Path) ->
     code.with_name("gone").rename(code)
 
 
+def test_submit_names_the_processes_of_a_run_whose_folder_was_deleted(lab: Lab, tmp_path: Path) -> None:
+    path = spec(few(lab, 2), tmp_path, "deleted", LONG, setup_commands=[idle(tmp_path)])
+    first = submit(path)
+    shutil.rmtree(tmp_path / "logs" / "deleted")
+    done = manager("submit", str(path))
+    assert manager("stop", "deleted", "--grace", "0").returncode == 0
+    commands = re.findall(rf"{first['run_id']} is still running, .* `(kill [\d ]+)`", done.stdout + done.stderr)
+    assert len(commands) == 2
+    for command in commands:
+        subprocess.run(command, shell=True, check=False)  # the hosts share their process table
+    wait_for(lambda: not processes.marked(KUIPER_RUN=first["run_id"]))
+
+
 @pytest.mark.long
 def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> None:
     for host in lab.hosts:  # of other submitters, whose code would have to stay
@@ -110,6 +124,7 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
     lab.hosts[2].stop()
     partly = manager("clean", "--older-than", "0s", "--yes")
     assert partly.returncode == 104 and f"{lab.hosts[2].address} port" in partly.stderr
+    assert "nothing is older" not in partly.stdout
     assert Path(old["run_dir"]).exists()  # a record of what is still on a host
     lab.hosts[2].start()
 

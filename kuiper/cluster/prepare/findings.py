@@ -29,6 +29,7 @@ from kuiper.cluster.prepare.survey import (
     surveyed_host,
 )
 from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds, dropped_in
+from kuiper.cluster.runs import ledger
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK
 from kuiper.spec.hostnames import is_loopback, not_reached
@@ -99,9 +100,15 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     yield from _gpus(spec, name, facts)
     yield from queue_findings(spec, name, facts)
     yield _disk(spec, name, facts)
-    if facts["runs"]:
+    live = facts.get("live", {})
+    orphans = sorted(live.keys() - {job.run_id for job in ledger.of_names([spec.job_name])}) if live else []
+    for run_id in orphans:
+        detail = f"{spec.job_name} {run_id} is still running, but has no run directory on this machine"
+        pids = " ".join(map(str, live[run_id]))
+        yield finding("orphans", "warning", detail, f"if you have deleted it, run `kill {pids}` on that host")
+    if others := [run_id for run_id in facts["runs"] if run_id not in orphans]:
         remedy = "stop them if they are no longer needed"
-        yield finding("runs", "warning", f"processes of {', '.join(facts['runs'])} are alive", remedy)
+        yield finding("runs", "warning", f"processes of {', '.join(others)} are alive", remedy)
     if abs(facts["skew"]) > SKEW + facts["asked"]:
         verdict = "wrong" if abs(facts["skew"]) > MAX_SKEW else "warning"
         remedy = "logs of several hosts are merged by time: set the clocks with NTP"

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 Configs = Sequence[Mapping[str, Any]]
 OF_ENVIRONMENT = ("python", "torch", "packages", "imports")
 """Subjects of the findings that building the environment will change."""
-SHOWN = ("imports", "device")
+SHOWN = ("imports", "device", "orphans")
 """Subjects of the warnings that `submit` prints. `doctor` prints all of them."""
 
 

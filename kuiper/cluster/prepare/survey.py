@@ -140,6 +140,7 @@ def survey(
     env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
     setup = _setup_commands(spec, host.name)
     patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
+    order = SurveyOrder(modules=list(modules), code=code_folder_name(spec, host.name), system=system, job=spec.job_name)
     words = [
         *through,
         "sh",
@@ -151,7 +152,7 @@ def survey(
         depth,
         file,
         f"{patience:g}",
-        json.dumps(SurveyOrder(modules=list(modules), code=code_folder_name(spec, host.name), system=system)),
+        json.dumps(order),
         python,
         str(len(wanted)),
         *wanted,
