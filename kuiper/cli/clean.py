@@ -65,7 +65,8 @@ def clean(
         )
     anything = bool(found.runs or found.code or found.leftovers)
     if not as_json and not quiet:
-        print("\n".join(_text(found)) or f"nothing is older than {older_than}")
+        nothing = "nothing can be removed yet" if found.failures else f"nothing is older than {older_than}"
+        print("\n".join(_text(found)) or nothing)
     asks = anything and not dry_run and not yes and sys.stdin.isatty()
     removed = not dry_run and (yes or (asks and typer.confirm("remove all of these?")))
     failures = list(dict.fromkeys(found.failures + (remove(found) if removed else [])))

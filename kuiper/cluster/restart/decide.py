@@ -84,7 +84,7 @@ def fault_of(run: Run) -> str:
     if status.state not in (State.SUCCEEDED, State.STOPPED) or is_paused(status.early_end):
         lost += [one for one in status.processes if one.host in job.given_up]
     if lost:
-        why = GIVEN_UP if lost[0].host in job.given_up else lost[0].reason or "it was not started"
+        why = GIVEN_UP if lost[0].host in job.given_up else lost[0].reason or "it never started, or its folder is gone"
         return f"{lost[0].name} on {lost[0].host}: {why}"
     if is_between_attempts(job, status, run.is_restarting):
         return "its last recovery did not finish"

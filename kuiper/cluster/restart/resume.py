@@ -238,9 +238,9 @@ def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any], accept_lo
     keeps_none = conf.get("checkpoint_interval") is None and server.checkpoint is None  # a pause writes one
     if keeps_none and (server.step is not None or not (job.series or accept_loss)):
         raise SpecError(
-            f"{job.job_name} {job.run_id} keeps no checkpoints: its checkpoint_interval is empty",
+            f"{job.job_name} {job.run_id} keeps no checkpoints: it has neither `recover` nor checkpoint_interval",
             f"run it again from the beginning: `kuiper retry {job.run_id}`; or submit it again, with "
-            "checkpoint_interval in job_conf",
+            "`recover: true` or with checkpoint_interval in job_conf",
         )
     if server.checkpoint is not None:
         return f"{job.job_name} continues from its checkpoints, the newest of {unit} {server.checkpoint}"

@@ -425,6 +425,8 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
         return (State.STARTING if starting else rank_0), "; ".join(filter(None, reasons))
     if rank_0 in (State.QUEUED, State.STARTING) or submitting or not processes[0].reached:
         return rank_0, processes[0].reason
+    if processes[0].step is not None:
+        return State.LOST, "it has trained, but its restart has not finished"
     return State.LOST, "nothing ran: the submit was interrupted, or a scheduler has forgotten the job"
 
 
