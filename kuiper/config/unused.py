@@ -132,6 +132,10 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
             return leaf.problem(reason, f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}")
         return leaf.problem(reason, f"to keep it, add `{leaf.key}: [{value}]` to study.grid")
     if other := next(filter(None, (job.overwriting(leaf) for job in jobs)), None):
+        if first.spec.cell and first.precedence(leaf.location) == first.precedence(other.location) == _COMMAND_LINE:
+            argument = shlex.quote(f"{leaf.key}={_yaml(leaf.value)}")
+            is_in_choice = any(job.spec.location("job_conf", leaf.group) == other.location for job in jobs)
+            return leaf.problem(reason, f"to keep it, add the trailing argument {argument}") if is_in_choice else None
         outranks = first.precedence(leaf.location) == _COMMAND_LINE > first.precedence(other.location)
         remedy = "change it there, or spell the key exactly as that axis does"
         return leaf.problem(f"{other.location} sets it too", remedy) if outranks else None

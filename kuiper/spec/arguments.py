@@ -38,7 +38,7 @@ def parse(
             if is_folder:
                 selections.append(override)
             else:
-                edits.append(_edit(override, text, location, names))
+                edits.append(_edit(override, text, location, _options(override, document, folder, names)))
         except InvalidSpec as error:
             document.problems += error.problems
         except (HydraException, ValueError, RecursionError) as error:
@@ -75,12 +75,20 @@ def _check_sweep(override: Override, location: str, multirun: bool, is_folder: b
     raise InvalidSpec([Problem(location, key, message, remedy)])
 
 
-def _edit(override: Override, text: str, location: str, names: Names) -> Edit:
+def _options(override: Override, document: Document, folder: Path, names: Names) -> list[str]:
+    """Return the names that `glob()` matches: the files of the group as in Hydra, or else its choices."""
+    key = override.key_or_group.removeprefix("job_conf.")
+    reads_files = (override.is_add() or "defaults" in document.data) and key in folder_keys(folder, names)
+    files = sorted(path.stem for path in (folder / key).glob("*.y*ml")) if reads_files else []
+    return files or list(names.get(key, ()))
+
+
+def _edit(override: Override, text: str, location: str, options: list[str]) -> Edit:
     key = override.get_key_element().lstrip("+~")
     prefix = "~" if override.is_delete() else "+" if override.is_add() else ""
     value: Any = override.value()
     if isinstance(value, Glob):
-        value = value.filter(list(names.get(key.removeprefix("job_conf."), ())))
+        value = value.filter(options)
     elif override.is_sweep_override():
         value = list(override.sweep_iterator())
     return Edit(location, prefix, key, _plain(value) if "=" in text else ANY, override.is_sweep_override())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
@@ -21,12 +21,15 @@ from kuiper.spec.source import Document
 
 PRIMARY = "_spec_"
 REMEDY = "list files beside the spec or choices of groups: `defaults: [base, {aggregator: median}, _self_]`"
+_AXES = ("grid", "together", "search.space")
 
 
 def inherit(
     document: Document, folder: Path, names: Names, selections: Sequence[Override], edits: Sequence[Edit]
-) -> list[Edit]:
+) -> tuple[list[Edit], list[str]]:
     """Merge the files of the defaults list into a document, whose text becomes a self-contained spec.
+
+    In a sweep or a study, the names of a group's files are replaced by their settings.
 
     Args:
         selections: arguments that select a file from a folder beside the spec, such as `hosts=lab`.
@@ -34,30 +37,78 @@ def inherit(
             and `optimizer/adam.yml` exists.
 
     Returns:
-        The edits that remain to be applied. In a sweep, the names of such files are replaced by their settings.
+        The edits that remain to be applied, and warnings about files that are named but not read.
 
     Raises:
         InvalidSpec: a file is missing or unreadable, or a defaults list is wrong.
     """
     files = _Files(document, folder, names)
     merged, order = files.compose(selections, {})
-    listed = {edit.key: edit for edit in edits if edit.key in files.listed_keys()}
-    selecting = {key: edit for key, edit in listed.items() if not edit.prefix and files.has(key, edit.value)}
+    listed = files.listed_keys()
+    latest = {edit.path[-1]: edit for edit in edits if edit.path[:-1] == ("job_conf",)}
+    selecting = {
+        key: edit for key, edit in latest.items() if key in listed and not edit.prefix and files.has(key, edit.value)
+    }
     options = {key: edit.value for key, edit in selecting.items()}
-    remaining = [
-        files.expand_sweep(edit, selections, options) if edit.is_sweep and edit.key in listed else edit
-        for edit in edits
-        if edit.key not in selecting
-    ]
+    sweeps = {key: edit for key, edit in latest.items() if edit.is_sweep}
+    axes = {key: edit for key, edit in _axes(merged, latest).items() if key not in sweeps} | sweeps
+    for key, axis in axes.items():  # Such an axis replaces the default file on purpose, so its values are not unused.
+        if key in listed and axis.value and all(files.has(key, value) for value in axis.value):
+            options.setdefault(key, axis.value[0])
+    settings = {
+        key: files.settings(key, axis, selections, options)
+        for key, axis in axes.items()
+        if key in listed or (axis.prefix == "+" and key in files.keys)
+    }
+    read = {*listed, *settings, *(selection.key_or_group for selection in selections)}
+    unread = [files.unread(key, edit) for key, edit in (axes | latest).items() if key not in read]
     if options:
         merged, order = files.compose(selections, options)
+    _replace_names(merged, settings)
     document.locations, document.files = {}, order
     document.data = Node(merged.value, document.name).plain(document.locations)
     document.locations.update({edit.path: edit.location for edit in selecting.values()})  # This fixes a grid's axis.
     for added in (selection for selection in selections if selection.key_or_group in files.keys):
         document.locations["job_conf", added.key_or_group] = f"{source.ARGUMENT}{added.input_line}`"
     document.text = "# Merged with the files of its defaults list.\n" + source.dump(document.data)
-    return remaining
+    remaining = [
+        replace(edit, value=_replaced(edit.value, settings.get(edit.path[-1], {}))) if edit.is_sweep else edit
+        for edit in edits
+        if edit.path not in (one.path for one in selecting.values())
+    ]
+    return remaining, [warning for warning in unread if warning]
+
+
+def _study_parts(spec: Node, name: str) -> list[Node]:
+    """Return the mappings from keys of job_conf to values that a part of the study block holds."""
+    node = spec
+    for key in ("study", *name.split(".")):
+        node = node.children.get(key, Node(None, ""))
+    return node.value if isinstance(node.value, list) else [node]
+
+
+def _axes(spec: Node, overridden: Collection[str]) -> dict[str, Edit]:
+    """Return the lists of values in the study block as sweeps. An override removes one, unless it is zipped."""
+    return {
+        key: Edit(values.location, "", key, values.plain({}), is_sweep=True)
+        for name in _AXES
+        for part in _study_parts(spec, name)
+        for key, values in part.children.items()
+        if isinstance(values.value, list) and (name == "together" or key not in overridden)
+    }
+
+
+def _replace_names(spec: Node, settings: Mapping[str, Mapping[str, Any]]) -> None:
+    """Replace the names of files in the study block by their settings, which are given by key and name."""
+    for part in (part for name in (*_AXES, "exclude") for part in _study_parts(spec, name)):
+        for key, node in part.children.items():
+            for item in node.value if isinstance(node.value, list) else [node]:
+                if isinstance(item.value, str) and item.value in settings.get(key, {}):
+                    item.value = Node.of(Document(item.location, settings[key][item.value])).value
+
+
+def _replaced(values: Sequence[Any], settings: Mapping[str, Any]) -> list[Any]:
+    return [settings.get(value, value) if isinstance(value, str) else value for value in values]
 
 
 def folder_keys(folder: Path, names: Names) -> set[str]:
@@ -78,7 +129,8 @@ class _Files:
 
     def compose(self, selections: Sequence[Override], options: Mapping[str, str]) -> tuple[Node, list[str]]:
         """Return the merged settings and the order of their files. `options` select files for keys of job_conf."""
-        overrides = [Override(OverrideType.CHANGE, key, ValueType.ELEMENT, option) for key, option in options.items()]
+        kinds = {key: OverrideType.CHANGE if key in self.listed_keys() else OverrideType.ADD for key in options}
+        overrides = [Override(kinds[key], key, ValueType.ELEMENT, option) for key, option in options.items()]
         try:
             entries = repository.defaults_list(self.read, PRIMARY, [*selections, *overrides])
         except repository.CompositionError as error:
@@ -106,21 +158,33 @@ class _Files:
         name = f"{group}/{option}"
         return isinstance(option, str) and (name in self.documents or self.load(name) is not None)
 
-    def expand_sweep(self, edit: Edit, selections: Sequence[Override], options: Mapping[str, str]) -> Edit:
-        """Return a sweep in which each name of a file is replaced by the value that the key gets with that file."""
+    def settings(
+        self, key: str, axis: Edit, selections: Sequence[Override], options: Mapping[str, str]
+    ) -> dict[str, Any]:
+        """Return the value that a key gets with each file that an axis names."""
 
         def split(selected: Mapping[str, str]) -> tuple[Any, Any]:
             data = self.compose(selections, {**options, **selected})[0].plain({})
-            return data["job_conf"].pop(edit.key, None) if isinstance(data.get("job_conf"), dict) else None, data
+            return data["job_conf"].pop(key, None) if isinstance(data.get("job_conf"), dict) else None, data
 
-        values, (_, others) = [], split({})
-        for value in edit.value:
-            setting, rest = split({edit.key: value}) if self.has(edit.key, value) else (value, others)
+        settings, (_, others) = {}, split({})
+        for name in (value for value in axis.value if self.has(key, value)):
+            settings[name], rest = split({key: name})
             if rest != others:
-                message = f"cannot be swept: selecting {value} also changes other keys"
-                raise InvalidSpec([Problem(edit.location, edit.key, message, "submit once per value")])
-            values.append(setting)
-        return replace(edit, value=values)
+                message = f"cannot be swept: selecting {name} also changes other keys"
+                raise InvalidSpec([Problem(axis.location, key, message, "submit once per value")])
+        return settings
+
+    def unread(self, key: str, edit: Edit) -> str:
+        """Return a warning if an override or an axis names a file of a group that no defaults list has."""
+        values = edit.value if edit.is_sweep else [edit.value]
+        names = [value for value in values if isinstance(value, str)] if key in self.keys and edit.prefix != "~" else []
+        for name in names:
+            for path in (self.folder / key / f"{name}{suffix}" for suffix in (".yml", ".yaml")):
+                if os.path.isfile(path):
+                    remedy = f"to read it, add `- {key}: {name}` to defaults"
+                    return f"warning: {edit.location}: {path} is not read, because no defaults list has {key}; {remedy}"
+        return ""
 
     def read(self, name: str) -> tuple[Any, str] | None:
         if document := self.documents.get(name) or self.load(name):

@@ -68,12 +68,14 @@ def read(
 
         trailing, selections = parse_arguments(arguments, multirun, document, path.parent, choices())
         edits += trailing
-        if selections or "defaults" in document.data:
-            edits = inherit(document, path.parent, choices(), selections, edits)
+        appends = any(edit.is_sweep and edit.prefix == "+" and (path.parent / edit.key).is_dir() for edit in trailing)
+        if selections or appends or "defaults" in document.data:
+            edits, reader.notes = inherit(document, path.parent, choices(), selections, edits)
             theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     if theirs:
         replaced = [edit.key for edit in edits if edit.prefix != "~"]
-        reader.notes, reader.unresolved = kuiper_conf.translate(document, choices(), replaced)
+        notes, reader.unresolved = kuiper_conf.translate(document, choices(), replaced)
+        reader.notes += notes
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
     for edit in edits:

@@ -269,3 +269,39 @@ def test_an_index_sets_one_item_of_a_parameter():
     assert conf(path, "model.hidden.1=9")["model"]["hidden"] == [3, 9]
     assert conf("base.yml", "model.hidden.0=9")["model"]["hidden"] == [9]
     assert "has no item 2" in problems(path, "model.hidden.2=9")[0].remedy
+
+
+LIGHT, ADAM_FILE = ("torch.optim.SGD", 0.25), ("adam", 0.0003)
+
+
+@pytest.mark.parametrize("defaults, study, arguments, expected", [
+    ("{optimizer: heavy}", "{grid: {optimizer: [light, adam]}}", [], [LIGHT, ADAM_FILE]),
+    ("{optimizer: light}", "{grid: {optimizer: [light, adam, {sgd: {lr: 2}}]}}", [], [LIGHT, ADAM_FILE, ("sgd", 2)]),
+    ("{optimizer: heavy}", "{grid: {optimizer: [light, adam, heavy]}, exclude: [{optimizer: heavy}]}", [], [LIGHT, ADAM_FILE]),
+    ("{optimizer: heavy}", "{together: [{optimizer: [light, adam], seed: [1, 2]}]}", [], [LIGHT, ADAM_FILE]),
+    ("{optimizer: heavy}", "{together: [{optimizer: [light, adam], seed: [1, 2]}]}", ["optimizer=adam"], [ADAM_FILE]),
+    ("{optimizer: heavy}", "{}", ["optimizer=glob(*,exclude=[heavy,adamw])"], [ADAM_FILE, LIGHT]),
+    ("{optimizer: heavy}", "{}", ["job_conf.optimizer=adam"], [ADAM_FILE]),
+    ("_self_", "{}", ["+optimizer=light,adam"], [LIGHT, ADAM_FILE]),
+])
+def test_every_way_to_name_a_file_of_a_group_reads_it(defaults, study, arguments, expected):
+    path = write_optimizer_files(f"[base, {defaults}]", f"study: {study}")
+    jobs = load(path, arguments=arguments, multirun=True).each()
+    assert [(one["_name_"], one["lr"]) for one in (compose(job)["conf"]["optimizer"] for job in jobs)] == expected
+    assert "warning" not in checked(path, "-m", *arguments)
+
+
+def checked(*arguments):
+    result = CliRunner().invoke(app, ["check", *arguments])
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+@pytest.mark.parametrize("rest, arguments", [("", ["optimizer=adam"]), ("study: {grid: {optimizer: [sgd, adam]}}", [])])
+def test_a_file_of_a_group_outside_the_defaults_list_is_reported(rest, arguments):
+    assert "optimizer/adam.yaml is not read" in checked(write_optimizer_files("[base]", rest), *arguments)
+
+
+def test_an_option_that_swept_files_replace_is_reported():
+    output = checked(write_optimizer_files(), "-m", "optimizer=light,adam", "-o", "optimizer.lr=0.4")
+    assert "add the trailing argument optimizer.lr=0.4" in output
