@@ -19,7 +19,7 @@ from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
 from kuiper.files import numerals
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.client_maps import INDEX, LABEL, POSSIBLE_INDEX, map_batches, map_column, pickled_map
+from kuiper.files.client_maps import INDEX, LABEL, map_batches, map_column, pickled_map, possible_index
 from kuiper.files.messages import FileError, for_key, quote, warn
 from kuiper.files.pickles import is_pickle
 from kuiper.files.user_paths import in_full
@@ -135,7 +135,7 @@ def _rows_by_position(file: Path, count: int, total: int, pickled: bool) -> np.n
     if count != total or pickled:
         cause = f"has {count} samples, and the data set {total}, without names"
         raise FileError(file, cause, f"give a CSV with a column {INDEX}, or a row for each training sample in order")
-    if not cells and _is_shuffled(map_column(file, POSSIBLE_INDEX)):
+    if not cells and _is_shuffled(possible_index(file)):
         warn(
             file,
             "row i describes training sample i, although a column numbers the samples in another order; "

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
+from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
@@ -13,6 +15,7 @@ from kuiper.files.cells import warn_of_similar
 from kuiper.files.messages import FileError, warnings_to
 from kuiper.files.pickles import is_pickle, read_pickle
 from kuiper.files.table import Columns, Table, read_batches
+from kuiper.files.text import open_text, suffix
 
 ALIASES = {
     "client_id": ("client", "user_id", "user"),
@@ -33,10 +36,15 @@ _OPTIONAL = {
 _FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
 _COUNTS = ("client_id", "label_name", "samples")
 LISTING = Columns(_FEDSCALE[:2], _FEDSCALE[2:], ALIASES, layouts=[_FEDSCALE, _FEDSCALE[:3]], fallbacks=_CLASS)
+_LISTS_BY_CLIENT = re.compile(r"""\s*\{\s*["']?[\w-]*\d["']?\s*:\s*\[\s*\d""")
 
 
 def map_batches(path: Path, with_paths: bool, optional: str = "") -> Iterator[Table]:
     """Yield the column `client_id` of a client map, `sample_path` if asked, and the `optional` one if it is there."""
+    if suffix(path) in (".json", ".txt"):
+        with open_text(path) as stream:
+            if _LISTS_BY_CLIENT.match(stream.read(4096)):
+                raise _lists_by_client(path)
     names = _FEDSCALE[: 1 + with_paths]
     columns = Columns(names, (), ALIASES, [names], ignore_rest=True, unused=_FEDSCALE[len(names) :])
     return read_batches(path, replace(columns, fallbacks={optional: _OPTIONAL[optional]} if optional else {}))
@@ -49,9 +57,27 @@ def map_column(path: Path, name: str) -> list[str]:
         return [cell for batch in batches for cell in batch.labels(name, allow_empty=True)]
 
 
+def possible_index(path: Path) -> list[str]:
+    """Return the column `POSSIBLE_INDEX` of a client map, or else the one in the place of the samples' paths."""
+    cells = map_column(path, POSSIBLE_INDEX)
+    with warnings_to(lambda _: None), suppress(FileError):  # A map need not have a second column.
+        batches = () if cells else map_batches(path, with_paths=True)
+        cells += [cell for batch in batches for cell in batch.labels("sample_path", allow_empty=True)]
+    return cells
+
+
+def _lists_by_client(path: Path) -> FileError:
+    remedy = f"write a CSV with the header client_id,{INDEX} and one row per sample"
+    return FileError(path, "has the form {client: [sample indices]}, which kuiper does not read", remedy)
+
+
 def pickled_map(path: Path) -> dict[Any, Any]:
     """Return a client map in Oort's format, {sample name: client}."""
     content = read_pickle(path, "client map")
+    if isinstance(content, dict) and any(
+        isinstance(one, Sized) and not isinstance(one, str) for one in content.values()
+    ):
+        raise _lists_by_client(path)
     if not isinstance(content, dict) or not all(isinstance(one, int | float | str) for one in content.values()):
         raise FileError(path, "holds no {sample name: client number}", "docs/files.md shows the formats")
     return content

@@ -12,7 +12,8 @@ from kuiper.data.dataset import Dataset
 from kuiper.data.table.options import Options, numeric_columns
 from kuiper.data.table.samples import to_dataset
 from kuiper.data.table.store import Store
-from kuiper.files.messages import for_key, warnings_to
+from kuiper.files import numerals
+from kuiper.files.messages import for_key, quote, warn, warnings_to
 from kuiper.files.table import Columns, Table, read_batches
 from kuiper.files.user_paths import data_folder, expanded
 from kuiper.models.pretrained.preprocessor import Preprocessor
@@ -46,6 +47,7 @@ def table(
     options = Options(targets=targets, **columns)._continuing(_saved or {})
     train_file, test_file = (data_folder(root) / expanded(name) for name in (train, test))
     with for_key("dataset.train"):
+        _check_header(train_file, options.label)
         layout = options.layout(partial(_other_columns, train_file))
         first = Store(read_batches(train_file, layout._to_read), layout, [train_file], options.storage)
     with for_key("dataset.test"):
@@ -55,6 +57,17 @@ def table(
                 layout = without
         second = Store(read_batches(test_file, layout._to_read), layout, [test_file], options.storage)
     return to_dataset(first, second, options, seed, preprocessor, _saved)
+
+
+def _check_header(file: Path, label: str) -> None:
+    """Warn if a label such as '11' matches a cell of what looks like a row of data. pandas numbers columns in order."""
+    if numerals.parse(label, ".") is None:
+        return
+    names = _first_rows(file, Columns(others=True)).columns
+    numbers = [number for name in names if (number := numerals.parse(name, ".")) is not None]
+    if numbers != sorted(numbers):
+        cause = f"its first row looks like data, but is read as the header: label {quote(label)} is a cell of that row"
+        warn(file, f"{cause}, not the position of a column; add a row of column names")
 
 
 def _first_rows(file: Path, columns: Columns) -> Table:

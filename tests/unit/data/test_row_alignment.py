@@ -1,11 +1,15 @@
 """Each row of a client map, or of a file to predict from, belongs to the right sample."""
 
+import json
+import pickle
+
 import pandas
 import pytest
 import torch
 
 from kuiper.data import Dataset
 from kuiper.data.clients import with_client_map
+from kuiper.data.table.files import table
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import SpecError
 from kuiper.files import delimited
@@ -26,6 +30,7 @@ def clients(folder, text):
     ("client,sample_id a,p7 a,p3 b,p9 b,p1", [0, 0, 1, 1], "row i describes training sample i"),
     (",client_id 0,a 2,a 1,b 3,b", [0, 0, 1, 1], "name that column sample_index"),
     ("client_id,id a,1 a,3 b,2 b,4", [0, 0, 1, 1], "name that column sample_index"),
+    ("client,number a,0 a,2 b,1 b,3", [0, 0, 1, 1], "name that column sample_index"),
     (",client_id 0,a 1,a 2,b 3,b", [0, 0, 1, 1], ""),
     ("client,class a,n07 a,n07 b,n03 b,n03", [0, 0, 1, 1], "other labels than the data set for 2 of 4"),
 ])
@@ -42,6 +47,27 @@ def test_client_map(text, expected, warning, tmp_path, caplog):
 def test_a_client_map_of_other_samples_is_refused(text, error, tmp_path):
     with pytest.raises(SpecError, match=error):
         clients(tmp_path, text)
+
+
+def test_sample_positions_in_a_map_without_a_header_are_reported(tmp_path, caplog):
+    clients(tmp_path, "0,0 0,2 1,1 1,3")
+    assert "name that column sample_index" in caplog.text
+
+
+@pytest.mark.parametrize("name, dump", [("map.json", json.dumps), ("map.txt", repr), ("map.pkl", pickle.dumps)])
+def test_lists_of_indices_by_client_are_refused_with_a_remedy(name, dump, tmp_path):
+    content, x, y = dump({0: [0, 2], 1: [1, 3]}), torch.zeros(4, 1), torch.tensor([0, 1, 0, 1])
+    (tmp_path / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    with pytest.raises(SpecError) as error:
+        with_client_map(Dataset(x, y, x, y, classes=2), str(tmp_path / name))
+    assert "client_id,sample_index" in error.value.remedy
+
+
+@pytest.mark.parametrize("first_row, is_data", [("7.4,1,0.5", True), ("0,1,2", False)])
+def test_a_row_of_data_that_serves_as_the_header_is_reported(first_row, is_data, tmp_path, caplog):
+    (tmp_path / "rows.csv").write_text(f"{first_row}\n7.8,0,0.1\n6.3,1,0.2\n")
+    table(1, "rows.csv", "rows.csv", root=str(tmp_path), label="1")
+    assert ("first row looks like data" in caplog.text) == is_data
 
 
 @pytest.mark.parametrize("block", [4, 1 << 22], ids=["large", "small"])
