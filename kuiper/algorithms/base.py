@@ -493,7 +493,7 @@ class Algorithm(ABC):
                 "choose another aggregator, or aggregate the whole model",
                 key="aggregator",
             )
-        return rule(gathered.rows, f, step, nodes=nodes)
+        return rule(gathered.rows, f, step, nodes=gathered.nodes)
 
     def _mean(self, rows: torch.Tensor, weights: np.ndarray) -> torch.Tensor:
         """Return the weighted mean (d,) of rows (m, d); rows of weight 0 are not read."""
