@@ -411,14 +411,17 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
     if rank_0 is State.SUCCEEDED:
         failed = sum(process.state in (State.FAILED, State.LOST) for process in processes)
         return rank_0, f"{failed} of {len(processes)} processes failed; {_explain(processes)}" if failed else ""
+    if failure == INTERRUPTED and not alive:  # A run that has trained was stopped during a resume or a recovery.
+        return State.STOPPED, failure if processes[0].step is None else _explain_survivors(processes)
     if failure is not None and not alive:
-        return State.STOPPED if failure == INTERRUPTED else State.FAILED, failure
+        return State.FAILED, failure
     if State.STOPPING in states or (State.STOPPED in states and alive):
         return State.STOPPING, ""
     if rank_0.final:
         if rank_0 is State.STOPPED and any(process.cause is Cause.GIVEN_UP for process in processes):
             rank_0 = State.LOST
-        return rank_0, _explain(processes)
+        survivors = _explain_survivors(processes) if rank_0 is State.STOPPED else ""
+        return rank_0, "; ".join(filter(None, [_explain(processes), survivors]))
     if rank_0 is State.RUNNING:
         starting = submitting and states & {State.STAGED, State.STARTING}
         reasons = [*_explain_start(processes), *_explain_stall(processes), _explain(processes)]
@@ -428,6 +431,12 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
     if processes[0].step is not None:
         return State.LOST, "it has trained, but its restart has not finished"
     return State.LOST, "nothing ran: the submit was interrupted, or a scheduler has forgotten the job"
+
+
+def _explain_survivors(processes: Sequence[ProcessStatus]) -> str:
+    """Name the unreachable hosts on which a process of a stopped job had not ended when it was last seen."""
+    hosts = ", ".join(dict.fromkeys(one.host for one in processes if not (one.reached or one.state.final)))
+    return hosts and f"processes may still run on {hosts}: stop the job again once you can log in there"
 
 
 def _explain_start(processes: Sequence[ProcessStatus]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -209,6 +210,20 @@ def test_a_submit_that_died_or_gave_up() -> None:
     stopped = ended(code=None, reason="stopped")
     assert job(stopped, failure="no python") == JobStatus(State.FAILED, "no python", (stopped,))
     assert job(stopped, failure=INTERRUPTED).state is State.STOPPED
+
+
+def test_a_run_that_was_stopped_during_a_restart_does_not_blame_its_submit() -> None:
+    stopped = ended(code=None, reason="stopped")
+    assert job(stopped, failure=INTERRUPTED).reason == "the submit was interrupted"
+    seen = job(replace(stopped, step=20), failure=INTERRUPTED)
+    assert (seen.state, seen.reason) == (State.STOPPED, "")
+
+
+@pytest.mark.parametrize(("last_seen", "may_run"), [(State.RUNNING, True), (State.STOPPED, False), (State.LOST, False)])
+def test_a_partly_stopped_job_names_the_host_that_may_still_run_it(last_seen: State, may_run: bool) -> None:
+    worker = ProcessStatus("worker_1", "node2", last_seen, "no route to host", reached=False)
+    seen = job(ended(code=None, reason="stopped"), worker)
+    assert ("processes may still run on node2" in seen.reason) is may_run
 
 
 def test_a_record_keeps_the_keys_that_older_versions_wrote(tmp_path: Path) -> None:
