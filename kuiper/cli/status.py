@@ -116,14 +116,19 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     from kuiper.display.output import short
 
     unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]
-    for watcher in {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values():
+    previous = ""
+    watchers = {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values()
+    for watcher in sorted(watchers, key=lambda one: one.state):
         command = f"kuiper {'resume' if jobs[0].origin else 'wait'} {jobs[0].lock}"
         about = {
             RUNNING: f" on {watcher.process['node']}, pid {watcher.process['pid']}",
             GONE: f", so no host is replaced; `{command}` starts another",
         }
         obstacle = watcher.obstacle(jobs[0].lock)
-        yield as_called(f"watcher: {watcher.state}{about.get(watcher.state, '')}{obstacle and ', but ' + obstacle}")
+        heading = f"watcher: {watcher.state}{about.get(watcher.state, '')}{obstacle and ', but ' + obstacle}"
+        if heading != previous:  # Each submit of a study has its own watcher.
+            yield as_called(heading)
+        previous = heading
         lines = watcher.lines()
         if len(lines) > WATCHER_LINES:
             yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"

@@ -56,8 +56,8 @@ class WatcherStatus:
         return processes.alive(self.process) and processes.suspended(self.process["pid"])
 
     def obstacle(self, name: str) -> str:
-        """Return what keeps the running watcher of a job from working and from reporting that, or ""."""
-        if self.state != RUNNING:
+        """Return what keeps the watcher of a job, or its replacement, from working and from reporting that, or ""."""
+        if self.state == ENDED:
             return ""
         if self.is_suspended:
             return f"it is suspended; `kuiper wait {name}` continues it"
@@ -148,16 +148,19 @@ class BackgroundStep:
 
     def act(self, seen: Sequence[Seen], tell: Callable[[str], None], warn: Callable[[str], None]) -> bool:
         found = [(job, watcher) for job in self._jobs if (watcher := watcher_of(job))]
+        unwritable = set()
         for log, watcher in {one.log: one for _, one in found}.items():
             if watcher.is_suspended:
                 tell("the watcher was suspended: continuing it")
                 processes.send(watcher.process, signal.SIGCONT)
             elif obstacle := watcher.obstacle(found[0][0].lock):
                 warn(f"warning: the watcher cannot work: {obstacle}")
+                unwritable.add(log)
             for line in watcher.lines()[self._shown.setdefault(log, 0) :]:
                 self._shown[log] += 1
                 tell(line)
         was_busy, self.busy = self.busy, any(watcher.state == RUNNING for _, watcher in found)
+        found = [(job, watcher) for job, watcher in found if watcher.log not in unwritable]
         gone = [job for job, watcher in found if watcher.state == GONE and not job.origin]
         why = "is gone" if gone else "cannot log in"
         if not gone:
