@@ -31,7 +31,7 @@ def collect(
 
     jobs = find(job)
     found = [(one, each) for one in jobs for each in collect_job(one)]
-    failures = [each.failure for _, each in found if each.failure]
+    failures = list(dict.fromkeys(each.failure for _, each in found if each.failure))
     ended = [one for one in jobs if one.final and not failures]
     missing = missing_results(list(zip(ended, observe(ended), strict=True)), {})
     failures += [f"{one.job_name} has no results: {missing[one.run_id]}" for one in ended if one.run_id in missing]

@@ -80,8 +80,8 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
         return
     for job, status in zip(jobs, statuses, strict=True):
         if not study or status.state.exit_code == FAILED or marks_text(status):
-            marks = marks_text(status, unit_of(job))
-            yield as_called(" ".join(filter(None, [job.job_name, job.run_id, status.state, marks, status.reason])))
+            details = "; ".join(filter(None, [marks_text(status, unit_of(job)), status.reason]))
+            yield as_called(" ".join(filter(None, [job.job_name, job.run_id, status.state, details])))
 
 
 def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:

@@ -12,7 +12,7 @@ from kuiper.agent import files
 from kuiper.compat import formats
 from kuiper.errors import RecordError
 
-REMEDY = "free space on that disk, or choose a log_path that this user may write to"
+REMEDY = "free space on that disk, or choose a log_path (on an SSH host, an exp_path) that this user may write to"
 
 
 def write_bytes(path: Path, data: bytes, mode: int = 0o644) -> None:

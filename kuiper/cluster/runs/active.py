@@ -53,11 +53,11 @@ def refuse_active(seen: Sequence[tuple[Job, JobStatus]], names: Sequence[str], r
             name = next(name for name in names if name in (job.job_name, job.series))
             state = State.STARTING if status.over and _has_attempt(job, status) else status.state
             awaited = "recovery" if status.awaits_recovery else "its search" if status.awaits_search else ""
+            stop = f"stop it with `kuiper stop {job.run_id if job.smoke else name}`"
             raise ConflictError(
                 f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}"
                 + (f", and awaits {awaited}" if awaited else ""),
-                f"wait for it, stop it with `kuiper stop {job.run_id if job.smoke else name}`, "
-                "or give this job another job_name",
+                f"wait for it, or {stop}" if resumed else f"wait for it, {stop}, or give this job another job_name",
             )
 
 
