@@ -5,16 +5,18 @@ from __future__ import annotations
 import logging
 import math
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 import torch
 
-from kuiper._base.score.undefined import has_diverged, warn_once
-from kuiper.data import Dataset
+from kuiper._base.score.undefined import has_diverged, mean_of_defined, warn_once
+from kuiper.data import Dataset, Source
+from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
-from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, trusted_batches
-from kuiper.learner.evaluation.local_samples import NODES, local_samples, warn_of_unscored
+from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, evaluate_validation, trusted_batches
+from kuiper.learner.evaluation.local_samples import NODES, local_samples, validation_samples, warn_of_unscored
 from kuiper.learner.learner import Learner
 from kuiper.learner.personal import PersonalLearner
 from kuiper.optim import Optimizer
@@ -72,7 +74,8 @@ class NodeScorer:
         """Return the `summary` of nodes that all have the server's model theta (d,)."""
         model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
         if self._settings.fine_tune_steps:
-            return self.summary([self.of_own(model, node) for node in self._samples])
+            scores, validation = zip(*(self.with_validation(model, node) for node in self._samples), strict=True)
+            return mean_of_defined(validation) | self.summary(list(scores))
         if self._whole.model.messages.read_in_scoring:
             trusted = self._whole.trusted
             return self.summary([self._evaluate_node(model, trusted, node) for node in self._samples])
@@ -81,6 +84,27 @@ class NodeScorer:
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""
         return self._evaluate_node(self._fine_tuned(model, node), self._own_batches(node), node)
+
+    def with_validation(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
+        """Return `of_own`, and the same model's scores on the node's part of the validation set, if there is one."""
+        if not self._validation:
+            return self.of_own(model, node), {}
+        model, trusted, whole = self._fine_tuned(model, node), self._own_batches(node), self._whole
+        with whole.model.messages.scoring(node):
+            validation = evaluate_validation(whole.model, model, whole.data, trusted, self._validation[node])
+        return self._evaluate_node(model, trusted, node), validation
+
+    def validation_names(self, model: torch.Tensor) -> list[str]:
+        """Return the names of the scores of `with_validation`, given any whole model."""
+        whole, some = self._whole, list(self._validation.values())
+        return list(evaluate_validation(whole.model, model, whole.data, whole.trusted, some[0])) if some else []
+
+    @cached_property
+    def _validation(self) -> dict[int, Source]:
+        data = self._whole.data
+        if isinstance(data, ClientData) or data.validation is None:  # Such clients lack the server's samples.
+            return {}
+        return validation_samples(data.validation, self._whole.batches, self.nodes)
 
     def _evaluate_node(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> float:
         with self._whole.model.messages.scoring(node):

@@ -129,6 +129,25 @@ def test_models_and_scores_equal_a_plain_loop(name: str, options: dict, conf: di
     assert scores(run, "loss", *NODES)[-1] == pytest.approx([loss, *plain.spread(own)], rel=1e-5)
 
 
+@pytest.mark.parametrize(("name", "conf"), [("local_only", {}), ("fedavg", {"fine_tune_steps": 4})])
+def test_validation_scores_are_of_each_clients_model_on_its_own_classes(name: str, conf: dict, tmp_path: Path) -> None:
+    """The server's model cannot rank settings: `local_only` never trains it, and fine-tuning does not change it."""
+    path = spec(tmp_path, name, validation=0.1, **conf)
+    run, plain = simulate(path), Plain(path)
+    saved, x, y, expected = private(run), plain.data.validation_x, plain.data.validation_y, []
+    for k in range(N):
+        model = copy.deepcopy(plain.initial)
+        own = {key.partition("/")[2]: each for key, each in saved.items() if key.startswith(f"{k}/")}
+        model.load_state_dict(load_file(run / "ps/model.safetensors") if conf else own, strict=False)
+        plain.train(model, k, range(1, conf.get("fine_tune_steps", 0) + 1))
+        shard = plain.data.train_y[np.unique(plain.batches.indices(np.array([k]), 1, 100))]
+        weights = (shard.bincount(minlength=3) / len(shard) / y.bincount())[y]
+        logits = model.eval()(x).detach()
+        expected.append([100 * weights @ (logits.argmax(1) == y).float(), weights @ cross_entropy(logits, y, reduction="none")])
+    sampling_error = 0.015
+    assert scores(run, "validation_top_1", "validation_loss")[-1] == pytest.approx(np.mean(expected, 0), rel=sampling_error)
+
+
 def test_peers_that_train_alone_are_scored_on_the_same_samples(tmp_path: Path) -> None:
     """With BatchNorm statistics from each peer's own training samples, also at a budget between two evaluations."""
     conf = {**CONF, "algorithm": "no_comm", "rounds": None, "steps": 5, "eval_interval": 5, "model": NORMALISED["model"]}

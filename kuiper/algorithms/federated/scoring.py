@@ -36,7 +36,7 @@ class ClientScoring:
     """Both ends of the evaluation. The honest clients that `local_samples` chooses are scored.
 
     Each is scored on its own samples, and the server's model on the test set. The clients' models take its place there
-    if the job asks for that, or if clients have only training samples.
+    if the job asks for that, or if clients have only training samples. They always do on the validation set.
 
     Args:
         names: of the tensors in which the model of a client differs from the server's.
@@ -88,6 +88,7 @@ class ClientScoring:
     def scores(self) -> Channel:
         # A task names its scores by computing them.
         names = self._learner.evaluate(self._learner.theta) if self._tests_clients else {}
+        names = names | dict.fromkeys(self._scorer.validation_names(self._learner.with_initial(self._learner.theta)))
         return Channel("client scores", 101, 0, WORKER, SERVER, columns=(*names, _LOCAL), charged=False)
 
     def require_all(self, link: Link) -> None:
@@ -114,7 +115,8 @@ class ClientScoring:
             of_nodes = self._scorer.summary(columns.pop(_LOCAL).tolist())
             each = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
             scores = mean_of_defined(each)
-            scores = scores or self._evaluator.training.learner.evaluate(theta)
+            if not self._tests_clients:
+                scores = self._evaluator.training.learner.evaluate(theta) | scores
             self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters])
         scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
@@ -146,7 +148,9 @@ class ClientScoring:
             for node, model in self._models(theta, np.intersect1d(link.nodes, self._scorer.nodes), states):
                 with self._messages.scoring(node):
                     scores = self._learner.whole.evaluate(model) if self._tests_clients else {}
-                for name, value in (scores | {_LOCAL: self._scorer.of_own(model, node)}).items():
+                local, validation = self._scorer.with_validation(model, node)
+                scores |= {name: value for name, value in validation.items() if name in columns}
+                for name, value in (scores | {_LOCAL: local}).items():
                     columns[name][np.searchsorted(link.nodes, node)] = value
         no_rows = theta.new_empty(len(link.nodes), 0)
         if final := self._evaluator.is_final(step):  # before the server can end

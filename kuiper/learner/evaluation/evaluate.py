@@ -94,6 +94,16 @@ def evaluate(
 
 
 @torch.no_grad()
+def evaluate_validation(
+    model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor], samples: Source
+) -> dict[str, Any]:
+    """Return the scores `validation_...` of theta (d,) on a part of the validation set."""
+    put(model, theta, data, trusted)
+    with operator_threads(model):
+        return {f"validation_{name}": value for name, value in _scores(model, data, samples).items()}
+
+
+@torch.no_grad()
 def put(model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor]) -> None:
     """Give the module the parameters theta (d,), and put it in evaluation mode.
 

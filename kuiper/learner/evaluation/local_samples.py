@@ -11,13 +11,14 @@ import numpy as np
 
 from kuiper import random
 from kuiper._base.score.undefined import warn_once
-from kuiper.data import Dataset
+from kuiper.data import Dataset, Source
 from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
 
 NODES, _SAMPLES = 200, 20
 """Nodes that are scored at most by default, and samples of each at least, where it has them."""
+_VALIDATION_SAMPLES = 100
 
 
 class LocalSamples(NamedTuple):
@@ -56,6 +57,26 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
             index = index[random.permutation(batches.seed, "scored samples", node, 0, len(index))[:most]]
         chosen[node] = index
     return LocalSamples(part, chosen, (ends - starts)[scored])
+
+
+def validation_samples(validation: Source, batches: Batches, nodes: np.ndarray) -> dict[int, Source]:
+    """Choose validation samples for each of nodes (k,), in the class proportions of its training samples.
+
+    The samples are evenly spaced and may repeat. Together, the nodes get four times as many as the set has, though
+    at least 100 each.
+    """
+    count, chosen = max(_VALIDATION_SAMPLES, 4 * len(validation) // len(nodes)), {}
+    labels = np.zeros(len(validation)) if validation.labels is None else validation.labels.cpu().numpy()
+    order = np.argsort(labels, kind="stable")
+    classes, sizes = np.unique(labels, return_counts=True)
+    train_labels = None if validation.labels is None else batches.data.labels.cpu().numpy()
+    for rank, node in enumerate(nodes.tolist()):
+        shard = batches.samples[batches.starts[node] :][: batches.sizes[node]]
+        held = sizes if train_labels is None else (train_labels[shard, None] == classes).sum(0)
+        cumulative = np.repeat((held if held.any() else sizes) / sizes, sizes).cumsum()
+        points = (np.arange(count) + (rank + 0.5) / len(nodes)) / count
+        chosen[node] = validation.subset(order[np.searchsorted(cumulative, points * cumulative[-1])])
+    return chosen
 
 
 def warn_of_unscored(batches: Batches, nodes: np.ndarray) -> int:
