@@ -139,7 +139,8 @@ def _delete(edit: Edit, document: Document, names: Names) -> None:
 
 def _sweep(edit: Edit, document: Document, is_argument: bool) -> None:
     key, conf = edit.key.removeprefix("job_conf."), document.data.get("job_conf")
-    if is_argument and isinstance(conf, dict):  # replaces a list of seeds or an earlier override
+    # It replaces a list of seeds, and as an argument also an earlier override.
+    if isinstance(conf, dict) and (is_argument or (key == "seed" and isinstance(conf.get(key), list))):
         document.replaced.setdefault(key, Node.at(document, conf.pop(key, None), "job_conf", key))
         document.forget(("job_conf", key))
     study = document.data.get("study") or {}

@@ -106,6 +106,10 @@ def test_what_is_wrong_is_told_with_its_remedy(study: dict, says: str, remedy: s
     assert says in text and remedy in text and re.search(r"conf.yml:\d+", text), text
 
 
+def test_an_axis_of_seeds_replaces_the_list_in_job_conf(tmp_path: Path) -> None:
+    assert names(spec(tmp_path, None, axes=("seed=1,4",), seed=[1, 2, 3])) == ["seed=1", "seed=4"]
+
+
 def test_names_are_folders_and_settings_replace_what_was_there() -> None:
     assert short_values([{"ipm": {"eps": 0.1}}, "none", None, True, 1e-05, ["clip", "nnm"], {"clip": None}]) == [
         "ipm.0.1", "none", "none", "true", "1e-05", "clip+nnm", "clip"]
