@@ -23,6 +23,10 @@ from kuiper.errors import UsageError
 from kuiper.files.caveats import counted_labels
 
 CONFIDENCE = 0.95
+ONE_TASK = (
+    "select one task: submit the spec with `-o dataset=NAME -o job_name=PART`, which reuses the runs, and name PART; "
+    "in Python, use kuiper.load(STUDY).where({'dataset': NAME})"
+)
 
 
 @keeps_old_names
@@ -183,7 +187,7 @@ def shared_score(curves: Sequence[Curve]) -> Score:
     if other is not None:
         raise UsageError(
             f"{first.label} has {first.score.label} and {other.label} {other.score.label}, which do not compare",
-            "draw the jobs of each task by themselves",
+            ONE_TASK,
         )
     return first.score
 

@@ -127,6 +127,7 @@ class Run:
     next_train_clock: tuple[float, ...] = field(default=(), compare=False)
     code_key: str = field(default="", repr=False, compare=False)
     is_primary: bool = field(default=True, repr=False)
+    _training_loss: float | None = field(default=None, repr=False, compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -329,6 +330,7 @@ def _run(
         next_clock=tuple(clock.get(following.get(step, -1), math.nan) for step in found.rounds),
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
+        _training_loss=next((each.get("loss") for each in reversed(events) if each.get("event") == "step"), None),
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
         train_clock=at(dict(sorted(train_clock.items()))),
         next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),

@@ -11,8 +11,10 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import TRAINING_LOSS
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.clocks import time_marks
+from kuiper.analysis.curves import ONE_TASK
 from kuiper.analysis.environments import environment_notes
 from kuiper.analysis.groups import (
     by_configuration,
@@ -116,7 +118,7 @@ class Runs(Sequence[Run]):
         found = {run.score: run for run in self if run.evaluations}
         if len(found) > 1:
             names = " and ".join(f"{score.label} ({run.label})" for score, run in found.items())
-            raise UsageError(f"the runs have different leading scores: {names}", "load the jobs of each task alone")
+            raise UsageError(f"the runs have different leading scores: {names}", ONE_TASK)
         return next(iter(found), self[0].score)
 
     @property
@@ -222,7 +224,8 @@ class Runs(Sequence[Run]):
         Columns: one for each axis, job_name, run_id, run_dir, state, diverged (the step, None where it did not),
         degraded (True or False), early_end (its cause, or None), caveats (their labels, as one text), steps;
         of the last evaluation every score by its name (top_1, loss, validation_top_1,
-        ...), clock, wall (seconds) and bytes; best_<leading score>, before it diverged. An axis with the name of
+        ...), clock, wall (seconds) and bytes; training_loss of the last step;
+        best_<leading score>, before it diverged. An axis with the name of
         another column, such as `loss`, is called `job_conf.loss`. The last columns are train_clock (None if it is not
         on record) and disturbed ("stalled" or "moved" if the times include that).
         """
@@ -513,6 +516,7 @@ def _summary(run: Run) -> dict[str, Any]:
         "job_name": job["job_name"], "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
         "diverged": run.diverged, "degraded": bool(run.degraded), "early_end": (run.early_end or {}).get("cause"),
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
+        **({} if run._training_loss is None else {TRAINING_LOSS: run._training_loss}),
         f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),

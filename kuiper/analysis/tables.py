@@ -68,17 +68,21 @@ class Table:
     _time: str = ""
 
     @property
+    def _is_cost(self) -> bool:
+        return self.value in COSTS or self.value in UNITS
+
+    @property
     def _scale(self) -> tuple[float, str]:
         """The divisor of the numbers that are shown, and their unit."""
         least = min((entry.mean for entry in self.cells.values() if entry.mean), default=0.0)
-        return scale(least, self.score.unit) if self.value in COSTS else (1.0, self.score.unit)
+        return scale(least, self.score.unit) if self._is_cost else (1.0, self.score.unit)
 
     @property
     def caption(self) -> str:
         """A sentence on the numbers, and one on the marks."""
         every = [entry for entry in self.cells.values() if entry.count]
         if not every:
-            return "No run has a score yet."
+            return "No seed is complete."
         counts = sorted({entry.count for entry in every if entry.mean is not None} or {every[0].count})
         worst = f", the worst over {self._names.key(self.worst_over)}" if self.worst_over else ""
         unit = f" ({self._scale[1]})" if self.score.unit else ""
@@ -160,7 +164,7 @@ class Table:
         if entry.mean is None:
             return entry.remark
         spread = entry.std if self._std else entry.half_width
-        if self.value in COSTS:
+        if self._is_cost:
             numbers = [number(each / self._scale[0]) for each in (entry.mean, spread) if each is not None]
         else:
             form = self.score.form if self.score.unit == "%" else ".2g"

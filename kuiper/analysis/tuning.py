@@ -101,7 +101,9 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         )
         by, target = _criterion(own, score, runs.score)
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
-        notes += [choice_note(runs.display_names, over, by, per, on_validation)] if len(own) else []
+        notes += (
+            [choice_note(runs.display_names, over, by, per, on_validation)] if len(own) and runs.axes[over][1:] else []
+        )
         ignored = _hopeless(own, over, worst_over, score) if worst_over else ()
         judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own
         scores = entries(judged, itemgetter(over), score, worst_over)

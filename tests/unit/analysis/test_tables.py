@@ -217,6 +217,27 @@ def test_the_caption_counts_the_seeds_of_the_means_that_are_shown(tmp_path: Path
     assert "over 2 seeds" in tables.table(runs, target=80).caption
 
 
+def test_total_time_is_shown_in_a_unit_that_suits_it(tmp_path: Path) -> None:
+    runs = study(tmp_path, {"aggregator": ["median"], "seed": ["1", "2"]}, lambda cell: {"top_1": 50.0})
+    made = tables.table(runs, value="clock")
+    entry = made.cells["median", ""]
+    entry.mean, entry.half_width = 672.0, 822.0
+    assert made.entry_text(entry) == "11.2 ± 13.7" and made.caption.startswith("Clock (min)")
+
+
+def test_a_value_that_the_user_selected_is_not_called_chosen(tmp_path: Path) -> None:
+    axes, tune = {"lr": ["0.1", "0.2"], "seed": ["1"]}, {"over": "lr", "by": "top_1"}
+    runs = study(tmp_path, axes, lambda cell: {"top_1": 50 - float(cell["lr"])}, tune=tune)
+    assert "lr was chosen" in str(tables.table(runs))
+    assert "lr was chosen" not in str(tables.table(runs.where({"lr": 0.2})))
+
+
+def test_the_training_loss_is_tabulated_at_the_last_step(tmp_path: Path) -> None:
+    runs = study(tmp_path, {"aggregator": ["median"], "seed": ["1"]}, lambda cell: {"top_1": 50.0})
+    made = tables.table(runs, value="training_loss")
+    assert made.cells["median", ""].mean == 2.0 and made.score.lower_is_better
+
+
 def test_axes_of_jobs_are_the_settings_that_differ(tmp_path: Path) -> None:
     ipm = {"_name_": "ipm", "_target_": "x"}
     settings = [{"attack": {**ipm, "eps": 10.0}}, {"attack": {**ipm, "eps": 0.5}}, {"attack": {"_name_": "none"}, "loss": "mse"}]
