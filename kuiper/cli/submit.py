@@ -112,9 +112,22 @@ def submit(
             note("the submit was cancelled")
             raise
     save_labels(spec)
+    if searches and not (quiet or as_json) and all(job.series != spec.job_name for job in jobs):
+        _show_reused_search(spec.job_name, jobs)
     if searches and not (follow or quiet or as_json or spec.recover):
         note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+
+
+def _show_reused_search(name: str, jobs: Sequence[Job]) -> None:
+    """Print the result of a search whose runs all belong to other jobs, and exit with its code if it has ended."""
+    from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.study.search.state import state_of
+    from kuiper.display.search import overall_state, search_summary
+
+    if (state := state_of(name, jobs, observe(jobs))) and not state.waiting:
+        print("\n".join(search_summary(state)))
+        raise typer.Exit(overall_state(state).exit_code or 0)
 
 
 def require_follow(checkpoints: bool, follow: bool) -> None:

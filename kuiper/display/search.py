@@ -81,14 +81,15 @@ def deciding(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[JobStat
     states = _states(jobs, statuses)
     searched = {job.run_id for state in states for job, _ in state.runs.values()}
     others = [status for job, status in zip(jobs, statuses, strict=True) if job.run_id not in searched]
-    return [*others, *(JobStatus(_overall(state), "") for state in states)]
+    return [*others, *(JobStatus(overall_state(state), "") for state in states)]
 
 
 def _states(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[SearchState]:
     return [state for name in searches_among(jobs) if (state := state_of(name, jobs, statuses))]
 
 
-def _overall(state: SearchState) -> State:
+def overall_state(state: SearchState) -> State:
+    """Return the state of a search as one job."""
     if blocked := state.blocked():
         return State.STOPPED if set(blocked.values()) == {f"is {State.STOPPED}"} else State.FAILED
     if state.waiting:

@@ -49,6 +49,8 @@ def test_the_winner_is_an_ordinary_run_and_pruned_runs_are_no_results(tmp_path: 
     for attack, folder in zip(grid["attack"], winners, strict=True):
         run = min(folder.iterdir(), key=lambda path: ledger.load(path).created)
         assert len(events(run, "resumed")) == 2 and trajectory(run) == trajectory(ordinary[alive[0], attack])
+    reused = succeed("submit", str(search), "--follow", "-o", "job_name=again")
+    assert f"optimizer.lr {alive[0]}: test accuracy" in reused and reused.endswith(" report again\n")
     runs = load("s")
     assert [run.folder.parent for run in runs] == winners and list(runs.axes) == ["attack"]
     succeed("report", "s", "-o", str(tmp_path / "report.md"))
