@@ -39,8 +39,8 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
     """Choose samples of nodes (n,): those that they hold out, else their own test samples, else training samples.
 
     Nodes without a sample of the chosen kind are not scored. Of more than `most_nodes`, as many are drawn by seed.
-    Held-out samples and those of `client_dataset` are all used. Of the other kinds, all nodes together get at most
-    twice as many as the test set has, though 20 each.
+    Only training samples are capped, except those of `client_dataset`: all nodes together get at most twice as many
+    as the test set has, though 20 each.
     """
     part, starts, ends, order = _ranges(data, batches, nodes)
     scored = np.flatnonzero(ends > starts)
@@ -48,7 +48,7 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
         raise SpecError("no evaluated honest client has two samples", "use a milder partition", key="client_holdout")
     if len(scored) > most_nodes:
         scored = scored[random.chosen(batches.seed, "scored nodes", len(scored), most_nodes)]
-    uses_all = part == "held_out" or isinstance(data, ClientData)
+    uses_all = part != "train" or isinstance(data, ClientData)
     most = len(order) if uses_all else max(_SAMPLES, 2 * len(data.test) // len(scored))
     chosen = {}
     for node, start, end in zip(*(each[scored].tolist() for each in (nodes, starts, ends)), strict=True):

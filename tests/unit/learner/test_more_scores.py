@@ -47,6 +47,15 @@ def test_the_spread_over_nodes() -> None:
     assert all(math.isnan(value) for name, value in ACCURACY.spread([1.0, math.nan]).items() if name != "nodes_scored")
 
 
+def test_every_test_sample_of_a_large_client_is_scored() -> None:
+    clients = torch.tensor([0] * 97 + [1, 2, 3])
+    x, y = torch.eye(2)[[0] * 37 + [1] * 63], torch.zeros(100, dtype=torch.int64)
+    made = learner([0] * 100, [0] * 100, [np.flatnonzero(clients == client) for client in range(4)], 2)
+    made.data = Dataset(x, y, x, y, 2, train_clients=clients, test_clients=clients)
+    part, scores = made.evaluate_nodes(made.model.theta.clone(), np.arange(4))
+    assert part == "test" and scores == pytest.approx([100 * 37 / 97, 0, 0, 0])
+
+
 def test_many_nodes_are_scored_by_a_sample_of_them() -> None:
     nodes, each = 10_000, 30
     truth = np.repeat(np.arange(nodes) % 3, each)
