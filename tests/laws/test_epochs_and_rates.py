@@ -45,6 +45,19 @@ def test_small_clients_take_the_steps_of_a_data_loader(tmp_path):
     np.testing.assert_allclose(run.evaluated[-1], run.start + np.average(updates, 0, run.samples), atol=1e-5)
 
 
+@pytest.mark.parametrize("overcommit, devices, warns", [
+    (2, "uniform", True), (1, "uniform", False), (2, "phones", True),
+    (2, {"lognormal": {"ms_per_sample": 0}}, False),  # Only the bandwidth decides which client is dropped.
+])
+def test_clients_that_are_too_large_to_count_draw_a_warning(overcommit, devices, warns, tmp_path, caplog):
+    conf = {"partition": "zipf", "batch_size": 2, "devices": devices}
+    run = Simulation(tmp_path, fedavg(local_epochs=1, clients_per_round=N - 1, overcommit=overcommit) | conf)
+    largest_is_dropped = run.samples.argmax() in run.events("step")[0]["stragglers"]
+    assert ("too slow to count" in caplog.text) == largest_is_dropped == warns
+    if warns:
+        assert f"1 of {N} clients, with {run.samples.max() / run.samples.sum():.0%} of the samples" in caplog.text
+
+
 def test_repeated_samples_take_no_virtual_time(tmp_path):
     devices = {"uniform": {"ms_per_sample": 1000, "kbit_per_s": 1e15}}
     common = {"batch_size": 50, "partition": "iid", "devices": devices}  # 5 epochs of 20 samples fill 2 batches

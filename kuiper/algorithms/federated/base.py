@@ -343,6 +343,24 @@ class FederatedMethod(Clients):
         attached = {"attached": own.first_bytes} if own and own.first_bytes else {}
         self.expected[clients] = link.expected_seconds(self.model, clients, **attached)
         self.selector.register(clients, samples, self.expected[clients])
+        self._warn_of_largest_clients(clients)
+
+    def _warn_of_largest_clients(self, clients: np.ndarray) -> None:
+        """Warn if the clients that are too slow ever to count are exactly those with the most local steps."""
+        spare = min(self.asked, len(clients)) - self.wanted
+        if spare <= 0:
+            return
+        seconds, steps = self.expected[clients], self.steps_of[clients]
+        slowest, largest = (values > np.sort(values)[-spare - 1] for values in (seconds, steps))
+        if largest.any() and np.array_equal(slowest, largest):
+            samples = self.job.learner.samples(clients)
+            log.warning(
+                "algorithm.overcommit drops the slowest clients of a round, and with local_epochs these are the "
+                "largest: %d of %d clients, with %.0f%% of the samples, are too slow to count; write `overcommit: 1`",
+                largest.sum(),
+                len(clients),
+                100 * samples[largest].sum() / samples.sum(),
+            )
 
     def report(self, step: int, answers: Gathered) -> None:
         """Tell the selector of a round; a straggler takes at least as long as the slowest client that counts."""
