@@ -127,6 +127,13 @@ def _dataset(
     (train, test), titles = inputs, (f"x_train of {file}", f"x_test of {file}")
     small = held_in_memory(storage, 4 * (train.size + test.size))
     given = Normalize.parse(normalize, train.shape[1], unit=1)
+    if given and max(given.std) < 1 and (size := float(given(train[:64]).abs().mean())) > _UNLIKE:
+        log.warning(
+            "dataset.normalize gives x_train of %s a mean magnitude of %.3g, because it applies to the array's own "
+            "units; for pixels from 0 to 255, multiply mean and std by 255",
+            file,
+            size,
+        )
 
     def scan(entry: Entry) -> None:
         _check_units(train, test, file)

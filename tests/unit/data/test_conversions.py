@@ -118,6 +118,9 @@ def pictures(*shape: int, blank: int = 0) -> np.ndarray:
     return made
 
 
+BYTES = np.random.default_rng(0).integers(0, 256, (250, 3, 8, 8), dtype=np.uint8)
+
+
 @pytest.mark.parametrize(("change", "how", "words"), [
     ({"test": 255 * B}, {}, "of x_test lies .* standard deviations of x_train from its mean; are both in the same units"),
     ({"train": np.where(np.arange(4) == 1, 5.0, A), "test": B * 1e9}, {}, "feature 1 of x_test lies"),
@@ -126,6 +129,9 @@ def pictures(*shape: int, blank: int = 0) -> np.ndarray:
     ({"train": pictures(200, 1, 8, 9), "test": pictures(50, 1, 8, 9)}, {"channels_last": True},
      "x_test .* images of 9 channels, 1 x 8; .*channels_last: false"),
     ({}, {}, None), ({"test": B + 5}, {}, None),
+    ({"train": BYTES[:200], "test": BYTES[200:]}, {"normalize": {"mean": 0.5, "std": 0.5}}, "multiply mean and std by 255"),
+    ({"train": BYTES[:200], "test": BYTES[200:]}, {"normalize": {"mean": 127.5, "std": 127.5}}, None),
+    ({"train": BYTES[:200] / 255, "test": BYTES[200:] / 255}, {"normalize": {"mean": 0.5, "std": 0.5}}, None),
     ({"train": pictures(200, 3, 8, 8), "test": pictures(50, 3, 8, 8)}, {}, None),
     ({"train": pictures(200, 8, 8, 3), "test": pictures(50, 8, 8, 3)}, {"channels_last": True}, None),
     ({"train": pictures(200, 3, 8, 8, blank=7), "test": pictures(50, 3, 8, 8)}, {},
