@@ -128,8 +128,8 @@ def _users(files: list[Path], name: str, warns: bool) -> Iterator[tuple[str, lis
             with for_key("dataset.root"):
                 document = read_json(file)
             content = document["user_data"]
-            if list(map(str, document.get("users") or content)) != list(content):
-                warn(file, "`users` and `user_data` differ in their users or order; clients follow `user_data`")
+            if sorted(map(str, document.get("users") or content)) != sorted(content):
+                warn(file, "`users` and `user_data` differ in their users; clients follow `user_data`")
             for user, samples in content.items():
                 if len(samples["x"]) != len(samples["y"]):
                     raise ValueError(f"{user} has {len(samples['x'])} x and {len(samples['y'])} y")

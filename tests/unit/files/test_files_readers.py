@@ -130,6 +130,15 @@ def test_leaf(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
         leaf(0, str(tmp_path), "shakespeare")
 
 
+@pytest.mark.parametrize(("users", "warns"), [(["b", "a"], False), (["a"], True)])
+def test_leaf_compares_users_in_any_order(users: list[str], warns: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    content = {"users": users, "user_data": {user: {"x": ["a"], "y": ["b"]} for user in "ab"}}
+    for part in ("train", "test"):
+        write(tmp_path / part / "all.json", json.dumps(content))
+    leaf(0, str(tmp_path), "shakespeare")
+    assert ("differ in their users" in caplog.text) == warns
+
+
 def test_host_files(tmp_path: Path) -> None:
     write(tmp_path / "hosts", "node1 slots=4\r\nnode2: 2\r\n", "utf-16")
     assert [entry for entry, _ in hostfile.read(tmp_path / "hosts")[0]] == ["node1:4", "node2:2"]
