@@ -152,7 +152,7 @@ class _Translator:
         elif group == "partition" and self.chosen(group) == "natural" and "partition" not in self.theirs:
             self.note(name, "no effect, the sizes of the clients are not known before the data is read")
         elif key.of and group not in self.unresolved and self.chosen(group) not in key.of:
-            self.note(name, f"no effect, {group} is {self.chosen(group)}")
+            self.note(name, f"no effect, {group} is {self.chosen(group) or registry.default(registry.table(group))}")
         elif group not in self.unresolved:
             self.parameter(name, key, meant)
 

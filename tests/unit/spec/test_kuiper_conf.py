@@ -140,6 +140,11 @@ def test_a_choice_may_be_written_as_ours(read: Read) -> None:
     assert parameters(conf(spec)["algorithm"], "weighting", "clients_per_round") == ["fedavg", "uniform", 100]
 
 
+def test_a_key_without_effect_names_the_default_choice(read: Read) -> None:
+    notes = "\n".join(read("filter_less: 20\nyogi_eta: 0.003").notes)
+    assert "no effect, partition is iid" in notes and "no effect, server_optimizer is average" in notes
+
+
 def test_what_is_of_another_choice_is_left_out(read: Read) -> None:
     spec = read("optimizer: adam\nschedule: cosine\ndecay_factor: 0.9")
     assert conf(spec)["optimizer"]["lr"] == 0.001 and conf(spec)["optimizer"]["_name_"] == "adam"
