@@ -533,6 +533,18 @@ class Centralized(torch.optim.Optimizer):
         self.inner.step()
 
 
+class Uninitialized(torch.optim.Optimizer):
+    """A wrapper that does not call `Optimizer.__init__`, as is common for Lookahead."""
+
+    def __init__(self, params, lr):
+        self.inner = torch.optim.SGD(params, lr=lr, momentum=0.9)
+        self.param_groups, self.state, self.defaults = self.inner.param_groups, self.inner.state, self.inner.defaults
+        self.zero_grad = self.inner.zero_grad
+
+    def step(self, closure=None):
+        self.inner.step()
+
+
 class Counting(torch.optim.Optimizer):
     def __init__(self, params, lr):
         super().__init__(params, {"lr": lr, "k": 0})

@@ -231,7 +231,8 @@ def test_an_update_without_optimizer_or_result_equals_a_plain_loop(algorithm, tm
     ({"_target_": "torch.optim.LBFGS", "max_iter": 2, "lr": 0.1}, partial(torch.optim.LBFGS, max_iter=2, lr=0.1), mine.with_closure),
     (own("Counting", lr=0.3), partial(mine.Counting, lr=0.3), mine.update),
     (own("Centralized", lr=0.1), partial(mine.Centralized, lr=0.1), mine.update),
-], ids=["closure", "counter", "wrapper"])
+    (own("Uninitialized", lr=0.1), partial(torch.optim.SGD, lr=0.1, momentum=0.9), mine.update),
+], ids=["closure", "counter", "wrapper", "wrapper without hooks"])
 def test_any_optimizer_keeps_its_state_in_a_local_update(optimizer, make, function, tmp_path):
     conf = {"algorithm": "no_comm", "model": own("mlp"), "optimizer": optimizer, "local_update": own(function.__name__)}
     plain = Plain(tmp_path, conf, mine.mlp)

@@ -30,6 +30,7 @@ from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.steps import RoundBatches, UserStep, autocast
+from kuiper.optim._nested import innermost
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers
@@ -143,7 +144,7 @@ class _Loop:
             self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
             self._arguments["optimizer"] = self._optimizers[0]
             if self._updates:
-                self._optimizers[0].register_step_pre_hook(lambda *_: self._clip())
+                innermost(self._optimizers[0]).register_step_pre_hook(lambda *_: self._clip())
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
         self._arguments |= {"step": step, "upload": {}, "received": self._builder._messages.received(self._node)}
