@@ -13,11 +13,12 @@ from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
 
 from kuiper._base.memory.transfer import on_host
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
-from kuiper.optim._nested import nested
+from kuiper.optim._nested import nested, snapshot
 from kuiper.optim.base import State
 from kuiper.optim.layout import Slices, shaped_views
 
@@ -27,6 +28,13 @@ _STARTED = "started tensors"
 _INNER = ">"
 """Marks the state entries of a wrapped optimizer, once for each level."""
 MakeOptimizer = Callable[[Any], torch.optim.Optimizer]
+REQUIREMENT = (
+    "elsewhere an optimizer must step from the gradients alone and keep tensors or numbers in `state[parameter]`"
+)
+
+
+class UnsupportedOptimizer(SpecError):
+    """An optimizer that only the user's own function can step."""
 
 
 @dataclass(frozen=True)
@@ -75,11 +83,17 @@ class TorchOptimizer:
         self._parameters = _parameters or {
             name: nn.Parameter(torch.ones(shape, device=device)) for name, (_, shape) in slices.items()
         }
+        self._make, self._parameter_groups, self._generator_state = make, groups, torch.get_rng_state()
         with self._borrowed(copies=True):
-            self._build(make, groups)
+            for parameter in self._parameters.values():
+                parameter.data += 1  # shows whether the constructor reads the weights
+            self._build()
+            shifted = _tensors(self._optimizers, "state", "groups", "attributes")
             self._templates = self._find_state()
         with self._borrowed(copies=True):  # again, so that nothing of the trial step is left in it
-            self._build(make, groups)
+            self._build()
+            self._reads_weights = not _equal(shifted, _tensors(self._optimizers, "state", "groups", "attributes"))
+            self._shared_tensors = _tensors(self._optimizers, "groups", "attributes") if self._reads_weights else []
         self.learning_rates = learning_rates(self._optimizers)
         self._initial = {name: copy.deepcopy(self._state_of(name)) for name in slices}
         self._flat_keys = sorted({key for name in slices for key in self._templates[name] if self._is_flat(name, key)})
@@ -91,13 +105,17 @@ class TorchOptimizer:
         ]
         """State that is needed on the CPU even if the model is on a GPU, such as Adam's step counts."""
 
-    def _build(self, make: MakeOptimizer, groups: Sequence[ParameterGroup]) -> None:
-        self._optimizers = optimizers(make, groups, self._parameters)
+    def _construct(self) -> list[torch.optim.Optimizer]:
+        """Return new optimizers. A constructor that draws random numbers gets the same ones each time."""
+        with torch.random.fork_rng(devices=[]):
+            torch.set_rng_state(self._generator_state)
+            return optimizers(self._make, self._parameter_groups, self._parameters)
+
+    def _build(self) -> None:
+        self._optimizers = self._construct()
         self._groups = [group for optimizer in self._optimizers for group in optimizer.param_groups]
         self._optimizer_of = {p: one for one in self._optimizers for group in one.param_groups for p in group["params"]}
-        self._states = {
-            one: list({id(each.state): each.state for each in nested(one)}.values()) for one in self._optimizers
-        }
+        self._states = {one: _distinct_states(one) for one in self._optimizers}
         """For each optimizer, its `state` and those of the optimizers that it wraps."""
 
     @contextmanager
@@ -117,7 +135,7 @@ class TorchOptimizer:
         return self.learning_rates[0]
 
     def init(self, theta: Tensor) -> State:
-        """Return zeros for theta (d,) or (k, d). The torch optimizer creates a tensor's state at its first step."""
+        """Return the state for theta (d,) or (k, d): zeros, or what a constructor that reads the weights creates."""
         lead = theta.shape[:-1]
         state = {_STARTED: theta.new_zeros((*lead, len(self._slices), 1), dtype=torch.bool)}
         state |= {f"optimizer {key}": theta.new_zeros(theta.shape) for key in self._flat_keys}
@@ -126,7 +144,27 @@ class TorchOptimizer:
                 if not self._is_flat(name, key):
                     like = torch.as_tensor(value, dtype=torch.float64 if isinstance(value, float) else None)
                     state[f"optimizer {key} {name}"] = theta.new_zeros((*lead, *like.shape), dtype=like.dtype)
+        if self._reads_weights:
+            nodes: Sequence[Any] = range(len(theta)) if theta.dim() == 2 else [...]
+            for node in nodes:
+                self._init_node(theta[node], {name: each[node] for name, each in state.items()})
         return state
+
+    def _init_node(self, theta: Tensor, state: State) -> None:
+        """Construct the optimizer at one node's weights, and write the state that this creates."""
+        with self._borrowed():
+            for name, view in shaped_views(theta, self._slices).items():
+                self._parameters[name].data = view.clone(memory_format=torch.contiguous_format)
+            made = self._construct()
+        if not _equal(self._shared_tensors, _tensors(made, "groups", "attributes")):
+            raise _unsupported("it copies the weights to a place outside `state[parameter]`, which nodes would share")
+        flat = {key: shaped_views(state[f"optimizer {key}"], self._slices) for key in self._flat_keys}
+        for states in map(_distinct_states, made):
+            for name, parameter in self._parameters.items():
+                for key, value in _entries(states, parameter).items():
+                    if key in self._templates[name]:
+                        place = flat[key][name] if self._is_flat(name, key) else state[f"optimizer {key} {name}"]
+                        place[...] = value.detach() if isinstance(value, Tensor) else value
 
     def step(
         self,
@@ -181,11 +219,10 @@ class TorchOptimizer:
                 key: flat[key][name] if self._is_flat(name, key) else state[f"optimizer {key} {name}"]
                 for key in template
             }
-            entries = (
-                {key: _like(template[key], value) for key, value in stored[name].items()}
-                if started[index]
-                else copy.deepcopy(self._initial[name])
-            )
+            entries = {} if started[index] else copy.deepcopy(self._initial[name])
+            for key, value in stored[name].items():
+                if started[index] or (self._reads_weights and key in entries):
+                    entries[key] = _like(template[key], value)
             for depth, holder in enumerate(self._states[self._optimizer_of[parameter]]):
                 holder[parameter] = {
                     key.lstrip(_INNER) if depth else key: value
@@ -255,12 +292,7 @@ class TorchOptimizer:
     def _state_of(self, name: str) -> dict[str, Any]:
         parameter = self._parameters[name]
         states = self._states[self._optimizer_of[parameter]] if parameter in self._optimizer_of else []
-        return {
-            _INNER * depth + key: value
-            for depth, state in enumerate(states)
-            for key, value in state.get(parameter, {}).items()
-            if value is not None
-        }
+        return _entries(states, parameter)
 
     def _is_flat(self, name: str, key: str) -> bool:
         value, shape = self._templates[name][key], self._slices[name][1]
@@ -294,6 +326,29 @@ class ServerTorchOptimizer(TorchOptimizer):
     ) -> tuple[Tensor, State]:
         keys = [name for name in state if name == _STARTED or name.startswith("optimizer ")]
         return super().step(theta, gradient, {name: state[name] for name in keys}, lr_scale, out, used)
+
+
+def _distinct_states(optimizer: torch.optim.Optimizer) -> list[dict[Tensor, Any]]:
+    return list({id(each.state): each.state for each in nested(optimizer)}.values())
+
+
+def _entries(states: Sequence[Mapping[Tensor, Any]], parameter: Tensor) -> dict[str, Any]:
+    return {
+        _INNER * depth + key: value
+        for depth, state in enumerate(states)
+        for key, value in state.get(parameter, {}).items()
+        if value is not None
+    }
+
+
+def _tensors(optimizers: Sequence[torch.optim.Optimizer], *parts: str) -> list[Tensor]:
+    """Return copies of the tensors in these parts of the optimizers' snapshots, except for the parameters."""
+    leaves = tree_leaves([each[part] for one in optimizers for each in snapshot(one) for part in parts])
+    return [leaf.clone() for leaf in leaves if isinstance(leaf, Tensor) and not isinstance(leaf, nn.Parameter)]
+
+
+def _equal(first: Sequence[Tensor], second: Sequence[Tensor]) -> bool:
+    return len(first) == len(second) and all(map(torch.equal, first, second))
 
 
 def _like(template: Any, stored: Tensor) -> Any:
@@ -349,9 +404,6 @@ def optimizers(
 
 
 def _unsupported(reason: str) -> SpecError:
-    return SpecError(
-        reason,
-        "step it yourself in a `local_update`, which takes it as `optimizer`; elsewhere an optimizer must step from "
-        "the gradients alone and keep tensors or numbers in `state[parameter]`",
-        key="optimizer",
+    return UnsupportedOptimizer(
+        reason, f"step it yourself in a `local_update`, which takes it as `optimizer`; {REQUIREMENT}", key="optimizer"
     )

@@ -98,3 +98,34 @@ def test_the_generator_of_an_optimizer_continues_in_the_next_local_update():
     torch.rand(3, generator=first.generator)
     load_snapshot(second, snapshot(first))
     assert torch.rand((), generator=second.generator) == torch.rand((), generator=first.generator)
+
+
+class Anchored(torch.optim.Optimizer):
+    """SGD with a pull towards the weights at its construction."""
+
+    def __init__(self, params, in_state=True):
+        super().__init__(params, {"lr": 0.25})
+        [self.parameter] = self.param_groups[0]["params"]
+        self.in_state = in_state
+        (self.state[self.parameter] if in_state else vars(self))["anchor"] = self.parameter.detach().clone()
+
+    @torch.no_grad()
+    def step(self):
+        anchor = self.state[self.parameter]["anchor"] if self.in_state else self.anchor
+        self.parameter.sub_(self.parameter.grad + self.parameter - anchor, alpha=0.25)
+
+
+@pytest.mark.parametrize("theta", [torch.tensor([2.0, 3, 4]), torch.tensor([[2.0, 3, 4], [-1, 0, 8]])])
+def test_a_constructor_sees_the_weights_that_a_client_received(theta):
+    optimizer = TorchOptimizer(Anchored, SLICES)
+    moved, state = theta, optimizer.init(theta)
+    for _ in range(2):
+        moved, state = optimizer.step(moved, torch.ones_like(theta), state)
+    assert torch.equal(moved, theta - 0.25 - 0.25 * 0.75)
+
+
+def test_a_copy_of_the_weights_in_an_attribute_is_refused_once_it_is_stale():
+    optimizer, initial = TorchOptimizer(partial(Anchored, in_state=False), SLICES), torch.ones(3)
+    assert optimizer.step(initial, torch.ones(3), optimizer.init(initial))[0].tolist() == [0.75] * 3
+    with pytest.raises(SpecError, match=r"(?s)copies the weights.*local_update"):
+        optimizer.init(2 * initial)

@@ -170,7 +170,7 @@ def test_check_refuses(conf, says):
     (ROUNDS | {"partition": mine("one_shard")}, "partition: gives 1 shards for 7 nodes"),
     (ROUNDS | {"partition": mine("growing", offset=-1)}, "not all of 0 to 95"),
     (ROUNDS | {"server_optimizer": mine("of_model")}, "server_optimizer: its target takes `model`"),
-    (ROUNDS | {"server_optimizer": {"_target_": "torch.optim.LBFGS"}}, "server_optimizer: LBFGS needs a closure"),
+    (ROUNDS | {"server_optimizer": {"_target_": "torch.optim.LBFGS"}}, "(?s)server_optimizer: LBFGS needs a closure.*`server_update`"),
 ])
 def test_a_wrong_result_stops_the_job(conf, says, tmp_path):
     with pytest.RaisesGroup(pytest.RaisesExc(SpecError, match=says), allow_unwrapped=True):

@@ -20,7 +20,15 @@ from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.optim.layout import shaped_views
-from kuiper.optim.torch_optimizer import MakeOptimizer, ParameterGroup, ServerTorchOptimizer, TorchOptimizer, optimizers
+from kuiper.optim.torch_optimizer import (
+    REQUIREMENT,
+    MakeOptimizer,
+    ParameterGroup,
+    ServerTorchOptimizer,
+    TorchOptimizer,
+    UnsupportedOptimizer,
+    optimizers,
+)
 from kuiper.optim.torch_schedule import Plateau, scheduler_factors, stepper, torch_schedule
 from kuiper.tasks.custom import Custom, LossFunction
 from kuiper.tasks.lightning_optimizers import REMEDY, SchedulerConfig, configured
@@ -68,6 +76,9 @@ def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: 
     try:
         make, groups = _maker(conf, allow, None), _groups(conf, allow, None)
         return ServerTorchOptimizer(make, slices, groups, theta.device, _parameters=parameters)
+    except UnsupportedOptimizer as error:
+        remedy = f"create and step it in a `server_update` class; {REQUIREMENT}"
+        raise SpecError(error.reason, remedy, key="server_optimizer") from error
     except SpecError as error:  # These errors have the key `optimizer`, or one below it.
         key = f"server_optimizer{error.key.removeprefix('optimizer')}"
         raise SpecError(error.reason, error.remedy, key=key) from error
