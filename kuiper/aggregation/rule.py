@@ -239,16 +239,22 @@ class Rule:
         following: int = 1,
         at_node: Mapping[str, Any] = _NOTHING,
         context: Mapping[str, Any] = _NOTHING,
+        is_reordered: bool = False,
     ) -> partial:
         """Fill in the arguments that depend on the call.
 
         They are a generator, the state, the rows that the next part needs, what a gossip node knows, and the context.
+        Vectors are reordered once, at the user's outermost part. `is_reordered` is True for the parts within it.
         """
+        reorder = self.reorder if isinstance(part.func, UserFunction) and not is_reordered else None
+        if reorder is not None:
+            context = {name: reorder(value) if isinstance(value, Tensor) else value for name, value in context.items()}
+            is_reordered = True
         taken = _taken(part.func)
         given: dict[str, Any] = {name: value for name, value in at_node.items() if name in taken}
         for name, value in part.keywords.items():
             if isinstance(value, partial):
-                given[name] = self._bound(value, f"{role}.{name}", step, at_node=at_node, context=context)
+                given[name] = self._bound(value, f"{role}.{name}", step, 1, at_node, context, is_reordered)
             elif value is _FROM_CONTEXT:
                 given[name] = context[name]
         if "generator" in taken:
@@ -259,8 +265,8 @@ class Rule:
             inner = tuple(f"{role}.{name}." for name, value in part.keywords.items() if isinstance(value, partial))
             own = part.func.kept_in(self.state, f"{role}.", inner)
             call = partial(own.call_with_state, int(random.keys(self.seed, f"{role} globals", 0, step)))
-            if self.reorder is not None:
-                call = partial(_call_reordered, call, self.reorder, False)
+            if reorder is not None:
+                call = partial(_call_reordered, call, reorder)
             return partial(call, **given)
         if "state" in taken:
             given["state"] = _PartState(self, role)
@@ -268,25 +274,15 @@ class Rule:
 
 
 def _call_reordered(
-    call: Callable[..., Any],
-    reorder: Callable[..., Tensor],
-    inverse: bool,
-    rows_nd: Tensor,
-    /,
-    *args: Any,
-    **given: Any,
+    call: Callable[..., Any], reorder: Callable[..., Tensor], rows_nd: Tensor, /, *args: Any, **given: Any
 ) -> Any:
-    """Call a part with its vectors converted by `reorder`, and convert its result back."""
+    """Call a part with its rows converted by `reorder`, and convert its result back."""
 
-    def convert(value: Any, inverse: bool) -> Any:
-        if isinstance(value, partial):  # an inner aggregator, which expects the original order
-            return partial(_call_reordered, value, reorder, not inverse)
-        return reorder(value, inverse=inverse) if isinstance(value, Tensor) else value
+    def restore(value: Any) -> Any:
+        return reorder(value, inverse=True) if isinstance(value, Tensor) else value
 
-    result = call(convert(rows_nd, inverse), *args, **{name: convert(each, inverse) for name, each in given.items()})
-    if isinstance(result, tuple) and len(result) == 2:
-        return convert(result[0], not inverse), result[1]
-    return convert(result, not inverse)
+    result = call(reorder(rows_nd), *args, **given)
+    return (restore(result[0]), result[1]) if isinstance(result, tuple) and len(result) == 2 else restore(result)
 
 
 def _taken(function: Callable[..., Any]) -> frozenset[str]:
@@ -296,7 +292,10 @@ def _taken(function: Callable[..., Any]) -> frozenset[str]:
 @lru_cache(maxsize=256)
 def _parameters(function: Callable[..., Any]) -> frozenset[str]:
     """Return the names of a function's parameters."""
-    return frozenset(inspect.signature(function).parameters)
+    try:
+        return frozenset(inspect.signature(function).parameters)
+    except ValueError:  # Functions written in C, such as torch.dist, have no signature.
+        return frozenset()
 
 
 class _PartState(dict):

@@ -36,9 +36,9 @@ def configure(folder, conf, **keys):
     return compose(load(spec(folder, conf, **keys), [], simulate=True), True, "run")
 
 
-def run(folder, conf):
+def run(folder, conf, **keys):
     """Simulate a job, and return its run directory."""
-    config = configure(folder, conf)
+    config = configure(folder, conf, **keys)
     run_dir = Path(config["job"]["spec_folder"])
     (run_dir / "ps").mkdir()
     process = Process(config, run_dir, 0)

@@ -577,3 +577,12 @@ class Hidden(torch.optim.SGD):
 def configure(model, lr):
     """Leaves the first layer out."""
     return torch.optim.AdamW([{"params": [model[-1].weight]}, {"params": [model[-1].bias], "weight_decay": 0}], lr=lr)
+
+
+def nearest_to_own(models, f, distance):
+    return min(models, key=lambda model: float(distance(models[0], model)))
+
+
+def delegating(models, f, base, make_model):
+    assert isinstance(make_model(), nn.Module)
+    return base(models, f)

@@ -172,15 +172,19 @@ def test_a_learning_rate_that_a_local_update_changes_lasts_and_follows_the_sched
     job("fedavg") | {"aggregator": own("without_first_channel", _context_=["model"])},
     job("fedbn") | {"aggregator": own("without_first_channel", _context_=["model"])},
     job("robust_gossip") | {"aggregator": own("mean_without_first_channel")},
-], ids=["context", "private tensors", "gossip"])
+    job("robust_gossip") | {"aggregator": own("delegating", base=own("mean_without_first_channel", _partial_=True), make_model=own("net", _partial_=True))},
+], ids=["context", "private tensors", "gossip", "inner aggregator"])
 def test_an_aggregator_sees_a_model_in_the_order_of_parameters_to_vector(conf, tmp_path):
     weight = weights(run(tmp_path, conf))["0.weight"]
     assert weight[:, 0].abs().max() < 1e-7 < weight[:, 1].abs().min()
 
 
-def test_a_gossip_aggregator_gets_the_nodes_own_model_first(tmp_path):
-    conf = job("robust_gossip") | {"aggregator": own("first_row"), "topology": "ring"}
-    close(weights(run(tmp_path, conf)), weights(run(tmp_path, job("no_comm"))))
+@pytest.mark.parametrize("aggregator", [
+    own("first_row"), own("nearest_to_own", distance={"_target_": "torch.dist", "_partial_": True}),
+], ids=["by position", "by distance"])
+def test_a_gossip_aggregator_gets_the_nodes_own_model_first(aggregator, tmp_path):
+    conf = job("robust_gossip") | {"aggregator": aggregator, "topology": "ring"}
+    close(weights(run(tmp_path, conf, allow=["tests.laws.own_steps", "torch"])), weights(run(tmp_path, job("no_comm"))))
 
 
 def test_layers_that_a_step_freezes_are_skipped_and_restored(tmp_path):
