@@ -45,7 +45,8 @@ def inherit(
     files = _Files(document, folder, names)
     merged, order = files.compose(selections, {})
     listed = files.listed_keys()
-    latest = {edit.path[-1]: edit for edit in edits if edit.path[:-1] == ("job_conf",)}
+    replacing = [edit for edit in edits if edit.prefix == "~" or not edit.adds_parameters(names)]
+    latest = {edit.path[-1]: edit for edit in replacing if edit.path[:-1] == ("job_conf",)}
     selecting = {
         key: edit for key, edit in latest.items() if key in listed and not edit.prefix and files.has(key, edit.value)
     }
@@ -74,7 +75,7 @@ def inherit(
     remaining = [
         replace(edit, value=_replaced(edit.value, settings.get(edit.path[-1], {}))) if edit.is_sweep else edit
         for edit in edits
-        if edit.path not in (one.path for one in selecting.values())
+        if edit not in replacing or edit.path not in (one.path for one in selecting.values())
     ]
     return remaining, [warning for warning in unread if warning]
 

@@ -40,6 +40,16 @@ class Edit:
             return tuple(self.key.split("."))
         return "job_conf", self.key.removeprefix("job_conf.")
 
+    @property
+    def merges(self) -> bool:
+        """True if the value is a mapping that is merged into the earlier value instead of replacing it."""
+        return isinstance(self.value, dict) and (self.location.startswith(source.ARGUMENT) or self.prefix == "+")
+
+    def adds_parameters(self, names: Names) -> bool:
+        """Return True if this merges parameters into a group and leaves its choice open."""
+        choices = names.get(self.path[-1])
+        return bool(self.merges and choices and not self.value.keys() & {*choices, "_target_"})
+
     def invalid(self, message: str, remedy: str) -> InvalidSpec:
         """Return an error of this edit."""
         return InvalidSpec([Problem(self.location, ".".join(self.path), message, remedy)])
@@ -80,12 +90,11 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
     if edit.path[0] in ("labels", "recover") and edit.path[0] in choices():  # The user's group is older than the key.
         edit = replace(edit, key=f"job_conf.{edit.key}")
     is_argument = edit.location.startswith(source.ARGUMENT)
-    merges = isinstance(edit.value, dict) and (is_argument or edit.prefix == "+")
     if (edit.prefix == "~" or (edit.is_sweep and is_argument)) and "job_conf" in document.data:
         root = Node.of(document)
         name_choices(root.children["job_conf"], choices())
         document.data = root.plain(document.locations)
-    if edit.prefix == "+" and not merges:
+    if edit.prefix == "+" and not edit.merges:
         for earlier in _remove(Node.of(document), edit, choices()):
             if earlier.value is not None:
                 raise edit.invalid(f"is already set at {earlier.location}", "leave out the +, or write ++")
@@ -93,10 +102,10 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
         _delete(edit, document, choices())
     elif edit.is_sweep:
         _sweep(edit, document, is_argument)
-    elif merges and (group := choices().get(edit.path[-1])) and not edit.value.keys() & {*group, "_target_"}:
+    elif edit.merges and edit.adds_parameters(choices()):
         for name, value in edit.value.items():  # as dotted keys, parameters also apply to the choices of a grid
             apply(Edit(edit.location, "", f"{edit.key}.{name}", value), document, choices)
-    elif merges:
+    elif edit.merges:
         new = Node.of(Document(edit.location, edit.value)).below(*edit.path)
         enclosing = {edit.path[:end]: document.location(*edit.path[:end]) for end in range(len(edit.path))}
         document.data = merge(Node.of(document), new, choices()).plain(document.locations)

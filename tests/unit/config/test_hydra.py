@@ -291,6 +291,18 @@ def test_every_way_to_name_a_file_of_a_group_reads_it(defaults, study, arguments
     assert "warning" not in checked(path, "-m", *arguments)
 
 
+@pytest.mark.parametrize("study, arguments", [
+    ("", ["optimizer=adam", "optimizer={weight_decay:0.125}"]),
+    ("", ["optimizer={weight_decay:0.125}", "optimizer=adam"]),
+    ("", ["optimizer=adam,light", "optimizer={weight_decay:0.125}"]),
+    ("study: {grid: {optimizer: [adam, light]}}", ["optimizer={weight_decay:0.125}"]),
+])
+def test_a_mapping_of_parameters_is_merged_into_the_selected_file(study, arguments):
+    job = next(iter(load(write_optimizer_files(rest=study), arguments=arguments, multirun=True).each()))
+    optimizer = compose(job)["conf"]["optimizer"]
+    assert (optimizer["_name_"], optimizer["lr"], optimizer["weight_decay"]) == (*ADAM_FILE, 0.125)
+
+
 def checked(*arguments):
     result = CliRunner().invoke(app, ["check", *arguments])
     assert result.exit_code == 0, result.output
