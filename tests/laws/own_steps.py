@@ -81,6 +81,11 @@ def decaying(model, batches, optimizer, step):
             optimizer.param_groups[0]["lr"] *= 0.5
 
 
+def setting_rate(model, batches, optimizer, step):
+    optimizer.param_groups[0]["lr"] = 0.37 / step
+    decaying(model, batches, optimizer, 0)
+
+
 def evaluate_with_torchmetrics(model, batches):
     from torchmetrics.classification import MulticlassAccuracy
 

@@ -156,16 +156,29 @@ def test_a_step_with_two_backward_passes_equals_a_plain_loop(tmp_path):
     ({"algorithm": "no_comm"}, [[1], [2], [3], [4], [5], [6]]),
     ({"algorithm": {"diloco": {"local_steps": 3, "outer_lr": 1.0, "outer_momentum": 0.0}}}, [[1, 2, 3], [4, 5, 6]]),
 ], ids=["gossip", "diloco"])
-def test_a_learning_rate_that_a_local_update_changes_lasts_and_follows_the_schedule(conf, calls, tmp_path):
+def test_a_learning_rate_that_a_local_update_changes_lasts_for_that_call(conf, calls, tmp_path, caplog):
     conf = conf | {"model": own("mlp"), "local_update": own("decaying"), "schedule": {"exponential": {"factor": 0.9}}}
+    conf["self_check"] = False  # which refuses a change in the first call
     plain = Plain(tmp_path, conf, mine.mlp)
     optimizer = sgd(plain.model)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)
     for numbers in calls:
+        optimizer.param_groups[0]["lr"] = scheduler.base_lrs[0] * 0.9 ** (numbers[0] - 1)
         for number in numbers:
             mine.decaying(plain.model, plain.batches(number), optimizer, numbers[0])
             scheduler.step()
     close(weights(run(tmp_path, conf)), plain.weights)
+    assert caplog.text.count("each call starts at the spec's rate") == 1
+
+
+def test_a_local_update_that_sets_its_learning_rate_in_every_call_draws_no_warning(tmp_path, caplog):
+    conf = {"algorithm": "no_comm", "model": own("mlp"), "local_update": own("setting_rate")}
+    plain = Plain(tmp_path, conf, mine.mlp)
+    optimizer = sgd(plain.model)
+    for step in range(1, 7):
+        mine.setting_rate(plain.model, plain.batches(step), optimizer, step)
+    close(weights(run(tmp_path, conf)), plain.weights)
+    assert "spec's rate" not in caplog.text
 
 
 @pytest.mark.parametrize("conf", [

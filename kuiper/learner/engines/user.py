@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
+from functools import cached_property
 from itertools import starmap
 from typing import Any
 
@@ -11,6 +12,7 @@ import numpy as np
 import torch
 
 from kuiper import random
+from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.guard import WeightGuard
 from kuiper.data.source import Batch
 from kuiper.data.whole_batch import whole_batch
@@ -23,6 +25,11 @@ from kuiper.learner.user_code.steps import RoundBatches, UserStep, UserUpdate, a
 from kuiper.optim._nested import innermost, load_snapshot, snapshot
 from kuiper.optim.layout import shaped_views
 from kuiper.tasks._own_step import StepTask
+
+_RATE_IS_RESET = (
+    "local_update has changed the lr of `optimizer`, but each call starts at the spec's rate again; to make the "
+    "change last, use `schedule`, or set lr in every call before the first step"
+)
 
 
 class StepEngine(Sequential):
@@ -83,6 +90,11 @@ class UpdateEngine(StepEngine):
 
     _step: UserUpdate
 
+    @cached_property
+    def _changed_rate(self) -> set[int]:
+        """The nodes whose last call has left their optimizer with another learning rate."""
+        return set()
+
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
             "the algorithm asks for a gradient, and this function gives a change of the weights",
@@ -103,7 +115,7 @@ class UpdateEngine(StepEngine):
             model.refresh()
             model.seed(keys[index])
             with self._at_node(node, numbers) as kept:
-                losses.append(self._train_node(self._round(node, numbers), first, training, index, kept))
+                losses.append(self._train_node(node, self._round(node, numbers), first, training, index, kept))
             model.read_back()
             torch.sub(model.theta, first, out=rows[index])
         columns, samples = {"loss": on_cpu(losses)}, first_pass(self.batches, nodes, numbers)
@@ -118,7 +130,13 @@ class UpdateEngine(StepEngine):
         return RoundBatches(read, len(numbers))
 
     def _train_node(
-        self, batches: RoundBatches, first: torch.Tensor, training: LocalTraining, index: int, kept: dict[str, Any]
+        self,
+        node: int,
+        batches: RoundBatches,
+        first: torch.Tensor,
+        training: LocalTraining,
+        index: int,
+        kept: dict[str, Any],
     ) -> torch.Tensor:
         own = self._step
         scales = [training.lr_scale * each for each in (own.inner.lr_scales if own.inner else [1.0])]
@@ -131,13 +149,14 @@ class UpdateEngine(StepEngine):
         rates = _LearningRates(optimizer)
         if "optimizer" in kept:
             load_snapshot(optimizer, kept["optimizer"])
-            rates.factors = kept["optimizer"][0].get("lr factors", rates.factors)  # Checkpoints of 0.5.0 have none.
         steps, add_terms = 0, self._terms(first, training, index) if adjusts else None
 
         def before_step(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
+            rates.read_factors()
+            if not steps and node in self._changed_rate and not rates.are_changed:
+                warn_once(self, "lr", _RATE_IS_RESET)
             if len(scales) > 1:
-                rates.read_factors()
                 rates.set(scales[min(steps, len(scales) - 1)])
             steps += 1
             if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
@@ -153,7 +172,7 @@ class UpdateEngine(StepEngine):
         if own.keeps_optimizer:
             rates.read_factors()
             kept["optimizer"] = snapshot(optimizer)
-            kept["optimizer"][0]["lr factors"] = rates.factors
+            (self._changed_rate.add if rates.are_changed else self._changed_rate.discard)(node)
         return loss
 
     def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:
@@ -179,7 +198,7 @@ class UpdateEngine(StepEngine):
 
 
 class _LearningRates:
-    """Applies the schedule to a new optimizer without undoing the user's changes of its learning rates.
+    """Applies the schedule during one call without undoing the user's changes of its learning rates.
 
     Attributes:
         factors: by which the user's function has changed the learning rate of each parameter group.
@@ -189,6 +208,10 @@ class _LearningRates:
         self._optimizer, self._scale = optimizer, 1.0
         self._initial = [group["lr"] for group in optimizer.param_groups]
         self.factors = [1.0] * len(self._initial)
+
+    @property
+    def are_changed(self) -> bool:
+        return any(abs(factor - 1) > 1e-6 for factor in self.factors)
 
     def set(self, scale: float) -> None:
         self._scale = scale
