@@ -186,6 +186,11 @@ class Runs(Sequence[Run]):
             for cell in (*self._cells.values(), *self.gaps)
         )
 
+    def has_lone_value(self, axis: str, others: Collection[str]) -> bool:
+        """Return True if some value of this axis occurs with only one combination of the other axes."""
+        found = {tuple(cell.get(each, "") for each in (axis, *others)) for cell in (*self._cells.values(), *self.gaps)}
+        return 1 in Counter(values[0] for values in found).values()
+
     def without_chosen(self, keep: Collection[str | None] = ()) -> Runs:
         """Return these runs without the axes of tuned keys, unless they are in `keep` or tell configurations apart."""
         chosen = [axis for axis in self.chosen_axes if axis not in keep]

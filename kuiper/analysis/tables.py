@@ -247,6 +247,8 @@ def table(
         others = free if rows else free[1:]  # a single axis is that of the rows
         # An axis that the rows determine would give a diagonal table, in which no two rows are compared.
         crossed = [axis for axis in others if not runs.is_bound(axis, axis_names(rows) or set(free) - {axis})]
+        # Likewise, a method that is alone in its column is compared with no other.
+        crossed = [axis for axis in crossed if rows or not runs.has_lone_value(axis, set(free) - {axis})]
         columns = next((axis for axis in CONDITIONS if axis in free and others), crossed[-1] if crossed else "")
         free = [axis for axis in free if axis != columns]
         if rows and not columns:

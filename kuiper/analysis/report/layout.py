@@ -50,6 +50,13 @@ class Layout:
             methods = [axis for axis in METHODS if axis in free] or [axis for axis in free if axis not in CONDITIONS]
             rows = next(iter([*methods, *free]), "")
             free = [axis for axis in free if axis != rows]
+            # A setting that only one method has would leave that method alone in a column or table.
+            own = [
+                axis
+                for axis in free
+                if axis not in CONDITIONS and runs.has_lone_value(axis, [rows]) and not runs.is_bound(axis, [rows])
+            ]
+            rows, free = ",".join([rows, *own]), [axis for axis in free if axis not in own]
         if columns is None:
             # An axis that the rows determine would give a diagonal table, so its values join the rows' names.
             while free and set(free).isdisjoint(CONDITIONS) and runs.is_bound(free[0], axis_names(rows)):

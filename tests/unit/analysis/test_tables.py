@@ -19,6 +19,7 @@ import yaml
 from kuiper.analysis import tables, tuning
 from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import latex_table
+from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
 from kuiper.analysis.study import Runs, compared, load
@@ -200,6 +201,19 @@ def test_keys_that_change_together_give_no_diagonal_table(tmp_path: Path, rows: 
     assert {at: entry.best for at, entry in made.cells.items()} == {("none, average", ""): False, ("mine, clipped", ""): True}
     costs = tables.table(runs, rows, target=50, baseline={"local_update": "none"})
     assert [entry.speedup for entry in costs.cells.values()] == [1, 1]
+
+
+def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_column(tmp_path: Path) -> None:
+    methods = [("none", "d_psgd", 70.0), ("mine", "d_psgd", 90.0), ("none", "sgp", 60.0)]
+    folders, cells = [], []
+    for (step, algorithm, score), topology in itertools.product(methods, ("ring", "complete")):
+        folders.append(write_run(tmp_path / str(len(cells)), {"seed": 1}, top_1=score - 5 * (topology == "ring")))
+        cells.append({"train_step": step, "algorithm": algorithm, "topology": topology})
+    runs = Runs(load_runs(folders), cells)
+    assert {at: (entry.mean, entry.best) for at, entry in tables.table(runs, worst_over="topology").cells.items()} == {
+        ("none, d_psgd", ""): (65, False), ("mine, d_psgd", ""): (85, True), ("none, sgp", ""): (55, False)}
+    assert tables.table(runs).columns == "topology"
+    assert Layout.of(runs) == Layout("algorithm,train_step", "topology")
 
 
 def test_labels_of_values_with_parameters_hold_beside_other_jobs(tmp_path: Path) -> None:
