@@ -11,6 +11,7 @@ from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 _FUNCTIONS = ("train_step", "local_update", "server_update", "server_message")  # named only by the runs that have one
+_SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
 
@@ -121,7 +122,10 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
 
 
 def _differing(settings: Sequence[dict[str, _Setting]]) -> list[str]:
-    """Keys whose values differ. Where a choice differs, a parameter counts only between equal choices."""
+    """Keys whose values differ. Where a choice differs, a parameter counts only between equal choices.
+
+    Likewise, the engine counts only between runs that agree in the keys that choose it.
+    """
     found: list[str] = []
     for key in dict.fromkeys(key for each in settings for key in each):
         group = key.partition(".")[0]
@@ -130,7 +134,9 @@ def _differing(settings: Sequence[dict[str, _Setting]]) -> list[str]:
             values.setdefault(each.get(group) if group in found else None, set()).add(each.get(key))
         if any(len(some) > 1 for some in values.values()):
             found.append(key)
-    return found
+    causes = [tuple(each.get(key) for key in _SETS_ENGINE) for each in settings]
+    engines = {(cause, each.get("engine")) for cause, each in zip(causes, settings, strict=True)}
+    return [key for key in found if key != "engine" or len(engines) > len(set(causes))]
 
 
 def _distinguishing(settings: Sequence[dict[str, _Setting]], keys: list[str]) -> list[str]:

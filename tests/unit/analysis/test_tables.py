@@ -216,6 +216,13 @@ def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_co
     assert Layout.of(runs) == Layout("algorithm,train_step", "topology")
 
 
+@pytest.mark.parametrize(("step", "axis"), [({"_name_": "mine.step"}, "train_step"), (None, "engine")])
+def test_the_engine_is_no_axis_if_it_follows_from_the_method(tmp_path: Path, step: dict[str, str] | None, axis: str) -> None:
+    confs = [{"train_step": None, "engine": "batched"}, {"train_step": step, "engine": "sequential"}]
+    runs = load(*(write_run(tmp_path / conf["engine"], {**conf, "seed": 1}, top_1=50.0) for conf in confs))
+    assert [*runs.axes] == [axis]
+
+
 def test_labels_of_values_with_parameters_hold_beside_other_jobs(tmp_path: Path) -> None:
     runs = []
     for text, attack in (("ipm.10", {"_name_": "ipm", "eps": 10.0}), ("alie", {"_name_": "alie"})):
