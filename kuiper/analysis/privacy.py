@@ -7,6 +7,7 @@ from typing import Any
 
 Entries = Sequence[Mapping[str, Any]]
 RECORDED = ("epsilon", "noise_multiplier", "repeated_rounds")
+TUNING_NOT_COVERED = "Epsilon is that of one run. It covers neither the other candidates nor the scores that chose it."
 
 
 def privacy_by_round(events: Entries) -> dict[int, dict[str, float]]:

@@ -26,7 +26,7 @@ from kuiper.analysis.groups import (
     length_axes,
 )
 from kuiper.analysis.labels import label_on, show
-from kuiper.analysis.privacy import privacy_notes
+from kuiper.analysis.privacy import TUNING_NOT_COVERED, privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import CaveatWarning, counted_labels
@@ -326,7 +326,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
     gaps = [without(gap) if has_winner(gap) else Untuned(without(gap)) for gap in whole.gaps]
     notes = [*whole.notes, *_search_notes(search, whole.display_names)]
     if any(run.epsilons for run in whole):
-        notes.append("Epsilon is that of one run. It covers neither the other candidates nor the scores that chose it.")
+        notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
     chosen._search, chosen._tuned_per = search, search.search.methods
     return chosen

@@ -16,6 +16,7 @@ from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
 from kuiper.analysis.outcomes import Target, is_counted
+from kuiper.analysis.privacy import TUNING_NOT_COVERED, privacy_notes
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load_reusing
 from kuiper.cluster.study.search.state import LEARNED, edge_warning
@@ -125,6 +126,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         )
     left = [run for run in runs if run.folder in kept]
     notes += [line for choice in choices for line in _remarks(choice, score, runs.display_names)]
+    if runs.axes[over][1:] and any(run.epsilons for run in left):
+        notes.append(TUNING_NOT_COVERED)
     cells = [without(runs.cell(run)) for run in left]
     found = Runs(left, cells, None, gaps, [*runs.notes, *dict.fromkeys(notes)], runs.axes)
     found._tuned_per = per
@@ -182,7 +185,10 @@ def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Se
         replace(run, label=label, _included=include_degraded)
         for run, label in zip(runs, labels([run.config for run in runs]), strict=True)
     ], tuned=tuned)  # fmt: skip
-    notes = dict.fromkeys(note for part in parts for note in part.notes if note not in found.notes)
+    said = {*found.notes}
+    for study in studies:  # `found` has these notes with the counts of all its runs.
+        said.update(privacy_notes([(run.config["conf"], run.evaluations) for run in study]))
+    notes = dict.fromkeys(note for part in parts for note in part.notes if note not in said)
     found._tuned_per = {axis for part in parts for axis in part._tuned_per}
     return found.having(found, notes=list(notes))
 

@@ -223,6 +223,22 @@ def test_the_engine_is_no_axis_if_it_follows_from_the_method(tmp_path: Path, ste
     assert [*runs.axes] == [axis]
 
 
+def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    private = []
+    for clip in (0.1, 1.0):
+        conf = {"central_dp": {"_name_": "gaussian", "clip": clip, "epsilon": 2, "randomness": "seed"}, "seed": 1}
+        [run] = load_runs([write_run(tmp_path / str(clip), conf, top_1=50 * clip, validation_top_1=50 * clip)])
+        evaluations = tuple({**each, "epsilon": 2.0, "noise_multiplier": 1.0} for each in run.evaluations)
+        private.append(replace(run, evaluations=evaluations, epsilons=(0.0, 2.0)))
+    both = compared(private)
+    known = {"private": Runs(both, [*map(both.cell, both)], {"over": "central_dp.clip"}, notes=both.notes),
+             "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
+    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
+    notes = tuning.load_chosen([*known]).notes
+    assert [note.partition(" runs")[0] for note in notes if "took noise" in note] == ["1 of 2"]
+    assert any(note.startswith("Epsilon is that of one run.") for note in notes)
+
+
 def test_labels_of_values_with_parameters_hold_beside_other_jobs(tmp_path: Path) -> None:
     runs = []
     for text, attack in (("ipm.10", {"_name_": "ipm", "eps": 10.0}), ("alie", {"_name_": "alie"})):
