@@ -51,10 +51,13 @@ class Layout:
             rows = next(iter([*methods, *free]), "")
             free = [axis for axis in free if axis != rows]
             # A setting that only one method has would leave that method alone in a column or table.
+            given = {rows, *free} - {*runs.chosen_axes}
             own = [
                 axis
                 for axis in free
-                if axis not in CONDITIONS and runs.has_lone_value(axis, [rows]) and not runs.is_bound(axis, [rows])
+                if axis in given - {*CONDITIONS}
+                and runs.has_lone_value(axis, [rows])
+                and not runs.is_bound(axis, given - {axis})
             ]
             rows, free = ",".join([rows, *own]), [axis for axis in free if axis not in own]
         if columns is None:

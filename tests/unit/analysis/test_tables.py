@@ -214,6 +214,9 @@ def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_co
         ("none, d_psgd", ""): (65, False), ("mine, d_psgd", ""): (85, True), ("none, sgp", ""): (55, False)}
     assert tables.table(runs).columns == "topology"
     assert Layout.of(runs) == Layout("algorithm,train_step", "topology")
+    tuned = Runs(runs, [{**cell, "lr": str(index)} for index, cell in enumerate(cells)])
+    tuned.chosen_axes = ["lr"]
+    assert Layout.of(tuned) == Layout("algorithm,train_step", "topology", bound=("lr",))
 
 
 @pytest.mark.parametrize(("step", "axis"), [({"_name_": "mine.step"}, "train_step"), (None, "engine")])
