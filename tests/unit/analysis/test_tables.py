@@ -19,6 +19,7 @@ import yaml
 from kuiper.analysis import tables, tuning
 from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import latex_table
+from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
 from kuiper.analysis.study import Runs, compared, load
@@ -200,6 +201,45 @@ def test_keys_that_change_together_give_no_diagonal_table(tmp_path: Path, rows: 
     assert {at: entry.best for at, entry in made.cells.items()} == {("none, average", ""): False, ("mine, clipped", ""): True}
     costs = tables.table(runs, rows, target=50, baseline={"local_update": "none"})
     assert [entry.speedup for entry in costs.cells.values()] == [1, 1]
+
+
+def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_column(tmp_path: Path) -> None:
+    methods = [("none", "d_psgd", 70.0), ("mine", "d_psgd", 90.0), ("none", "sgp", 60.0)]
+    folders, cells = [], []
+    for (step, algorithm, score), topology in itertools.product(methods, ("ring", "complete")):
+        folders.append(write_run(tmp_path / str(len(cells)), {"seed": 1}, top_1=score - 5 * (topology == "ring")))
+        cells.append({"train_step": step, "algorithm": algorithm, "topology": topology})
+    runs = Runs(load_runs(folders), cells)
+    assert {at: (entry.mean, entry.best) for at, entry in tables.table(runs, worst_over="topology").cells.items()} == {
+        ("none, d_psgd", ""): (65, False), ("mine, d_psgd", ""): (85, True), ("none, sgp", ""): (55, False)}
+    assert tables.table(runs).columns == "topology"
+    assert Layout.of(runs) == Layout("algorithm,train_step", "topology")
+    tuned = Runs(runs, [{**cell, "lr": str(index)} for index, cell in enumerate(cells)])
+    tuned.chosen_axes = ["lr"]
+    assert Layout.of(tuned) == Layout("algorithm,train_step", "topology", bound=("lr",))
+
+
+@pytest.mark.parametrize(("step", "axis"), [({"_name_": "mine.step"}, "train_step"), (None, "engine")])
+def test_the_engine_is_no_axis_if_it_follows_from_the_method(tmp_path: Path, step: dict[str, str] | None, axis: str) -> None:
+    confs = [{"train_step": None, "engine": "batched"}, {"train_step": step, "engine": "sequential"}]
+    runs = load(*(write_run(tmp_path / conf["engine"], {**conf, "seed": 1}, top_1=50.0) for conf in confs))
+    assert [*runs.axes] == [axis]
+
+
+def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    private = []
+    for clip in (0.1, 1.0):
+        conf = {"central_dp": {"_name_": "gaussian", "clip": clip, "epsilon": 2, "randomness": "seed"}, "seed": 1}
+        [run] = load_runs([write_run(tmp_path / str(clip), conf, top_1=50 * clip, validation_top_1=50 * clip)])
+        evaluations = tuple({**each, "epsilon": 2.0, "noise_multiplier": 1.0} for each in run.evaluations)
+        private.append(replace(run, evaluations=evaluations, epsilons=(0.0, 2.0)))
+    both = compared(private)
+    known = {"private": Runs(both, [*map(both.cell, both)], {"over": "central_dp.clip"}, notes=both.notes),
+             "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
+    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
+    notes = tuning.load_chosen([*known]).notes
+    assert [note.partition(" runs")[0] for note in notes if "took noise" in note] == ["1 of 2"]
+    assert any(note.startswith("Epsilon is that of one run.") for note in notes)
 
 
 def test_labels_of_values_with_parameters_hold_beside_other_jobs(tmp_path: Path) -> None:
