@@ -28,7 +28,7 @@ TOLERANCE = 2e-4
 BFLOAT16 = 100
 """The factor of the tolerance between two jobs that compute with 8 bits of precision."""
 NUDGES, NOISE = 8, 10
-"""A larger difference counts as rounding if one of so many changes of the initial weights by 1e-6 causes a tenth of it."""
+"""A larger difference counts as rounding if one of so many changes of the initial weights in their last bits causes a tenth of it."""
 
 
 def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:

@@ -122,8 +122,9 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
     @torch.no_grad()
     def nudged(*arguments):
         module, generator = build(*arguments), torch.Generator().manual_seed(nudge)
+        size = 1e-3 if config["conf"]["precision"] == "bfloat16" else 1e-6  # 1e-6 is lost in the cast to bfloat16
         for parameter in module.parameters():
-            parameter *= 1 + 1e-6 * torch.randn(parameter.shape, generator=generator)
+            parameter *= 1 + size * torch.randn(parameter.shape, generator=generator)
         return module
 
     process.recorder.step, process.builder.module = step, nudged if nudge else build
