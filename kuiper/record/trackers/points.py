@@ -30,13 +30,17 @@ class _Events:
     """Reads the whole lines of a growing metrics.jsonl. After a rollback has rewritten it, it starts again."""
 
     def __init__(self, path: Path) -> None:
-        self.path = path
+        self._path = path
         self._offset = 0
         self._last_line = b""
 
     def new(self, limit: int | None = None) -> Iterator[dict[str, Any]]:
         """Yield the events since the last call, within the first `limit` bytes."""
-        with open(self.path, "rb") as file:
+        try:
+            file = self._path.open("rb")
+        except FileNotFoundError:  # It has not been fetched yet, or the job starts again from the beginning.
+            return
+        with file:
             file.seek(self._offset - len(self._last_line))
             if file.read(len(self._last_line)) != self._last_line:
                 self._offset, self._last_line = file.seek(0), b""
@@ -59,7 +63,7 @@ class _Worker:
         """Return the seconds that it computed for the steps after `after`, up to `step`."""
         seconds = 0.0
         while True:
-            if not self._ahead and self._events.path.exists():
+            if not self._ahead:
                 self._ahead.extend(islice(self._events.new(), _LINES_AHEAD))
             if not self._ahead or (self._ahead[0]["event"] == "step" and self._ahead[0]["step"] > step):
                 return seconds

@@ -178,3 +178,13 @@ def test_one_that_fails_is_a_warning_and_then_silence(
     assert says in warning
     assert bad.told == told
     assert len(read_metrics(tmp_path / "metrics.jsonl")) == 5
+
+
+def test_a_record_that_is_removed_for_a_restart_is_read_again_when_it_returns(tmp_path):
+    path = tmp_path / "metrics.jsonl"
+    reader = PointReader(path, None)
+    for loss in (1.0, 2.0):
+        path.write_text(json.dumps({"event": "step", "step": 1, "time": 0.0, "loss": loss}) + "\n")
+        assert [point.values["train/loss"] for point in reader.new()] == [loss]
+        path.unlink()
+        assert not list(reader.new())
