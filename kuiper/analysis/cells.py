@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from kuiper.analysis.labels import differing_keys, settings_of, show
+from kuiper.analysis.labels import ENGINE, differing_keys, settings_of, show
 from kuiper.identity.configuration import effective
 
 SEED = "seed"
@@ -21,7 +21,9 @@ def cells(configs: Sequence[dict[str, Any]], tuned: Collection[str] = ()) -> lis
     """
     configs = [{**config, "conf": effective(config["conf"])} for config in configs]
     different = differing_keys(configs)
-    different |= {key for key in tuned if len({show(_get(config, key)) for config in configs} - {show(None)}) > 1}
+    for key in (*tuned, ENGINE):
+        if len({show(_get(config, key)) for config in configs} - {show(None)}) > 1:
+            different.add(key)
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
     apart = {key: [each.partition(".")[2] for each in tuned if each.startswith(f"{key}.")] for key in keys}
     columns = {key: _values([_get(config, key) for config in configs], apart[key]) for key in keys}

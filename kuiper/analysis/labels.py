@@ -10,6 +10,7 @@ from kuiper._base.score.names import read_target
 from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
+ENGINE = "engine"
 _FUNCTIONS = ("train_step", "local_update", "server_update", "server_message")  # named only by the runs that have one
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
@@ -135,8 +136,8 @@ def _differing(settings: Sequence[dict[str, _Setting]]) -> list[str]:
         if any(len(some) > 1 for some in values.values()):
             found.append(key)
     causes = [tuple(each.get(key) for key in _SETS_ENGINE) for each in settings]
-    engines = {(cause, each.get("engine")) for cause, each in zip(causes, settings, strict=True)}
-    return [key for key in found if key != "engine" or len(engines) > len(set(causes))]
+    engines = {(cause, each.get(ENGINE)) for cause, each in zip(causes, settings, strict=True)}
+    return [key for key in found if key != ENGINE or len(engines) > len(set(causes))]
 
 
 def _distinguishing(settings: Sequence[dict[str, _Setting]], keys: list[str]) -> list[str]:

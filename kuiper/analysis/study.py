@@ -25,7 +25,7 @@ from kuiper.analysis.groups import (
     fork_notes,
     length_axes,
 )
-from kuiper.analysis.labels import label_on, show
+from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
 from kuiper.analysis.privacy import TUNING_NOT_COVERED, privacy_notes
 from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
@@ -77,7 +77,7 @@ class Runs(Sequence[Run]):
         self.tune, self.gaps, self.notes = tune, tuple(gaps), tuple(notes)
         self._search: SearchState | None = None
         self._tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
-        self.chosen_axes: Collection[str] = ()  # the axes that hold chosen values, in a comparison of several studies
+        self.chosen_axes: Collection[str] = ()  # the axes whose values were chosen by tuning or by `engine: auto`
         given = {name: list(values) for name, values in (axes or {}).items()}
         present: dict[str, dict[str, None]] = {name: {} for name in given}
         for cell in (*cells, *gaps):
@@ -192,7 +192,7 @@ class Runs(Sequence[Run]):
         return 1 in Counter(values[0] for values in found).values()
 
     def without_chosen(self, keep: Collection[str | None] = ()) -> Runs:
-        """Return these runs without the axes of tuned keys, unless they are in `keep` or tell configurations apart."""
+        """Return these runs without the `chosen_axes`, unless they are in `keep` or tell configurations apart."""
         chosen = [axis for axis in self.chosen_axes if axis not in keep]
         others = [axis for axis in self.axes if axis not in (SEED, *chosen)]
         if not (hidden := [axis for axis in chosen if self.is_bound(axis, others)]):
@@ -390,7 +390,7 @@ def compared(
 
 
 def _by_settings(runs: Sequence[Run], notes: Sequence[str], tuned: Mapping[Path, Collection[str]]) -> Runs:
-    """Return runs with the settings in which they differ as axes, and mark those that tuning chose."""
+    """Return runs with the settings in which they differ as axes, and mark those that tuning or `auto` chose."""
     keys = {folder: {_axis_name(key) for key in each} for folder, each in tuned.items()}
     every = set[str]().union(*keys.values())
     found = _told_apart(runs, cells([run.config for run in runs], every))
@@ -404,6 +404,8 @@ def _by_settings(runs: Sequence[Run], notes: Sequence[str], tuned: Mapping[Path,
             made.notes += (said,)
         if len(fixed) <= 1:  # A difference that tuning does not explain stays visible.
             chosen.append(axis)
+    if ENGINE in made.axes and ENGINE not in differing_keys([run.config for run in runs]):
+        chosen.append(ENGINE)
     made.chosen_axes = chosen
     return made
 

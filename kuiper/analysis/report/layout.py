@@ -9,6 +9,7 @@ from itertools import product
 
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.runs import Run
+from kuiper.analysis.labels import ENGINE
 from kuiper.analysis.study import Runs
 from kuiper.files.display_names import DisplayNames
 
@@ -45,6 +46,7 @@ class Layout:
         for axis in [*axis_names(rows), *axis_names(columns)]:
             runs.check_axis(axis)
         taken = {*axis_names(rows), *axis_names(columns)}
+        runs = runs.without_chosen(keep={*runs.axes} - {ENGINE} | taken)
         free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis != SEED and axis not in taken]
         if rows is None:
             methods = [axis for axis in METHODS if axis in free] or [axis for axis in free if axis not in CONDITIONS]

@@ -220,10 +220,13 @@ def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_co
 
 
 @pytest.mark.parametrize(("step", "axis"), [({"_name_": "mine.step"}, "train_step"), (None, "engine")])
-def test_the_engine_is_no_axis_if_it_follows_from_the_method(tmp_path: Path, step: dict[str, str] | None, axis: str) -> None:
+def test_an_engine_that_follows_from_the_method_is_shown_only_on_request(tmp_path: Path, step: dict[str, str] | None, axis: str) -> None:
     confs = [{"train_step": None, "engine": "batched"}, {"train_step": step, "engine": "sequential"}]
     runs = load(*(write_run(tmp_path / conf["engine"], {**conf, "seed": 1}, top_1=50.0) for conf in confs))
-    assert [*runs.axes] == [axis]
+    assert (tables.table(runs).rows, tables.table(runs).columns) == (axis, "") and Layout.of(runs) == Layout(axis, "")
+    assert tables.table(runs, rows="engine", columns="").row_values == ["batched", "sequential"]
+    assert Layout.of(runs, rows="engine").rows.startswith("engine")
+    assert [row["engine"] for row in runs.where({"engine": "batched"}).rows()] == ["batched"]
 
 
 def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
