@@ -99,6 +99,16 @@ def test_a_host_that_no_longer_prevents_a_move_is_not_given_up() -> None:
     assert state.cluster.runs[0].has_succeeded
 
 
+def test_a_failure_is_remembered_when_another_one_causes_the_move() -> None:
+    state = Sequences()
+    state.begin(kind="greedy", then=0)
+    state.submitter_changes(fault="offline", then=4)
+    state.submitter_changes(fault="", then=0)
+    state.host_fails(host="a", fault="full", then=4)
+    state.teardown()
+    assert state.cluster.runs[0].hosts_left == 1
+
+
 def refusal_as_silence(seen, memory, limits, real=decide.decide):
     access = {host: Access.SILENT if one is Access.REFUSED else one for host, one in seen.access.items()}
     return real(Observation(seen.time, seen.runs, access), memory, limits)
