@@ -39,7 +39,7 @@ from kuiper.tasks.calling import call_module
 
 STEPS = 3
 _NUDGE = 4
-"""Units in the last place by which `nudged` moves each weight."""
+"""Units in the last place by which a nudge moves each weight."""
 
 
 def calls_of(own: UserStep | None, batches_per_call: int) -> int:
@@ -53,7 +53,7 @@ def numbers_of(call: int, batches_per_call: int) -> range:
 
 
 def plain_loop(
-    builder: Builder, batches: Batches, node: int, batches_per_call: int, like: Scored, nudged: bool = False
+    builder: Builder, batches: Batches, node: int, batches_per_call: int, like: Scored, nudge: int = 0
 ) -> tuple[dict[str, Tensor], Scores]:
     """Build the model and train it on a node's first batches.
 
@@ -61,7 +61,7 @@ def plain_loop(
         builder: whose objects nothing else has used.
         batches_per_call: of a `local_update`; otherwise 1.
         like: the result of the same steps through kuiper.
-        nudged: True to disturb the initial weights as much as rounding does.
+        nudge: 1 or -1 to disturb the initial weights as much as rounding does, in opposite directions.
 
     Returns:
         The parameters and buffers that `like` has, on the CPU, and the scores of its weights in this module.
@@ -80,8 +80,8 @@ def plain_loop(
         module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
     with eager(), exact_kernels(batches.device), restoring(module):
         loop = _Loop(builder, module, batches, node)
-        for parameter in loop.trainable.values() if nudged else ():
-            parameter.detach().mul_(1 + _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))
+        for parameter in loop.trainable.values() if nudge else ():
+            parameter.detach().mul_(1 + nudge * _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))
         layers = [module.get_submodule(name) for name in like.reestimated]
         loop.unkept = [(each, each.clone()) for layer in layers for each in layer.buffers()]
         for number in range(1, calls_of(builder.user_step, batches_per_call) + 1):

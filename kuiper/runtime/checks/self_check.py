@@ -139,11 +139,11 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
             fresh.shortcuts = shortcuts
             return _Trial(fresh, clean).run(node, other, batches)
 
-    def plain(nudged: bool = False) -> tuple[Weights, score_check.Scores]:
+    def plain(nudge: int = 0) -> tuple[Weights, score_check.Scores]:
         with _fresh(builder) as fresh:
-            if nudged:  # Under autocast, the larger part of rounding is that of the lower precision.
+            if nudge:  # Under autocast, the larger part of rounding is that of the lower precision.
                 fresh.conf = fresh.conf | {"precision": "float32"}
-            return plain_loop(fresh, clean, node, result.batches_per_call, result.scored, nudged)
+            return plain_loop(fresh, clean, node, result.batches_per_call, result.scored, nudge)
 
     result = through_kuiper(shortcuts=True)
     expected, scores = plain()
@@ -155,7 +155,9 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
     name = _first_difference(again, expected, result.initial, _AGREEMENT, result.precision)
     if name := name or next((each for each in wrong_scores if each in unsteady and each == result.primary), ""):
         return _Verdict(unchecked=f"a plain loop does not repeat its own result for {name}")
-    noise = _distances(plain(nudged=True)[0], expected)
+    noise = _distances(plain(nudge=1)[0], expected)
+    if result.leak(noise) or result.mismatch(expected, noise):  # One nudge may hardly move a small tensor by chance.
+        noise = {name: max(noise[name], more) for name, more in _distances(plain(nudge=-1)[0], expected).items()}
     if name := result.leak(_distances(again, expected)):
         # Some GPU kernels add in random order whatever is asked of them, and one repeat may show none of that noise.
         if batches.device.type != "cpu" and not (name == result.leak(noise) == through_kuiper(True).leak(noise)):

@@ -59,6 +59,11 @@ def test_nondeterministic_gradients_refuse_no_correct_job(noise: str, count: int
     assert set(found) <= ({"passed", "unchecked"} if NOISES[noise].get("always") else {"passed"}), found
 
 
+def test_one_low_estimate_of_the_rounding_error_refuses_no_correct_job(tmp_path: Path) -> None:
+    config = configure(tmp_path, {"model": own("biased_net"), "optimizer": ADAM})
+    assert verdict(config, 57, **NOISES["no deterministic form, rarely"]) in ("passed", "unchecked")
+
+
 @pytest.mark.parametrize(("conf", "always", "says"), [
     ({"loss": own("Annealed")}, False, "after another node has trained"),
     ({"loss": own("Annealed")}, True, "after another node has trained"),
