@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from itertools import product
 
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
-from kuiper.analysis.runs import Run
 from kuiper.analysis.labels import ENGINE
+from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.files.display_names import DisplayNames
 

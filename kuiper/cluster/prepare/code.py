@@ -16,6 +16,7 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -55,6 +56,7 @@ NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), 
 """Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
 """A compiled file is trusted only if it is this many seconds newer than its source, because file times are coarse."""
+_PACKING = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,7 @@ class Snapshot:
     git: Mapping[str, Any] | None = None
     project_git: Mapping[str, Any] | None = None
     paths: Mapping[str, Path] = field(default_factory=dict, repr=False)
+    _archives: dict[tuple[str, ...], bytes] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
     def digest(self) -> str:
@@ -97,6 +100,13 @@ class Snapshot:
 
     def archive(self, names: Iterable[str]) -> bytes:
         """Return a tar.gz with some files of the snapshot and the digests of all."""
+        key = tuple(sorted(names))
+        with _PACKING:  # Many hosts ask for the same files at the same time.
+            if key not in self._archives:
+                self._archives[key] = self._packed(key)
+            return self._archives[key]
+
+    def _packed(self, names: Iterable[str]) -> bytes:
         entries = {name: self._files[name] for name in names} | {copies.DIGESTS: json.dumps(self._digests).encode()}
         packed = io.BytesIO()
         with (

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import importlib.util
+import io
 import os
 import py_compile
 import shutil
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -128,3 +130,11 @@ def test_bytecode_comes_along_only_if_it_is_of_these_bytes(tmp_path: Path, monke
     source.write_bytes(b"value = 2\n")
     os.utime(source, (1e9, 1e9))
     assert not brought()
+
+
+def test_hosts_that_lack_the_same_files_share_one_archive() -> None:
+    snapshot = Snapshot({"a.py": b"a", "b.py": b"b"})
+    first, second, smaller = (snapshot.archive(names) for names in (["a.py", "b.py"], ["b.py", "a.py"], ["b.py"]))
+    assert first is second
+    with tarfile.open(fileobj=io.BytesIO(smaller)) as archive:
+        assert [name for name in archive.getnames() if name.endswith(".py")] == ["b.py"]
