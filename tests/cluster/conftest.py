@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from kuiper.agent import processes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.login import Login, jump_host
 from tests.cluster import namespaces, slurm_lab
+from tests.cluster.jobs import cmdline
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.sites import Site, Slurm, Ssh
 from tests.cluster.slurm_lab import SlurmLab
@@ -153,7 +155,13 @@ def network(networks: Lab, trust: Callable[[Lab], None]) -> Iterator[Lab]:
     trust(networks)
     try:
         yield networks
-        wait_for(lambda: not any(host.processes for host in networks.hosts), 60)
+        for host in networks.hosts:
+            if host.was_cut and host.listens:  # sshd keeps the shell of a connection whose end was lost in the cut
+                host.drop_connections()
+        with suppress(AssertionError):
+            wait_for(lambda: not any(host.processes for host in networks.hosts), 60)
+        left = [f"{host.name}: {cmdline(pid)}" for host in networks.hosts for pid in host.processes]
+        assert not left, "\n".join(["the test left processes behind:", *left])
     finally:
         for host in networks.hosts:
             host.reboot()

@@ -90,11 +90,13 @@ class NamespaceHost(LabHost):
         switch: the bridge that its cable leads to.
         cable: the switch's end of it.
         name: its host name.
+        was_cut: whether this process has pulled its cable since the last boot.
     """
 
     switch: str = ""
     cable: str = ""
     name: str = ""
+    was_cut: ClassVar[bool] = False
     _boot: ClassVar[subprocess.Popen[bytes] | None] = None
     """What was started here for the current boot; `off` may also be another process's."""
 
@@ -118,7 +120,7 @@ class NamespaceHost(LabHost):
         if boot.stdout.readline() != b"up\n":
             raise RuntimeError(f"{self.address} did not boot: {Path(self.folder, 'init.log').read_text()}")
         boot.stdout.close()
-        self._boot = boot
+        self._boot, self.was_cut = boot, False
         [init] = descendants(boot.pid)[:1]
         Path(self.folder, "init.json").write_text(json.dumps(processes.identity(init)))
         # The card's address is the same at every boot: others may have it in their ARP caches.
@@ -151,6 +153,7 @@ class NamespaceHost(LabHost):
     def cut(self) -> None:
         """Pull the cable: nothing gets through, and neither end is told that a connection is over."""
         ip("link", "set", self.cable, "down")
+        self.was_cut = True
 
     def mend(self) -> None:
         """Plug the cable in again."""
