@@ -123,5 +123,5 @@ def _failed_processes(run: Run) -> set[str]:
     """Return the names of the processes that have failed by themselves, and were not lost with their hosts."""
     processes = run.status.processes
     blamed = {name for names in processes[0].blamed[-1:] for name in names}
-    restarted = {one.name for one in processes if one.name in blamed and one.reached and one.state is not State.LOST}
-    return restarted | {one.name for one in processes if one.state is State.FAILED and one.cause not in _CONSEQUENCES}
+    reachable = {one.name for one in processes if one.name in blamed and one.reached and one.state is not State.LOST}
+    return reachable | {one.name for one in processes if one.state is State.FAILED and one.cause not in _CONSEQUENCES}
