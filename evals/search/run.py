@@ -1,4 +1,4 @@
-"""Compare the race with a full search of the same candidates: `python -m evals.search.run`.
+"""Compare the race and successive halving with a full search of the same candidates: `python -m evals.search.run`.
 
 Linux only: this process adopts the detached agents and jobs, so that their CPU time is counted when they end.
 """
@@ -29,7 +29,8 @@ HERE = Path(__file__).parent
 NAME = "search"
 TASKS = {"ps": "steps", "federated": "rounds"}
 """The specs in this folder, each with the key for the length of a run."""
-FULL, LAST_SEED = "study.search.race=false", "seed=3"
+FULL = "study.search.race=false"
+HALVING = [FULL, "study.search.halving={factor: 4}"]
 TINY = [FULL, "study.search.trials=1", "seed=1"]
 
 
@@ -72,8 +73,8 @@ def measure(task: str, folder: str, overrides: list[str]) -> dict[str, Any]:
     return {**cost, "cells": len(jobs), "trained": trained, "methods": methods}
 
 
-def compare(task: str, seed: int, overrides: list[str], sample: bool) -> dict[str, Any]:
-    """Run the race, and then the runs that it left out, or with `sample` only those of one seed.
+def compare(task: str, seed: int, overrides: list[str]) -> dict[str, Any]:
+    """Run the race, and then the runs that it left out. For `ps`, also run successive halving, which reuses none.
 
     All runs have the same length, so the CPU time of the full search follows from that of these runs.
     """
@@ -83,12 +84,15 @@ def compare(task: str, seed: int, overrides: list[str], sample: bool) -> dict[st
             start_up = measure(task, folder, [*overrides, *TINY, f"{TASKS[task]}=2"])["cpu"]
     with own_ledger() as folder:
         race = measure(task, folder, overrides)
-        rest = measure(task, folder, [*overrides, FULL, *([LAST_SEED] if sample else [])])
+        rest = measure(task, folder, [*overrides, FULL])
     full_cpu = start_up + (rest["cpu"] - start_up) * race["cells"] / rest["trained"]
     lost = {name: best["test"] - race["methods"][name]["test"] for name, best in rest["methods"].items()}
     shares = {"run_share": race["trained"] / race["cells"], "cpu_share": race["cpu"] / full_cpu}
     measured = {"full_cpu": full_cpu, "start_up_cpu": start_up, "race": race, "rest": rest}
-    return {"task": task, "seed": seed, **shares, "points_lost": None if sample else lost, **measured}
+    if task == "ps":
+        with own_ledger() as folder:
+            measured["halving"] = measure(task, folder, [*overrides, *HALVING])
+    return {"task": task, "seed": seed, **shares, "points_lost": lost, **measured}
 
 
 def main() -> None:
@@ -96,7 +100,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tasks", nargs="+", choices=TASKS, default=list(TASKS))
     parser.add_argument("--seeds", type=int, nargs="+", default=[1], help="search seeds")
-    parser.add_argument("--sample", action="store_true", help="time the full search on one seed; gives no loss")
     parser.add_argument("--output", type=Path, default=HERE / "results.json")
     parser.add_argument("-o", dest="overrides", action="append", default=[], help="KEY=VALUE, as for submit")
     arguments = parser.parse_args()
@@ -104,7 +107,7 @@ def main() -> None:
     here = {key: value for key, value in environment().items() if key in ("python", "cpu", "cores", "packages")}
     results: dict[str, Any] = {"environment": here, "overrides": arguments.overrides, "searches": []}
     for task, seed in product(arguments.tasks, arguments.seeds):
-        result = compare(task, seed, arguments.overrides, arguments.sample)
+        result = compare(task, seed, arguments.overrides)
         results["searches"].append(result)
         arguments.output.write_text(json.dumps(results, indent=1) + "\n")
         print(
