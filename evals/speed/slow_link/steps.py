@@ -94,7 +94,7 @@ def simulated_seconds(folder: Path, conf: Mapping[str, Any], rates: Sequence[int
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--models", nargs="+", choices=MODELS, default=["mlp", "resnet18"])
+    parser.add_argument("--models", nargs="+", choices=MODELS, default=["mlp", "resnet18", "transformer"])
     parser.add_argument("--mbit", nargs="+", type=int, default=[1000, 100], help="bandwidths in each direction")
     arguments = parser.parse_args()
     enter_namespace()
