@@ -89,7 +89,11 @@ class Direct:
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
             result = host.run([host.python, "-I", host.agent, "renew", run_ids, *some], START_TIMEOUT)
             if result.code:
-                return (result.out or result.err).strip()
+                try:
+                    survivors: Survivors = result.json()
+                except ValueError:
+                    return (result.out or result.err).strip()
+                return f"pid {', '.join(str(who['pid']) for who in survivors['left'])}"
         return ""
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:

@@ -221,7 +221,7 @@ class Recovery:
             self._tell(f"recovering {one.run.job.job_name} ({count}): {one.reason.splitlines()[0]}")
             replace(RecoveryRecord.of(one.run.job), restarting_at=one.run.job.resumes).save(one.run.job)
         ledger.update([one.run.job for one in restarts if not is_held(one.run.status.early_end)], final=None)
-        stop_remaining([(one.run.job, one.run.status) for one in restarts])
+        stop_remaining([(one.run.job, one.run.status) for one in restarts], orphans=True)
         refused = {one.run.job.run_id for one in restarts if Cause.NO_CHECKPOINT in one.run.status.causes}
         steps: dict[str, float] = {}
 

@@ -10,7 +10,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host, try_each
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.ledger import Job, amended, config_of, folders_by_address, follow_moves
-from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State
 from kuiper.cluster.runs.watch import has_results, observe
 from kuiper.errors import HostError, KuiperError, PartlyDone, Unreachable
 from kuiper.spec.address import Address
@@ -76,14 +76,23 @@ def _is_complete(job: Job) -> bool:
     return has_succeeded and has_results(job, final.get("evaluation"))
 
 
-def stop_remaining(seen: Sequence[tuple[Job, JobStatus]]) -> None:
+def stop_remaining(seen: Sequence[tuple[Job, JobStatus]], orphans: bool = False) -> None:
     """Stop the live processes of jobs. The others keep their states, which tell why the jobs were stopped.
+
+    Args:
+        orphans: also end the children of lost processes, which have no agent to do so and would block a restart.
+            A lost process that had not started then counts as stopped.
 
     Raises:
         HostError: a host could not be reached, or a process survived KILL.
     """
+
+    def remains(job: Job, process: ProcessStatus) -> bool:
+        return process.alive or (orphans and process.state is State.LOST and not job.scheduled)
+
     alive = [
-        replace(job, processes=[one for one in job.processes if now.processes[one.rank].alive]) for job, now in seen
+        replace(job, processes=[one for one in job.processes if remains(job, now.processes[one.rank])])
+        for job, now in seen
     ]
     folders, grace = folders_by_address(reversed(alive)), max(job.grace for job in alive)
 

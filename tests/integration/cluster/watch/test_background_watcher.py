@@ -8,6 +8,7 @@ import pytest
 
 import kuiper
 from kuiper.agent import processes
+from kuiper.agent.files import read
 from kuiper.cluster.runs import ledger
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, write_spec
@@ -18,6 +19,11 @@ CONF = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "m
 
 def has_ended(run_dir: Path) -> bool:
     return "ended" in json.loads((run_dir / "watcher.json").read_text())
+
+
+def recorded(run_dir: Path, name: str = "proc.json") -> dict | None:
+    """The process of rank 0, or with "agent.lock" its agent."""
+    return read(str(run_dir / "ps"), name)
 
 
 def test_it_drives_a_search_that_reuses_a_run(tmp_path: Path) -> None:
@@ -40,7 +46,8 @@ def test_it_shares_the_attempts_with_the_agent(tmp_path: Path) -> None:
     job = kuiper.submit(write_spec(tmp_path, "job", CONF, 0, mode="simulate", setup_commands=hangs, recover={"attempts": 2}))
     for number, with_agent in enumerate([False, True, False], 1):
         wait_for(lambda: starts.exists() and starts.read_text() == "\n" * number and not ledger.find("job")[0].submitter, 60)
-        victims = processes.marked(KUIPER_RUN=job.run_ids[0]) if with_agent else [json.loads((job.run_dirs[0] / "ps" / "proc.json").read_text())]
+        wait_for(lambda: processes.alive(recorded(job.run_dirs[0])), 60)  # The agent records it after its start.
+        victims = processes.marked(KUIPER_RUN=job.run_ids[0]) if with_agent else [recorded(job.run_dirs[0])]
         for who in victims:
             processes.send(who, signal.SIGKILL)
     with pytest.raises(kuiper.errors.JobFailed):
@@ -48,3 +55,32 @@ def test_it_shares_the_attempts_with_the_agent(tmp_path: Path) -> None:
     log = (job.run_dirs[0] / "watcher.log").read_text()
     assert starts.read_text() == "\n" * 3 and has_ended(job.run_dirs[0])
     assert "(2 of 2)" in log and "starts from the beginning" in log and "no attempt is left" in log
+
+
+def kill_all_but_a_child(tmp_path: Path, conf: dict = CONF, **keys: object) -> tuple:
+    """Submit a job whose first start hangs, and kill that process with its agent. Return the job and the orphan."""
+    child = tmp_path / "child"
+    hangs = [f"test $KUIPER_PROCESS = ps || exit 0; test -e '{child}' || {{ sleep 987 & echo $! > '{child}'; wait; }}"]
+    job = kuiper.submit(write_spec(tmp_path, "job", conf, 0, mode="simulate", setup_commands=hangs, **keys))
+    wait_for(lambda: child.exists() and child.read_text().endswith("\n"), 60)
+    orphan = processes.identity(int(child.read_text()))
+    victims = [recorded(job.run_dirs[0], "agent.lock"), recorded(job.run_dirs[0])]
+    assert orphan and all(processes.send(who, signal.SIGKILL) for who in victims)
+    wait_for(lambda: not any(map(processes.alive, victims)), 60)
+    return job, orphan
+
+
+def test_it_ends_the_orphans_of_a_process_that_died_with_its_agent(tmp_path: Path) -> None:
+    job, orphan = kill_all_but_a_child(tmp_path, recover={"attempts": 1})
+    job.wait()
+    log = (job.run_dirs[0] / "watcher.log").read_text()
+    assert not processes.alive(orphan) and "(1 of 1)" in log and "failed" not in log
+    assert (job.run_dirs[0] / "ps" / "training_perf").exists()
+
+
+def test_without_it_resume_names_the_orphan_and_stop_ends_it(tmp_path: Path) -> None:
+    _, orphan = kill_all_but_a_child(tmp_path, {**CONF, "checkpoint_interval": 2})
+    refused = manager("resume", "job")
+    assert refused.returncode and f"on localhost: pid {orphan['pid']}" in refused.stderr and "stop it first" in refused.stderr
+    assert manager("stop", "job").returncode == 0 and not processes.alive(orphan)
+    assert manager("resume", "job").returncode == manager("wait", "job").returncode == 0
