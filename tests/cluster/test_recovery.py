@@ -18,7 +18,7 @@ from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import config_of
 from kuiper.identity.configuration import configuration_key
-from tests.cluster.jobs import LONG, begin, few, held, nothing_left, spec, status, step, submit, there
+from tests.cluster.jobs import LONG, asleep, begin, few, held, nothing_left, spec, status, step, submit, there
 from tests.cluster.lab import Lab, listed
 from tests.cluster.sshd import LabHost
 from tests.support import forked
@@ -165,6 +165,22 @@ def test_recovery_goes_back_to_before_a_tolerated_loss(lab: Lab, tmp_path: Path,
     assert manager("wait", "job").returncode == 0 and status("job")["degraded"]
     done = manager("wait", "job", "--recover")
     assert done.returncode == 0 and not status("job")["degraded"], done.stderr
+    assert digests(job["run_dir"]) == expected and resumed_at(job) == [4]
+
+
+def test_recovery_ends_the_orphan_of_a_server_that_died_with_its_agent(lab: Lab, tmp_path: Path, limit: Path) -> None:
+    server, expected = lab.hosts[0], undisturbed(tmp_path, limit)
+    job = submit(spec(few(lab), tmp_path, "job", CONF, setup_commands=["test $KUIPER_PROCESS != ps || setsid -f sleep 987"], **MORE))
+    wait_for(lambda: step(server, job) == 6 and asleep(job))
+    [orphan] = asleep(job)
+    for name in ("agent.lock", "proc.json"):
+        who = json.loads((there(server, job, "ps") / name).read_text())
+        assert processes.send(who, 9)
+        wait_for(lambda: not processes.alive(who))
+    limit.write_text("99")
+    assert processes.alive(orphan)
+    done = manager("wait", "job", "--recover")
+    assert done.returncode == 0 and done.stderr.count("recovering") == 1 and not processes.alive(orphan), done.stderr
     assert digests(job["run_dir"]) == expected and resumed_at(job) == [4]
 
 
