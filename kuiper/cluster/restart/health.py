@@ -61,6 +61,7 @@ def note_progress(run: Run, memory: Memory) -> bool:
         return False
     memory.checkpoints[run_id] = newest
     memory.tries.pop(run_id, None)
+    memory.failed_steps.pop(run_id, None)
     memory.broken -= run.hosts
     for host in run.hosts:
         del memory.failures[host]
@@ -69,6 +70,7 @@ def note_progress(run: Run, memory: Memory) -> bool:
 
 def note_failures(run: Run, memory: Memory) -> None:
     """Mark the hosts on which a run keeps failing, or clear its former hosts if the failure has followed it."""
+    _remember_failed_steps(run, memory)
     suspicion = memory.suspicions.get(run.job.run_id)
     has_left = suspicion and not suspicion.has_followed and run.hosts.isdisjoint(suspicion.hosts)
     if suspicion and has_left and _failed_processes(run).intersection(suspicion.processes):
@@ -81,10 +83,11 @@ def note_failures(run: Run, memory: Memory) -> None:
 
 def suspect(run: Run, memory: Memory, left: Collection[str]) -> None:
     """Remember the failed processes that a run takes away from some hosts."""
-    failed, first = _failed_processes(run), run.status.processes[0]
-    moved = [one for one in run.job.processes if one.name in failed and one.host in set(left) - memory.broken]
+    failed = memory.failed_steps.get(run.job.run_id, {})
+    leaving = [one for one in run.job.processes if one.host in set(left) - memory.broken]
+    moved = [one for one in leaving if (one.name, one.host) in failed]
     if moved and not has_own_fault(run, memory):
-        step = max(first.step or 0, first.checkpoint or 0) + 1
+        step = max(failed[one.name, one.host] for one in moved)
         earlier = memory.suspicions.get(run.job.run_id, Suspicion([], [], step))
         hosts = sorted({*earlier.hosts, *(one.host for one in moved)})
         names = sorted({*earlier.processes, *(one.name for one in moved)})
@@ -117,6 +120,15 @@ def culprits(run: Run, memory: Memory) -> set[str]:
     """Return the host on which a run's failure began; none if it began on several, or is the job's own."""
     hosts = {process.host for process in run.status.processes if process.cause not in _CONSEQUENCES}
     return hosts if len(hosts) == 1 and not (run.job.scheduled or has_own_fault(run, memory)) else set()
+
+
+def _remember_failed_steps(run: Run, memory: Memory) -> None:
+    """Note near which step each process has failed. Rank 0 reports this, and may be lost before the run moves."""
+    processes, names = run.status.processes, _failed_processes(run)
+    step = max(processes[0].step or 0, *(one.checkpoint or 0 for one in processes)) + 1
+    earlier = memory.failed_steps.get(run.job.run_id, {})
+    failed = [(one.name, one.host) for one in run.job.processes if one.name in names]
+    memory.failed_steps[run.job.run_id] = {**earlier, **{key: max(step, earlier.get(key, 0)) for key in failed}}
 
 
 def _failed_processes(run: Run) -> set[str]:

@@ -86,6 +86,7 @@ class Memory:
         broken: hosts with a fault that no job can have caused, such as a failed start or a cut link.
         checkpoints: by run id, the highest step that has had a checkpoint.
         tries: by run id, the number of tries since that checkpoint, and the time at which the last one ended.
+        failed_steps: by run id, then by process name and host, the step near which it has failed since that checkpoint.
         suspicions: by run id.
         preventers: by run id, the hosts that have prevented the last try.
     """
@@ -96,6 +97,7 @@ class Memory:
     broken: set[str] = field(default_factory=set)
     checkpoints: dict[str, int] = field(default_factory=dict)
     tries: dict[str, tuple[int, float]] = field(default_factory=dict)
+    failed_steps: dict[str, Mapping[tuple[str, str], int]] = field(default_factory=dict)
     suspicions: dict[str, Suspicion] = field(default_factory=dict)
     preventers: dict[str, frozenset[str]] = field(default_factory=dict)
 

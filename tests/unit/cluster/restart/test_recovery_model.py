@@ -109,6 +109,16 @@ def test_a_failure_is_remembered_when_another_one_causes_the_move() -> None:
     assert state.cluster.runs[0].hosts_left == 1
 
 
+def test_a_failure_is_remembered_when_rank_0_is_lost_before_the_move() -> None:
+    state = Sequences()
+    state.begin(kind="greedy", then=0)
+    state.host_fails(host="b", fault="hidden", then=4)
+    state.host_fails(host="a", fault="off", then=0)
+    state.teardown()
+    assert state.cluster.runs[0].hosts_left == 1
+    assert "worker_2 fails as it did on c" in state.cluster.runs[0].note
+
+
 def refusal_as_silence(seen, memory, limits, real=decide.decide):
     access = {host: Access.SILENT if one is Access.REFUSED else one for host, one in seen.access.items()}
     return real(Observation(seen.time, seen.runs, access), memory, limits)
