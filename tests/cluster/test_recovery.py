@@ -109,6 +109,31 @@ def test_resume_moves_checkpoints_and_names_the_state_that_is_gone(lab: Lab, tmp
     assert configuration_key(config_of(*ledger.find("job"))) == identity
 
 
+@pytest.mark.parametrize("comes_back", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+def test_stop_names_an_earlier_run_that_is_only_partly_stopped(lab: Lab, tmp_path: Path, comes_back: bool) -> None:
+    silent = lab.hosts[2]
+    more = {"setup_commands": ['test "$KUIPER_PROCESS" != worker_2 || sleep 987'], "limits": {"grace": 0}}
+    conf = {**LONG, "dataset": "iris", "num_workers": 4, "f": 0}
+    earlier = submit(spec(few(lab), tmp_path, "job", conf, **more))
+    wait_for(lambda: asleep(earlier))
+    silent.stop()
+    assert manager("stop", "job").returncode == 104
+    later = submit(spec(few(lab, 2), tmp_path, "job", conf, **more))
+    stopped = manager("stop", "job")
+    assert stopped.returncode == 104 and f"--give-up {silent.address}" in stopped.stderr
+    nothing_left(later)
+    assert asleep(earlier)
+
+    if comes_back:
+        silent.start()
+    else:
+        for who in processes.marked(KUIPER_RUN=earlier["run_id"]):
+            processes.send(who, 9)
+        assert manager("stop", "job", "--give-up", silent.address).returncode == 0
+    assert manager("stop", "job").returncode == 0
+    wait_for(lambda: not processes.marked(KUIPER_RUN=earlier["run_id"]))
+
+
 def test_recovery_replaces_the_host_of_the_server_from_fetched_checkpoints(lab: Lab, tmp_path: Path, limit: Path) -> None:
     """The first `wait` is killed. The code has changed on this machine, so the spare gets it from another host."""
     server, _, _, spare = lab.hosts

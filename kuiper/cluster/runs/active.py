@@ -62,9 +62,14 @@ def refuse_active(seen: Sequence[tuple[Job, JobStatus]], names: Sequence[str], r
 
 
 def runs_to_stop(newest: Sequence[Job], of_name: Sequence[tuple[Job, JobStatus]]) -> list[Job]:
-    """Return the runs that `stop NAME` ends: the newest ones, and all other active runs of that name."""
+    """Return the runs that `stop NAME` ends: the newest ones, and all others that are active or only partly stopped."""
     known = {job.run_id for job in newest}
-    return [*newest, *(job for job, status in of_name if job.run_id not in known and is_active(job, status))]
+    others = [(job, status) for job, status in of_name if job.run_id not in known]
+    return [*newest, *(job for job, status in others if is_active(job, status) or _is_partly_stopped(status))]
+
+
+def _is_partly_stopped(status: JobStatus) -> bool:
+    return status.state is State.STOPPED and any(one.is_unaccounted_for for one in status.processes)
 
 
 def is_removable(job: Job, status: JobStatus) -> bool:

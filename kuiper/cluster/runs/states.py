@@ -131,6 +131,11 @@ class ProcessStatus:
     has_stepped: bool = False
 
     @property
+    def is_unaccounted_for(self) -> bool:
+        """True if its host does not answer, and it had not ended when it was last seen."""
+        return not (self.reached or self.state.final)
+
+    @property
     def cause(self) -> Cause:
         """Why it has failed or is lost."""
         if self.state not in (State.FAILED, State.LOST):
@@ -435,7 +440,7 @@ def _job_state(processes: Sequence[ProcessStatus], submitting: bool, failure: st
 
 def _explain_survivors(processes: Sequence[ProcessStatus]) -> str:
     """Name the unreachable hosts on which a process of a stopped job had not ended when it was last seen."""
-    hosts = ", ".join(dict.fromkeys(one.host for one in processes if not (one.reached or one.state.final)))
+    hosts = ", ".join(dict.fromkeys(one.host for one in processes if one.is_unaccounted_for))
     return hosts and f"processes may still run on {hosts}: stop the job again once you can log in there"
 
 

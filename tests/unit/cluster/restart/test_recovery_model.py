@@ -119,6 +119,16 @@ def test_a_failure_is_remembered_when_rank_0_is_lost_before_the_move() -> None:
     assert "worker_2 fails as it did on c" in state.cluster.runs[0].note
 
 
+def test_stop_does_not_succeed_while_an_earlier_run_is_only_partly_stopped() -> None:
+    state = Sequences()
+    state.begin(kind="greedy", then=4)
+    state.host_fails(host="d", fault="hidden", then=0)
+    state.command(name="stop", then=0)
+    state.submit(kind="job")
+    state.command(name="stop", then=0)
+    assert len(state.cluster.runs) == 2 and not state.cluster.is_stopped
+
+
 def refusal_as_silence(seen, memory, limits, real=decide.decide):
     access = {host: Access.SILENT if one is Access.REFUSED else one for host, one in seen.access.items()}
     return real(Observation(seen.time, seen.runs, access), memory, limits)
