@@ -30,7 +30,8 @@ def stop(
         newest = find(name, destructive=True)
         ids = {one.run_id for one in newest}
         earlier = [one for one in of_names([name], project_of(newest)) if one.run_id not in ids]
-        named.append(runs_to_stop(newest, observe_unfinished(earlier)))
+        tried = {one.run_id for one in earlier if one.paths.stopped.exists()}
+        named.append(runs_to_stop(newest, observe_unfinished(earlier), tried))
     found = list({one.run_dir: one for same in named for one in same}.values())
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile
         if give_up is not None:

@@ -264,7 +264,8 @@ class Cluster:
         self._new_watcher()
 
     def stop(self) -> None:
-        ids = {job.run_id for job in active.runs_to_stop([run.job for run in self.newest], self._seen())}
+        tried = {run.job.run_id for run in self.runs if run.is_stopped}
+        ids = {job.run_id for job in active.runs_to_stop([run.job for run in self.newest], self._seen(), tried)}
         has_succeeded = True
         for run in (run for run in self.runs if run.job.run_id in ids):
             run.is_stopped = True

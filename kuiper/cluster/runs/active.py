@@ -61,15 +61,21 @@ def refuse_active(seen: Sequence[tuple[Job, JobStatus]], names: Sequence[str], r
             )
 
 
-def runs_to_stop(newest: Sequence[Job], of_name: Sequence[tuple[Job, JobStatus]]) -> list[Job]:
-    """Return the runs that `stop NAME` ends: the newest ones, and all others that are active or only partly stopped."""
+def runs_to_stop(
+    newest: Sequence[Job], of_name: Sequence[tuple[Job, JobStatus]], stopped: Collection[str]
+) -> list[Job]:
+    """Return the runs that `stop NAME` ends: the newest ones, and all others that are active or only partly stopped.
+
+    Args:
+        stopped: ids of the runs that an earlier `stop` has tried to end.
+    """
+
+    def may_run(job: Job, status: JobStatus) -> bool:
+        is_partly_stopped = job.run_id in stopped and any(one.is_unaccounted_for for one in status.processes)
+        return is_active(job, status) or is_partly_stopped
+
     known = {job.run_id for job in newest}
-    others = [(job, status) for job, status in of_name if job.run_id not in known]
-    return [*newest, *(job for job, status in others if is_active(job, status) or _is_partly_stopped(status))]
-
-
-def _is_partly_stopped(status: JobStatus) -> bool:
-    return status.state is State.STOPPED and any(one.is_unaccounted_for for one in status.processes)
+    return [*newest, *(job for job, status in of_name if job.run_id not in known and may_run(job, status))]
 
 
 def is_removable(job: Job, status: JobStatus) -> bool:

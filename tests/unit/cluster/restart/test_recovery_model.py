@@ -119,10 +119,12 @@ def test_a_failure_is_remembered_when_rank_0_is_lost_before_the_move() -> None:
     assert "worker_2 fails as it did on c" in state.cluster.runs[0].note
 
 
-def test_stop_does_not_succeed_while_an_earlier_run_is_only_partly_stopped() -> None:
+@pytest.mark.parametrize("rebooted", ["", "abc"])
+def test_stop_does_not_succeed_while_an_earlier_run_is_only_partly_stopped(rebooted: str) -> None:
     state = Sequences()
     state.begin(kind="greedy", then=4)
     state.host_fails(host="d", fault="hidden", then=0)
+    state.reboot(rebooted=rebooted, then=0)
     state.command(name="stop", then=0)
     state.submit(kind="job")
     state.command(name="stop", then=0)
@@ -145,7 +147,7 @@ def with_old_steps_as_new(run, real=health.training_hosts):
 
 EARLIER_FAULTS = {
     "a restarted worker seems to train": (health, "training_hosts", with_old_steps_as_new, 4),
-    "stop ends only the newest run": (active, "runs_to_stop", lambda newest, of_name: newest, 1),
+    "stop ends only the newest run": (active, "runs_to_stop", lambda newest, of_name, stopped: newest, 1),
     "clean takes a LOST run": (active, "is_removable", lambda job, status: status.over and status.reached and not status.early_end, 2),
     "a refused login is silence": (decide, "decide", refusal_as_silence, 3),
     "time offline counts as silence": (health, "is_online", lambda run, seen: True, 3),
