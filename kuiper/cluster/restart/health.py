@@ -72,8 +72,7 @@ def note_failures(run: Run, memory: Memory) -> None:
     """Mark the hosts on which a run keeps failing, or clear its former hosts if the failure has followed it."""
     _remember_failed_steps(run, memory)
     suspicion = memory.suspicions.get(run.job.run_id)
-    has_left = suspicion and not suspicion.has_followed and run.hosts.isdisjoint(suspicion.hosts)
-    if suspicion and has_left and _failed_processes(run).intersection(suspicion.processes):
+    if suspicion and not suspicion.has_followed and _fails_elsewhere(run, suspicion):
         memory.suspicions[run.job.run_id] = replace(suspicion, has_followed=True)
         for host in set(suspicion.hosts) - memory.broken:
             del memory.failures[host]
@@ -120,6 +119,12 @@ def culprits(run: Run, memory: Memory) -> set[str]:
     """Return the host on which a run's failure began; none if it began on several, or is the job's own."""
     hosts = {process.host for process in run.status.processes if process.cause not in _CONSEQUENCES}
     return hosts if len(hosts) == 1 and not (run.job.scheduled or has_own_fault(run, memory)) else set()
+
+
+def _fails_elsewhere(run: Run, suspicion: Suspicion) -> bool:
+    """Return True if a suspected process has failed on a new host, even if others now use its former one."""
+    moved = {one.name for one in run.job.processes if one.host not in suspicion.hosts}
+    return bool(_failed_processes(run).intersection(moved, suspicion.processes))
 
 
 def _remember_failed_steps(run: Run, memory: Memory) -> None:

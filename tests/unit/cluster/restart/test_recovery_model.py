@@ -119,6 +119,17 @@ def test_a_failure_is_remembered_when_rank_0_is_lost_before_the_move() -> None:
     assert "worker_2 fails as it did on c" in state.cluster.runs[0].note
 
 
+def test_a_failure_has_followed_the_job_even_if_another_process_takes_the_former_host() -> None:
+    state = Sequences()
+    state.begin(kind="greedy", then=1)
+    state.host_fails(host="c", fault="cut", then=4)
+    state.host_fails(host="b", fault="full", then=1)
+    state.command(name="resume", then=4)
+    state.teardown()
+    assert state.cluster.runs[0].hosts == ["a", "d", "e"]
+    assert "worker_2 fails as it did on d" in state.cluster.runs[0].note
+
+
 @pytest.mark.parametrize("rebooted", ["", "abc"])
 def test_stop_does_not_succeed_while_an_earlier_run_is_only_partly_stopped(rebooted: str) -> None:
     state = Sequences()
