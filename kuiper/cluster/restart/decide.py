@@ -66,9 +66,10 @@ def after_try(memory: Memory, restarts: Sequence[Restart], prevented_by: Collect
     memory = _copied(memory)
     memory.failures.update(set(prevented_by))
     memory.broken.update(prevented_by)
-    for run_id in (restart.run.job.run_id for restart in restarts):
+    for restart in restarts:
+        run_id = restart.run.job.run_id
         memory.tries[run_id] = memory.tries.get(run_id, (0, 0.0))[0] + 1, now
-        memory.preventers[run_id] = frozenset(prevented_by)
+        memory.preventers[run_id] = frozenset(prevented_by).difference(restart.targets or restart.run.hosts)
     return memory
 
 

@@ -88,7 +88,7 @@ class Memory:
         tries: by run id, the number of tries since that checkpoint, and the time at which the last one ended.
         failed_steps: by run id, then by process name and host, the step near which it has failed since that checkpoint.
         suspicions: by run id.
-        preventers: by run id, the hosts that have prevented the last try.
+        preventers: by run id, the hosts that have prevented the last try from moving it off them.
     """
 
     time: float = 0.0

@@ -99,6 +99,18 @@ def test_a_host_that_no_longer_prevents_a_move_is_not_given_up() -> None:
     assert state.cluster.runs[0].has_succeeded
 
 
+def test_a_host_that_has_only_prevented_restarts_in_place_is_not_given_up() -> None:
+    state = Sequences()
+    state.begin(kind="race", then=4)
+    for host, fault in (("a", "bad card"), ("d", "hidden"), ("e", "full")):
+        state.host_fails(host=host, fault=fault, then=1)
+    state.host_is_repaired(host="a", then=4)
+    state.host_fails(host="d", fault="full", then=0)
+    state.host_is_repaired(host="e", then=0)
+    state.teardown()
+    assert not state.cluster.runs[0].job.given_up
+
+
 def test_a_failure_is_remembered_when_another_one_causes_the_move() -> None:
     state = Sequences()
     state.begin(kind="greedy", then=0)
