@@ -123,7 +123,7 @@ def _next_step(run: Run, seen: Observation, memory: Memory, limits: Limits, is_f
     job, sick, used = run.job, health.sick_hosts(run, memory), attempts_used(run)
     answering = [host for host in run.candidates if seen.access.get(host) is Access.ANSWERS]
     healthy = [host for host in answering if host not in sick]
-    leaving = run.hosts & sick if healthy else set()
+    leaving = run.hosts & sick if healthy else sick & health.sickest_hosts(run, memory, answering)
     preventers = leaving & memory.preventers.get(job.run_id, frozenset())
     for one in run.status.processes:
         is_stuck = one.state is State.FAILED and one.pid is not None  # It has survived SIGKILL.

@@ -5,6 +5,7 @@ These functions are part of `decide`. They do no I/O, and change only the memory
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -102,7 +103,16 @@ def has_own_fault(run: Run, memory: Memory) -> bool:
 def sick_hosts(run: Run, memory: Memory) -> set[str]:
     """Return the hosts that a run should avoid. The submitter's machine is never one of them."""
     sick = {host for host, count in memory.failures.items() if count >= FAILURES and host != LOCAL}
-    return sick & memory.broken if has_own_fault(run, memory) else sick
+    if has_own_fault(run, memory):
+        return sick & memory.broken
+    suspicion = memory.suspicions.get(run.job.run_id)  # A new watcher has not counted the failures behind it.
+    return sick.union(suspicion.hosts) if suspicion else sick
+
+
+def sickest_hosts(run: Run, memory: Memory, answering: Collection[str]) -> set[str]:
+    """Return the broken hosts of a run that have failed far more often than another, which may have been repaired."""
+    fewest = min((memory.failures[host] for host in answering), default=math.inf)
+    return {host for host in run.hosts & memory.broken if memory.failures[host] > fewest + 2 * FAILURES}
 
 
 def failing_hosts(run: Run, memory: Memory) -> set[str]:

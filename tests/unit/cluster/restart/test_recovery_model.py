@@ -131,15 +131,37 @@ def test_a_failure_is_remembered_when_rank_0_is_lost_before_the_move() -> None:
     assert "worker_2 fails as it did on c" in state.cluster.runs[0].note
 
 
-def test_a_failure_has_followed_the_job_even_if_another_process_takes_the_former_host() -> None:
+def test_a_failure_follows_the_job_across_a_resume_and_the_move_of_another_process() -> None:
     state = Sequences()
     state.begin(kind="greedy", then=1)
     state.host_fails(host="c", fault="cut", then=4)
     state.host_fails(host="b", fault="full", then=1)
     state.command(name="resume", then=4)
     state.teardown()
-    assert state.cluster.runs[0].hosts == ["a", "d", "e"]
+    assert state.cluster.runs[0].hosts == ["a", "e", "e"]
     assert "worker_2 fails as it did on d" in state.cluster.runs[0].note
+
+
+def test_a_new_watcher_does_not_move_a_job_back_to_a_host_that_it_has_left() -> None:
+    state = Sequences()
+    state.begin(kind="greedy", then=1)
+    state.host_fails(host="c", fault="cut", then=0)
+    state.host_fails(host="e", fault="refuses", then=4)
+    state.submitter_changes(fault="no agent", then=1)
+    state.host_fails(host="a", fault="off", then=4)
+    state.teardown()
+    assert state.cluster.runs[0].hosts == ["b", "b", "b"]
+
+
+def test_a_repaired_host_is_tried_again_when_all_hosts_have_failed() -> None:
+    state = Sequences()
+    state.begin(kind="job", then=1)
+    for host in HOSTS:
+        state.host_fails(host=host, fault="full", then=0)
+    state.run(20)
+    state.host_is_repaired(host="d", then=0)
+    state.teardown()
+    assert state.cluster.runs[0].has_succeeded and state.cluster.runs[0].hosts == ["d", "d", "d"]
 
 
 @pytest.mark.parametrize("rebooted", ["", "abc"])
