@@ -3,9 +3,9 @@
     mkdir RELEASE && git archive COMMIT | tar -x -C RELEASE
     python -m tests.compat.make_runs RELEASE VERSION
 
-0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566 and 0.5.0 is 7c185d81. 0.2.0 needs
-tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument. 0.4.0 needs Optuna,
-and all releases from 0.4.0 on need sshd. No other job may run meanwhile, or `clean` reports it.
+0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81 and 0.6.0 is 99d3f59d.
+0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
+0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. No other job may run meanwhile, or `clean` reports it.
 
 Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
 runs name. expected.json has the key paths of each `--json` answer and the evaluations of each run, for stopped runs
@@ -108,6 +108,42 @@ def server(model, clients, state):
 def message(model, state):
     return {"centre": state.get("centre", torch.zeros(4))}
 ''',
+    "specs/nested.py": '''"""Uploads and messages that are trees, and a server step that is a class with its own module and optimizer."""
+import torch
+from torch.nn.functional import cross_entropy
+
+def client(model, batches, optimizer, received, upload):
+    for x, y in batches:
+        optimizer.zero_grad()
+        cross_entropy(model(x - received["inputs"]["centre"]), y).backward()
+        optimizer.step()
+    upload["classes"] = {label: (x[y == label].sum(0), int((y == label).sum())) for label in y.unique().tolist()}
+    upload["last"] = [{"x": x, "y": y.numpy()}, None, "batch"]
+
+def server(model, clients, state):
+    for client in clients:
+        for label, (total, count) in client.upload["classes"].items():
+            known, seen = state.setdefault("classes", {}).get(label, (0, 0))
+            state["classes"][label] = (known + total, seen + count)
+    state["centre"] = torch.stack([total / count for total, count in state["classes"].values()]).mean(0)
+
+def message(model, state):
+    return {"inputs": {"centre": state.get("centre", torch.zeros(4))}}
+
+class LearnCentre:
+    def __init__(self, lr):
+        self.layer = torch.nn.Linear(1, 4)
+        self.optimizer = torch.optim.Adam(self.layer.parameters(), lr)
+        self.rounds = 0
+
+    def __call__(self, model, clients, state):
+        self.rounds += 1
+        for client in clients:
+            self.optimizer.zero_grad()
+            (self.layer(torch.ones(1)) - client.upload["last"][0]["x"]).square().mean().backward()
+            self.optimizer.step()
+        state["centre"] = self.layer(torch.ones(1)).detach() / self.rounds
+''',
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
        for part, rows in [("train", range(80)), ("test", range(80, 110))]},
@@ -121,6 +157,7 @@ STOPPED = {**BASE, "schedule": "pausing", "checkpoint_interval": 4}
 FEDERATED = {"rounds": 8, "algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2}}}
 BATCH_NORM = {**BASE, **FEDERATED, "model": {"_target_": "plain.network", "width": 8}}
 """With the user's own step, 0.4.0 scored and saved this model with blank running statistics."""
+NESTED = {**STOPPED, **FEDERATED, "local_update": {"_target_": "nested.client"}, "server_message": {"_target_": "nested.message"}}
 JOBS: dict[str, dict[str, Any]] = {
     "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
     "study": {**BASE, "steps": 4, "seed": [1, 2]},
@@ -154,7 +191,16 @@ JOBS: dict[str, dict[str, Any]] = {
     "race": {**BASE, "steps": 8, "validation": 0.2},
     "reused": {**BASE, "steps": 4, "seed": [1, 2]},
     "recover": {**STOPPED, "steps": 8, "worker_momentum": 0.5},
+    "nested_uploads": {**NESTED, "server_update": {"_target_": "nested.server"}, "num_byzantine": 1, "attack": "sign_flip"},
+    "server_class": {**NESTED, "server_update": {"_target_": "nested.LearnCentre", "lr": 0.1}},
+    "gossip_period": {**STOPPED, "steps": 8, "algorithm": {"d_psgd": {"period": 3}}, "topology": "ring",
+                      "local_update": {"_target_": "own_training.update_with_state"}},
 }
+PROJECT = {
+    "carried": {**STOPPED, "steps": 8, "dataset": {"table": {"root": "tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
+    "seeds": {**BASE, "steps": 4, "seed": [1, 2], "model": {"_target_": "plain.network", "width": 8}},
+}
+"""From 0.6.0 on, the folder `project` has these jobs, which were submitted before it was renamed."""
 FORK = "fork parent -o job_name=fork -o steps=8 -o optimizer.lr=0.2 -o schedule=pausing"
 SEARCH = {"space": {"optimizer.lr": {"log": [0.001, 0.1]}}, "trials": 3, "halving": {"factor": 2}, "by": "validation_loss"}
 RACE = {"grid": {"seed": [1, 2]}, "search": {"space": SEARCH["space"], "trials": 3, "race": True, "by": "validation_loss"}}
@@ -162,7 +208,8 @@ FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
-    "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0")}
+    "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0"),
+    **dict.fromkeys(["nested_uploads", "server_class", "gossip_period"], "0.6.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
@@ -174,18 +221,20 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         (home / name).write_text(text)
     env = {"PATH": os.environ["PATH"], "HOME": str(home), "PYTHONPATH": str(home / "checkout"), "LIBRARIES": ":".join(libraries)}
 
-    def kuiper(command: str, **more: str) -> Any:
+    def kuiper(command: str, folder: Path = home, **more: str) -> Any:
+        if folder != home:  # the answers in the home folder must not depend on the project
+            more["XDG_STATE_HOME"] = str(home / "project_state")
         done = subprocess.run([sys.executable, "-m", "kuiper.cli", *command.split(), "--json"],
-                              cwd=home, env=env | more, capture_output=True, text=True)
+                              cwd=folder, env=env | more, capture_output=True, text=True)
         assert done.returncode == 0 or "nothing" in command, (command, done.stdout, done.stderr)
         return json.JSONDecoder().raw_decode(done.stdout)[0]
 
-    def hold(name: str, command: str) -> Any:
+    def hold(name: str, command: str, folder: Path = home) -> Any:
         """Run a command that starts a job, and stop the job after its fifth step."""
         paused = home / f"{name}.paused"
-        answer = kuiper(command, PAUSED=str(paused))
-        until(paused.exists, lambda: kuiper(f"status {name}"))
-        kuiper(f"stop {name}")
+        answer = kuiper(command, folder, PAUSED=str(paused))
+        until(paused.exists, lambda: kuiper(f"status {name}", folder))
+        kuiper(f"stop {name}", folder)
         paused.unlink()
         return answer
 
@@ -209,6 +258,21 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
             lab.down()
         return host.address
 
+    def rename_project() -> None:
+        """Start a project's jobs and rename its folder. Then resume one job, and add a seed to the study."""
+        folder = shutil.copytree(home / "specs", home / "draft", ignore=shutil.ignore_patterns("*.yml"))
+        shutil.copytree(home / "tables", folder / "tables")
+        for name, conf in PROJECT.items():
+            spec = {"job_name": name, "mode": "simulate", "allow": ["pausing", "plain"], "limits": {"grace": "1s"}, "job_conf": conf}
+            (folder / f"{name}.yml").write_text(yaml.safe_dump(spec, sort_keys=False))
+        hold("carried", "submit carried.yml", folder)
+        kuiper("submit seeds.yml", folder)
+        kuiper("wait seeds", folder)
+        folder = folder.rename(home / "project")
+        hold("carried", "resume carried", folder)
+        kuiper("submit seeds.yml -o seed=[1,2,3]", folder)
+        kuiper("wait seeds", folder)
+
     jobs = {name: conf for name, conf in JOBS.items() if SINCE.get(name, version) in VERSIONS[: VERSIONS.index(version) + 1]}
     stopped = [name for name, conf in jobs.items() if "schedule" in conf]
     answers, hosts = {}, {}
@@ -223,6 +287,8 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
             spec["study"] = {"search": SEARCH}
         if name == "uploads":
             spec["allow"] += ["own_server"]
+        if name in ("nested_uploads", "server_class"):
+            spec["allow"] += ["nested"]
         if name == "race":
             spec["study"] = RACE
         if name == "recover":
@@ -248,6 +314,9 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         answers["fork"] = hold("fork", FORK)
         stopped.append("fork")
     folders = ["specs", "logs", *(["checkout"] if version == "0.1.0" else ["texts", "tables"])]
+    if "nested_uploads" in jobs:
+        rename_project()
+        folders.append("project")
     pack(home, folders, RELEASES / version / "home.tar.xz", hosts)
     answers |= {command: kuiper(command) for command in QUERIES[version]}
     for name in stopped:
@@ -255,15 +324,21 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         kuiper(f"wait {name}")
     if "search" in jobs:
         answers["wait search"] = kuiper("wait search")
-    evaluations = {}
-    for path in sorted(home.glob("logs/**/training_perf")):
-        perf = pickle.loads(path.read_bytes())
-        evaluations[perf["job_name"]] = {
-            key: [entry[key] for entry in perf["perf"].values()] for key in ("round", "clock", "loss", "top_1: ")}
+    expected = {"evaluations": evaluations(home)}
+    if "project" in folders:
+        kuiper("resume carried", home / "project")
+        kuiper("wait carried", home / "project")
+        expected["project"] = evaluations(home / "project")
     answers["retry"] = kuiper("retry finished")
     kuiper("wait finished")
-    expected = {"evaluations": evaluations, "json": {name: " | ".join(sorted(key_paths(one))) for name, one in answers.items()}}
+    expected["json"] = {name: " | ".join(sorted(key_paths(one))) for name, one in answers.items()}
     (RELEASES / version / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
+
+
+def evaluations(project: Path) -> dict[str, dict[str, list[float]]]:
+    records = [pickle.loads(path.read_bytes()) for path in sorted(project.glob("logs/**/training_perf"))]
+    return {perf["job_name"]: {key: [entry[key] for entry in perf["perf"].values()] for key in ("round", "clock", "loss", "top_1: ")}
+            for perf in records}
 
 
 def until(done: Callable[[], bool], describe: Callable[[], Any]) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kuiper
-from tests.compat.stored import VERSIONS
+from tests.compat.stored import VERSIONS, expected
 from tests.support.releases import assert_released_result
 
 
@@ -53,3 +53,24 @@ def test_resume_after_a_move_reaches_the_released_result(version: str, home: Pat
     [run_dir] = new.glob("logs/federated/*")
     assert_released_result(version, run_dir)
     assert not (home / "logs").exists()
+
+
+@pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.6.0") :])
+def test_a_project_that_the_release_moved_has_its_runs_from_both_places(version, home):
+    os.chdir(home / "project")
+    released, runs = expected(version)["project"], kuiper.load("seeds")
+    assert [list(run.loss) for run in runs] == [released[f"seeds/seed={seed}"]["loss"] for seed in (1, 2, 3)]
+    assert all(run.folder.is_relative_to(home / "project") for run in runs)
+    [stopped] = kuiper.load("carried")
+    assert list(stopped.loss) == released["carried"]["loss"][:3]
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.6.0") :])
+def test_a_run_that_the_release_moved_is_resumed_after_another_move(version, home, command):
+    os.chdir((home / "project").rename(home / "third_place"))
+    command("resume carried")
+    command("wait carried")
+    [run_dir] = home.glob("third_place/logs/carried/*")
+    assert_released_result(version, run_dir)
+    assert not (home / "project").exists() and not (home / "draft").exists()

@@ -19,7 +19,7 @@ SIMULATED = ["byzantine", "synchronous", "federated"]
 def assert_released_result(version: str, run_dir: Path) -> None:
     """Compare with a tolerance, as the fixtures may come from another kind of processor."""
     perf = load_perf(run_dir / "ps" / "training_perf")
-    released = expected(version)["evaluations"][perf["job_name"]]
+    released = (expected(version)["evaluations"] | expected(version).get("project", {}))[perf["job_name"]]
     for key in ("round", "loss", "top_1: "):
         assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
 
