@@ -1,4 +1,4 @@
-"""The cluster sections of the README and the tutorial, run over SSH with the lab's hosts in place of the examples'."""
+"""The cluster section of the tutorial, run over SSH with the lab's hosts in place of the examples'."""
 
 from __future__ import annotations
 
@@ -36,13 +36,6 @@ def follow_on_hosts(page: str, lab: Lab) -> dict[str, str]:
             done = manager(*arguments)
             assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
     return {job["job_name"]: job["state"] for job in json.loads(manager("list", "--json").stdout)}
-
-
-def test_the_readme_trains_on_hosts_and_collects_the_results(lab: Lab) -> None:
-    assert follow_on_hosts("README.md", lab)["demo"] == "SUCCEEDED"
-    [path] = Path("logs/demo").glob("*/ps/training_perf")
-    assert load_perf(path)["perf"][30]["top_1: "] > 80
-    assert len(list(Path("logs/demo").glob("*/*/exit.json"))) == 3
 
 
 def test_the_tutorial_trains_on_three_hosts_and_stops_a_job(lab: Lab) -> None:

@@ -44,13 +44,13 @@ def line(name: str, seconds: Seconds) -> str:
 
 
 def publish(results: Mapping[str, Any]) -> None:
-    """Write the table in docs/speed.md and the speed-ups in the README."""
+    """Write the table in docs/speed.md and the time ratios in the README."""
     lines = [line(name, seconds) for name, seconds in results["jobs"].items()]
     table = [results["measured_with"], "", f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|", *lines, ""]
     page, readme = ROOT / "docs" / "speed.md", ROOT / "README.md"
     page.write_text(TABLE.sub(lambda _: "\n".join(table), page.read_text(), count=1))
-    mlp, *cnns = (1 / ratios(seconds, "plain")[1] for seconds in results["jobs"].values())
-    cell = f"{mlp:.1f}x with an MLP, {min(cnns):.1f}-{max(cnns):.1f}x with CNNs"
+    mlp, *cnns = (ratios(seconds, "plain")[1] for seconds in results["jobs"].values())
+    cell = f"{mlp:.2f} with an MLP, {min(cnns):.2f}-{max(cnns):.2f} with CNNs"
     readme.write_text(README_CELL.sub(lambda found: found[1] + cell, readme.read_text()))
 
 

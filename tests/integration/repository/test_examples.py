@@ -503,10 +503,12 @@ def shipped(name, folder):
     spec = EXAMPLES / name / f"{name}.yml"
     if name == "README":
         for _, text in blocks("README.md"):
-            if text.startswith(("# mine.py", "# conf.yml")):
+            if text.startswith(("# mine.py", "# conf.yml", "# mine.yml")):
                 (folder / text.split()[1]).write_text(text)
-        spec = folder / "conf.yml"
+        spec = folder / "mine.yml"
     written = yaml.safe_load(spec.read_text())
+    if name == "README":  # It inherits the model and the length.
+        written |= yaml.safe_load((folder / "conf.yml").read_text())
     overrides = [f"allow={[*written['allow'], 'tests.laws']}", *BATCH_NORM] if written["job_conf"]["model"] == "mlp" else []
     return spec, overrides + TEMPLATE * (name == "method"), "rounds" if "rounds" in written["job_conf"] else "steps"
 

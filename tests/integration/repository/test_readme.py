@@ -1,4 +1,4 @@
-"""Every block of README.md runs as pasted, in order, in a scratch copy; then the examples of docs/."""
+"""The blocks of README.md and docs/ that need no hosts run as pasted, in order, in a scratch copy."""
 
 from __future__ import annotations
 
@@ -57,10 +57,11 @@ def paste(folder: Path, language: str, text: str) -> str:
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
 @pytest.mark.long
 def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> None:
-    (language, install), *readme = split_at_hosts("README.md")[0]
+    (language, install), *readme = blocks("README.md")
     paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone
     fork_from_now_on(clone)
-    follow(clone, readme)
+    simulated = [(language, text) for language, text in readme if language != "bash" or "--simulate" in text]
+    assert "SUCCEEDED" in follow(clone, simulated)  # test_readme_job.py runs the commands that need hosts
     (language, install), *tutorial = split_at_hosts("docs/tutorial.md")[0]
     paste(clone, language, install.replace("make quickstart", "make --dry-run quickstart"))  # it ran above
     printed = follow(clone, tutorial)
@@ -72,7 +73,7 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     for page in ("simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"):
         assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
-    for name in ("logs/quickstart.png", "demo.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
+    for name in ("logs/quickstart.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
         assert (clone / name).is_file(), name
 
 

@@ -40,9 +40,9 @@ job_conf:
 @pytest.fixture
 def readme(tmp_path: Path) -> Path:
     for _, text in blocks("README.md"):
-        if text.startswith(("# mine.py\n", "# conf.yml\n")):
+        if text.startswith(("# mine.py\n", "# conf.yml\n", "# mine.yml\n")):
             (tmp_path / text.split()[1]).write_text(text)
-    return tmp_path / "conf.yml"
+    return tmp_path / "mine.yml"
 
 
 @pytest.fixture
@@ -98,7 +98,7 @@ def test_every_function_that_the_algorithm_cannot_call_is_listed(readme: Path, w
 
 
 def test_the_algorithms_that_the_readme_offers_need_no_other_change(readme: Path) -> None:
-    [offered] = re.findall(r"algorithm: .*# or (.*), \.\.\.", readme.read_text())
+    [offered] = re.findall(r"algorithm: .*# or (.*), \.\.\.", readme.with_name("conf.yml").read_text())
     assert not any(pasted(readme, algorithm) for algorithm in offered.split(", "))
 
 
