@@ -17,7 +17,8 @@ def lower_bounds(extras: str) -> list[tuple[str, str]]:
     """Return the names and lower bounds of the core requirements and of the given extras."""
     setup = ConfigParser()
     setup.read(Path(__file__).parents[1] / "setup.cfg")
-    lists = [setup["options"]["install_requires"], *(setup["options.extras_require"][one] for one in extras.split(","))]
+    names = filter(None, extras.split(","))
+    lists = [setup["options"]["install_requires"], *(setup["options.extras_require"][one] for one in names)]
     return sorted(set(re.findall(r"^([\w.-]+)>=([\d.]+)", "\n".join(lists), re.MULTILINE)))
 
 

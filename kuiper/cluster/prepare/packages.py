@@ -21,7 +21,7 @@ from kuiper.cluster.prepare.code import PACKAGE
 from kuiper.cluster.prepare.findings import MIN_PYTHON, Finding
 from kuiper.cluster.prepare.own_modules import imports_in, locate
 from kuiper.cluster.prepare.survey import Facts
-from kuiper.cluster.prepare.torch_builds import OF_TORCH_BUILD
+from kuiper.cluster.prepare.torch_builds import OF_TORCH_BUILD, pip_arguments
 from kuiper.config import modules, targets
 from kuiper.errors import SpecError
 from kuiper.files.wandb_run import trackers_of_job
@@ -132,7 +132,7 @@ def import_findings(name: str, facts: Facts, imports: Imports, tracks: bool) -> 
         tracks: the host runs the first process, which feeds the trackers.
     """
     missing = [module for module in facts["missing"] if module in imports.required and module != "torch"]
-    packages = " ".join(LIBRARIES.get(module, module) for module in missing)
+    packages = pip_arguments(LIBRARIES.get(module, module) for module in missing)
     remedy = "write `environment: auto` in the spec, or install {} there"
     if facts.get("environment"):
         remedy = "add the package that provides {} to `requirements`"

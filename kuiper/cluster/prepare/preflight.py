@@ -17,6 +17,7 @@ from kuiper.agent.processes import usable_cores
 from kuiper.agent.protocol import StartError
 from kuiper.agent.survey import has_driver
 from kuiper.cluster.paths import absolute
+from kuiper.cluster.prepare.torch_builds import pip_arguments
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import ConflictError, SpecError
@@ -286,7 +287,8 @@ def missing_libraries(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem
                 spec.location("job_conf", group),
                 f"job_conf.{group}",
                 f"is {choice['_name_']}, which needs libraries that are not installed here: {', '.join(missing)}",
-                f"run `pip install -e '.[{extras}]'` in the clone, or `pip install {' '.join(missing)}`, on every host",
+                f"run `pip install -e '.[{extras}]'` in the clone, or `pip install {pip_arguments(missing)}`, "
+                "on every host",
             )
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Iterable, Sequence
 
 INDEX = "https://download.pytorch.org/whl"
 OF_TORCH_BUILD = ("nvidia-", "cuda-", "triton", "pytorch-triton")
@@ -31,6 +32,13 @@ _DROPPED_IN = {"cu121": "2.6", "cu124": "2.7", "cu118": "2.8", "cu128": "2.12", 
 """The first release of torch without each build."""
 _PYTHON_SINCE = {"3.12": "2.4", "3.13": "2.6", "3.14": "2.9"}
 """A release from which on torch has wheels for each Python."""
+_CONFLICTING = {"dp_accounting": "0.7.0"}
+"""Releases of other libraries whose requirements contradict those of torch. setup.cfg excludes them too."""
+
+
+def pip_arguments(packages: Iterable[str]) -> str:
+    """Return the quoted arguments of `pip install` for these packages, without releases that would break torch."""
+    return shlex.join(f"{name}!={_CONFLICTING[name]}" if name in _CONFLICTING else name for name in packages)
 
 
 def cuda_builds(driver: str, capabilities: Sequence[float]) -> list[str]:
