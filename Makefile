@@ -113,8 +113,8 @@ test-minimum: .venv-minimum/installed
 
 NEWEST := $(CURDIR)/.venv-newest
 NEWEST_TESTS := tests/integration/repository/test_libraries.py tests/integration/record/test_dashboards.py \
-  tests/unit/record/test_trackers.py tests/unit/cluster/watch/test_forwarding.py tests/cluster/test_wandb_login.py \
-  tests/laws/test_rules_answers.py tests/laws/test_wide_rows.py
+  tests/unit/record/test_trackers.py tests/unit/control_plane/watch/test_forwarding.py tests/cluster/test_wandb_login.py \
+  tests/laws/aggregation/test_rules_answers.py tests/laws/aggregation/test_wide_rows.py
 
 # The tests run in a copy without the package's source, so that they can only import the wheel.
 test-newest: export NUMBA_CACHE_DIR := $(NEWEST)/kernels

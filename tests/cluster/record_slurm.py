@@ -1,4 +1,4 @@
-"""Record what this machine's Slurm answers to the launcher's questions, for tests/unit/cluster/launchers/test_slurm.py.
+"""Record what this machine's Slurm answers to the launcher's questions, for tests/unit/control_plane/launchers/test_slurm.py.
 
     python -m tests.cluster.record_slurm
     tests/cluster/with_slurm.sh trixie python -m tests.cluster.record_slurm

@@ -143,7 +143,7 @@ def nothing_left(lab: Lab, folder: Path) -> None:
 
 
 def test_bad_disks_another_torch_and_a_file_for_log_path(lab: Lab, tmp_path: Path) -> None:
-    """What else can be wrong: unit/cluster/prepare/test_host_findings, keys: test_hosts."""
+    """What else can be wrong: unit/control_plane/prepare/test_host_findings, keys: test_hosts."""
     _, full, read_only, odd = lab.hosts
     disks = {full.address: r"kuiper has \d+ kB free, less than",
              read_only.address: "kuiper cannot be written to: Read-only file system"}

@@ -38,7 +38,7 @@ def fedper(run, **_):
 
 @case(HELD_OUT | {"buffers": "aggregate"}, **PARTIAL)
 def fedbn(run, **_):
-    """Softmax regression has no BatchNorm; tests/laws/test_personalization.py has a model with it."""
+    """Softmax regression has no BatchNorm; tests/laws/algorithms/test_personalization.py has a model with it."""
     return with_private(run, np.zeros(len(run.start), bool))
 
 

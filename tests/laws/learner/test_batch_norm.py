@@ -79,7 +79,7 @@ def test_a_step_that_begins_to_read_statistics_stops_the_job(tmp_path):
     (own("step"), "reestimate"),
     (own("distilling"), "aggregate"),
     (own("distilling", global_model=None), "reestimate"),
-    ({"_target_": "tests.laws.test_batch_norm.imported_step"}, "aggregate"),
+    ({"_target_": "tests.laws.learner.test_batch_norm.imported_step"}, "aggregate"),
 ])
 def test_buffers_are_aggregated_by_default_for_a_global_model(function, expected, tmp_path, monkeypatch):
     monkeypatch.delitem(COMMON, "buffers")

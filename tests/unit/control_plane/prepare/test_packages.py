@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import shutil
 import sys
 from importlib import metadata
@@ -103,6 +104,16 @@ def test_a_host_is_refused_only_for_libraries_that_the_job_imports(dataset, miss
     facts = {"missing": [missing], "torch": "2.4", "executable": "python3"}
     [finding] = import_findings("node1", facts, imports_of(spec, [compose(spec)]), tracks=False)
     assert finding.verdict == level and missing in finding.detail
+
+
+def test_remedies_exclude_the_releases_that_the_package_excludes():
+    excluded = re.findall(r"([\w-]+)>=[\d.]+,!=([\d.]+)", (Path(__file__).parents[4] / "setup.cfg").read_text())
+    assert excluded
+    for name, release in excluded:
+        module = name.replace("-", "_")
+        facts = {"missing": [module], "torch": "2.13.0", "executable": "python3"}
+        [finding] = import_findings("node1", facts, Imports(required={module: "a choice"}), tracks=False)
+        assert f"'{module}!={release}'" in finding.remedy
 
 
 def test_pins_are_our_versions_unless_a_requirement_differs(tmp_path: Path) -> None:
