@@ -3,18 +3,20 @@
 #                   replace a wrong one; TORCH=cu126, cpu or default overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
 # make docs         build the manual into site/; any warning is an error
-# make test         unit, property and integration tests, with a sample of each costly table; needs only Python and make
-# make test-slow    the rest of those tables, and the slow tests
-# make test-combinations  generated jobs in which every choice, and every pair of features, occurs
-# make test-long    the long forms of random tests and of generated tables; CI runs every target but this one
+# make test         the quick unit, property and integration tests, and a few rows of slow tables; needs only Python and make
+# make test-all     every test target below in full, for a release
+# make test-slow    the tests and rows that `make test` leaves out
+# make test-combinations  only the generated jobs, in which every choice and every pair of features occurs
 # make test-browser open a report in Chromium, and a log in the bunyan viewer; needs chromium and npm
 # make test-minimum a few tests in .venv-minimum, which has the oldest libraries that setup.cfg allows (torch stays pinned)
-# make test-newest  the wheel in .venv-newest, with the newest libraries, even beyond our bounds (torch stays pinned); needs sshd
+# make test-newest  the wheel in .venv-newest, with the newest libraries, even beyond our bounds (torch stays pinned), and a
+#                   check that no extra replaces torch; needs sshd
 # make test-docs    the examples of README.md, docs/ and CONTRIBUTING.md, run as pasted, examples/, and evals/gpu in small
-# make test-cluster processes that are killed, queued or moved, here and over ssh, on sshds of its own; needs
-#                   openssh-server, and root and iproute2 for links that are cut
+# make test-cluster jobs and faults on SSH servers of this machine; needs openssh-server, and root and iproute2 to cut links
 # make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
+#
+# ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part, and the rows of `make test`.
 
 PYTHON ?= python3
 BIN := .venv/bin
@@ -25,12 +27,16 @@ PIP_INSTALL := pip install -q --disable-pip-version-check $(INSTALL_OPTIONS)
 # Tests run in so many processes at once: some wait while others compute.
 WORKERS ?= 3
 CLUSTER_WORKERS ?= 4
-PARALLEL = $(BIN)/python -m pytest --dist worksteal
+# The default depends on the files of the commit, so a rebase that changes none of them repeats the same tests.
+SELECTION ?= $(shell git rev-parse --short=8 'HEAD^{tree}' 2>/dev/null || echo 0)
+ROTATE ?=
+ROTATION = --selection $(SELECTION) $(if $(ROTATE),--rotate)
+PARALLEL = $(BIN)/python -m pytest --dist worksteal $(ROTATION)
 # Select the tests with the marker $(1), in whichever folder they are, without importing all other test files.
-marked = -m '$(1) and not exhaustive' $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
+marked = -m $(1) $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
-.PHONY: install quickstart lint docs test test-browser test-minimum test-docs test-slow test-combinations test-long \
-  test-newest test-cluster test-slurm test-pretrained clean
+.PHONY: install quickstart lint docs test test-all test-browser test-minimum test-docs test-slow test-combinations \
+  test-long test-newest test-cluster test-slurm test-pretrained selection clean
 
 install: .venv/installed
 
@@ -75,19 +81,22 @@ docs: .venv/docs
 	$(BIN)/python -m mkdocs build --strict
 
 # As in jobs, the allocator keeps freed tensors' memory instead of returning it to the system.
-test test-slow test-combinations test-long: export MALLOC_MMAP_THRESHOLD_ := 16777216
-test test-slow test-combinations test-long: export MALLOC_TRIM_THRESHOLD_ := 268435456
+test test-slow test-combinations: export MALLOC_MMAP_THRESHOLD_ := 16777216
+test test-slow test-combinations: export MALLOC_TRIM_THRESHOLD_ := 268435456
 test: install
-	$(PARALLEL) -n $(WORKERS) --sample
+	$(PARALLEL) -n $(WORKERS) --rows quick
 
 test-slow: install
-	$(PARALLEL) -n $(WORKERS) -m '(slow or unsampled) and not (slurm or combinations or exhaustive)' -rsfE --durations=10
+	$(PARALLEL) -n $(WORKERS) --rows slow -rsfE --durations=10
 
 test-combinations: install
-	$(PARALLEL) -n 2 -m 'combinations and not exhaustive' tests/combinations
+	$(PARALLEL) -n 2 tests/combinations
 
-test-long: install
-	$(PARALLEL) -n $(WORKERS) -m exhaustive -rsfE --durations=10
+test-all test-long:
+	$(MAKE) -k -j1 ROTATE= test test-slow test-docs test-browser test-slurm test-cluster test-minimum test-pretrained test-newest
+
+selection:
+	@echo $(SELECTION)
 
 # The README takes half of the time, and more processes would only delay it.
 test-docs: install
@@ -109,39 +118,47 @@ MINIMUM_TESTS := tests/integration/repository/test_libraries.py \
 # Another version of Numba would replace the kernels that .venv has compiled.
 test-minimum: export NUMBA_CACHE_DIR := $(CURDIR)/.venv-minimum/kernels
 test-minimum: .venv-minimum/installed
-	.venv-minimum/bin/python -m pytest -m 'not docs' --disable-warnings $(MINIMUM_TESTS)
+	.venv-minimum/bin/python -m pytest --disable-warnings $(MINIMUM_TESTS)
 
 NEWEST := $(CURDIR)/.venv-newest
 NEWEST_TESTS := tests/integration/repository/test_libraries.py tests/integration/record/test_dashboards.py \
   tests/unit/record/test_trackers.py tests/unit/control_plane/watch/test_forwarding.py tests/cluster/test_wandb_login.py \
   tests/laws/aggregation/test_rules_answers.py tests/laws/aggregation/test_wide_rows.py
 
+# Install the newest releases of kuiper's requirements, of those of the extras $(1), and of the packages $(2).
+define install_newest
+.venv-newest/bin/python scripts/newest_versions.py '$(1)' > .venv-newest/requirements.txt
+.venv-newest/bin/$(PIP_INSTALL) --no-compile --no-warn-conflicts --upgrade --upgrade-strategy eager -r .venv-newest/requirements.txt $(2)
+endef
+
 # The tests run in a copy without the package's source, so that they can only import the wheel.
 test-newest: export NUMBA_CACHE_DIR := $(NEWEST)/kernels
 test-newest:
+	rm -rf .venv-newest
 	$(call environment,.venv-newest,--no-compile)
-	.venv-newest/bin/python scripts/newest_versions.py $(MINIMUM_EXTRAS) > .venv-newest/requirements.txt
-	.venv-newest/bin/$(PIP_INSTALL) --no-compile --no-warn-conflicts --upgrade --upgrade-strategy eager \
-	  -r .venv-newest/requirements.txt pytest pytest-timeout pytest-xdist hypothesis psutil
-	rm -rf .venv-newest/copy && mkdir .venv-newest/copy
+	mkdir .venv-newest/copy
 	cp -R kuiper configs examples evals tests README.md LICENSE $(PACKAGE) .venv-newest/copy
-	.venv-newest/bin/$(PIP_INSTALL) --no-deps --force-reinstall ./.venv-newest/copy
+	.venv-newest/bin/pip wheel -q --disable-pip-version-check --no-deps -w .venv-newest ./.venv-newest/copy
 	cd .venv-newest/copy && rm -rf kuiper build *.egg-info
+	$(call install_newest,)
+	.venv-newest/bin/python scripts/check_extras.py .venv-newest/kuiper-*.whl
+	$(call install_newest,$(MINIMUM_EXTRAS),pytest pytest-timeout pytest-xdist hypothesis psutil)
+	.venv-newest/bin/$(PIP_INSTALL) --no-deps .venv-newest/kuiper-*.whl
 	@echo "not as in constraints.txt:" $$(.venv-newest/bin/pip list --format=freeze | grep -vixFf constraints.txt)
-	cd .venv-newest/copy && '$(NEWEST)/bin/python' -m pytest -n $(WORKERS) --dist worksteal -m 'not exhaustive' $(NEWEST_TESTS)
+	cd .venv-newest/copy && '$(NEWEST)/bin/python' -m pytest -n $(WORKERS) --dist worksteal $(ROTATION) $(NEWEST_TESTS)
 
 .venv/pretrained: .venv/installed
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[pretrained,datasets]'
 	@touch $@
 
 test-pretrained: .venv/pretrained
-	$(PARALLEL) -n 2 -m pretrained tests/pretrained -rs
+	$(PARALLEL) -n 2 tests/pretrained -rs
 
 test-cluster: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,cluster) -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) -m 'not slurm' tests/cluster -rsfE --durations=10
 
 test-slurm: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rs --durations=10
+	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rsfE --durations=10
 
 clean:
 	rm -rf .venv .venv-minimum .venv-newest site build *.egg-info .pytest_cache .hypothesis

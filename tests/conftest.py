@@ -7,15 +7,13 @@ import os
 import platform
 import signal
 import sys
-from collections import defaultdict
 from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
-
-from tests.support.scheduling import long_first, sample  # noqa: E402
+pytest_plugins = ["tests.support.rotation_plugin"]
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of the hundreds of processes compiles all that it imports
@@ -36,26 +34,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
         gc.freeze()
         gc.set_threshold(20_000)  # Numba and late imports create many objects that all survive
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--sample", action="store_true", help="run only a sample of the tables that are marked `sampled`")
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None, None, None]:
-    """Mark the cases outside each table's sample before `-m` selects tests, and order the tests afterwards."""
-    tables = defaultdict(dict)
-    for item in items:
-        if item.get_closest_marker("sampled"):
-            tables[item.path, item.originalname][item.callspec.id] = item
-    for cases in tables.values():
-        named = next(iter(cases.values())).get_closest_marker("sampled").args
-        for case in cases.keys() - sample(cases, named):
-            cases[case].add_marker("slow" if config.getoption("sample") else "unsampled")
-    yield
-    workers = getattr(config, "workerinput", {}).get("workercount", 1)
-    items[:] = long_first(items, lambda item: item.get_closest_marker("long"), workers)
 
 
 @pytest.fixture(autouse=True)

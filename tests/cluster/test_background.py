@@ -22,7 +22,7 @@ from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "f": 0, "steps": 12, "eval_interval": 2, "schedule": "held",
         "checkpoint_interval": 4, "worker_momentum": 0.9, "engine": "sequential"}
 MORE: dict[str, Any] = {"allow": ["held"], "limits": {"grace": 0}}

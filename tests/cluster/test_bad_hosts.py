@@ -23,7 +23,6 @@ from tests.cluster.jobs import few, idle
 from tests.cluster.lab import Lab, LabHost
 from tests.support.jobs import manager, only
 
-pytestmark = pytest.mark.cluster
 CONF = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "num_workers": 4, "steps": 1_000_000}
 NO_QUOTA_LEFT = """
 #define _GNU_SOURCE

@@ -20,7 +20,7 @@ from tests.cluster.lab import SSHD, Lab
 from tests.support.faults import wait_for
 from tests.support.jobs import PYTHON, manager, only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(SSHD is None, reason="needs sshd")]
+pytestmark = pytest.mark.skipif(SSHD is None, reason="needs sshd")
 SETTINGS = pip_settings()
 MINE = """
 import os
@@ -64,7 +64,6 @@ def hosts(tmp_path: Path, trust: Callable[[Lab], None], monkeypatch: pytest.Monk
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.long
 def test_one_submit_trains_the_users_model_on_the_users_data(
     hosts: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,8 +4,6 @@ import pytest
 
 from evals.hosts import chaos
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_study_survives_faults_without_a_command(network, tmp_path):
     faults = "kill worker", "fill", "damage"

@@ -13,7 +13,7 @@ from tests.cluster.lab import Lab
 from tests.support.jobs import manager
 from tests.support.projects import CONF, files_in, new_project, says
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 
 def test_a_copy_resumes_into_new_folders(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

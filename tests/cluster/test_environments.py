@@ -18,7 +18,6 @@ from tests.cluster.jobs import SHORT, few, submit
 from tests.cluster.lab import Lab
 from tests.support.jobs import manager, wait_over
 
-pytestmark = pytest.mark.cluster
 HOSTS = 2
 
 

@@ -16,7 +16,7 @@ from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only
 from tests.wandb_server import KEY, WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 
 def test_results_come_home_and_reach_wandb_once(lab: Lab, server: WandbServer, tmp_path: Path) -> None:

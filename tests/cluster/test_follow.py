@@ -14,8 +14,6 @@ from tests.cluster.lab import Lab
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
 
-pytestmark = pytest.mark.cluster
-
 
 def test_no_line_is_lost_or_doubled(lab: Lab, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     enough = tmp_path / "enough"

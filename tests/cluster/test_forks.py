@@ -10,7 +10,7 @@ from tests.cluster.jobs import SHORT, few, recorded, spec
 from tests.cluster.lab import Lab
 from tests.support.jobs import follow, manager, only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 
 def test_checkpoints_come_from_the_hosts_and_go_back_to_them(lab: Lab, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from tests.cluster.namespaces import NamespaceHost
 from tests.support import fork_server, forked
 from tests.support.jobs import trajectory, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {"dataset": "iris", "model": "softmax", "num_workers": 2, "steps": 4, "eval_interval": 2, "batch_size": 8,
         "engine": "sequential", "join_timeout": 60}
 PEERS = {"ps_ip": "node1", "worker_ips": ["node1:1", "node2:1"]}

@@ -32,8 +32,6 @@ from tests.support.addresses import HOSTILE, address
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture(params=["local", "ssh", "master"])
 def host(request: pytest.FixtureRequest, lab: Lab) -> Host:

@@ -14,7 +14,7 @@ from tests.cluster.namespaces import NamespaceHost
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {**LONG, "num_workers": 4, "checkpoint_interval": 5, "silence": 5}
 
 

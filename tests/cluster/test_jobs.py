@@ -43,7 +43,7 @@ from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, trajectory, wait_over, write_spec
 from tests.support.virtual import ATTACKED, QUORUMS
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 COMPARED = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 5, "batch_size": 2}
 MORE = {
     "byzsgd_quorums": {**QUORUMS["byzsgd_median"], "clock": "virtual"},

@@ -18,7 +18,7 @@ from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, trajectory
 from tests.support.virtual import course
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 JOB_CONF = """
 - total_worker: 2
 - data_set: openImg

@@ -16,7 +16,6 @@ from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, own_choice, trajectory, wait_over, write_spec
 
-MARKS = {"processes": pytest.mark.cluster, "ssh": pytest.mark.cluster, "slurm": pytest.mark.slurm}
 CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "digits", "num_workers": 4,
         "f": 2, "steps": 1_000_000, "eval_interval": 1000, "batch_size": 4, "schedule": "obedient", "checkpoint_interval": 5}
 # A schedule that leaves the processor to others, until a file says what to do.
@@ -164,7 +163,7 @@ LAWS = [
 ]
 
 
-@pytest.mark.parametrize("launcher", [pytest.param(name, marks=mark) for name, mark in MARKS.items()])
+@pytest.mark.parametrize("launcher", ["processes", "ssh", pytest.param("slurm", marks=pytest.mark.slurm)])
 @pytest.mark.parametrize("law", LAWS, ids=lambda law: law.happens.__name__)
 def test_laws(law: Law, site: Site, tmp_path: Path) -> None:
     trial = Trial(site, tmp_path, law)

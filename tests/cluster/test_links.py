@@ -17,7 +17,7 @@ from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, trajectory, wait_over, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 ROBUST = {**LONG, "aggregator": "multi_krum", "num_workers": 8, "num_byzantine": 2, "attack": "alie", "steps": 30,
           "eval_interval": 10, "batch_size": 16, "schedule": "held"}
 SILENCE = 5
@@ -84,7 +84,6 @@ def test_what_one_sees_over_a_link_that_is_cut(network: Lab, tmp_path: Path) -> 
     assert status("cut")["processes"][2]["state"] in ("FAILED", "STOPPED")
 
 
-@pytest.mark.long
 def test_a_link_that_is_cut_for_good(network: Lab, tmp_path: Path) -> None:
     """Who tolerates it goes on, who does not ends and says why; and nothing stays behind the cut for long."""
     server, lost, other = network.hosts[:3]

@@ -19,7 +19,6 @@ from tests.cluster.idle import counted, submit_idle, write_spec
 from tests.cluster.lab import Lab
 from tests.support.addresses import address
 
-pytestmark = pytest.mark.cluster
 HOSTS, CONNECTIONS = 8, 6
 LOGINS = 60
 

@@ -14,8 +14,6 @@ from tests.cluster.jobs import SHORT, begin, spec, status
 from tests.cluster.lab import Lab
 from tests.support.jobs import manager, trajectory, wait_over
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def home(cluster: Lab, tmp_path_factory: pytest.TempPathFactory, trust: Callable[[Lab], None]) -> Iterator[Lab]:

@@ -29,7 +29,6 @@ from tests.support.faults import wait_for
 from tests.support.jobs import follow, manager, only
 from tests.support.macos import on_mac
 
-pytestmark = pytest.mark.cluster
 FDPASS = """
 import socket, sys
 connection = socket.create_connection(sys.argv[1:3])

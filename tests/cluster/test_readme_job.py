@@ -59,7 +59,6 @@ def assert_stopped_and_plotted(job: dict[str, Any], printed: dict[str, str]) -> 
         assert image.format == "PNG"
 
 
-@pytest.mark.cluster
 def test_the_readme_job_runs_unchanged_on_three_ssh_hosts(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spec, commands, shown = readme_job()
     Path("conf.yml").write_text(spec)

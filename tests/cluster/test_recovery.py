@@ -25,7 +25,7 @@ from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "f": 0, "steps": 12, "eval_interval": 2, "schedule": "held",
         "checkpoint_interval": 4, "worker_momentum": 0.9, "engine": "sequential"}
 MORE: dict[str, Any] = {"allow": ["held"], "limits": {"grace": 0}}
@@ -109,7 +109,7 @@ def test_resume_moves_checkpoints_and_names_the_state_that_is_gone(lab: Lab, tmp
     assert configuration_key(config_of(*ledger.find("job"))) == identity
 
 
-@pytest.mark.parametrize("comes_back", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("comes_back", [True, False])
 def test_stop_names_an_earlier_run_that_is_only_partly_stopped(lab: Lab, tmp_path: Path, comes_back: bool) -> None:
     silent = lab.hosts[2]
     more = {"setup_commands": ['test "$KUIPER_PROCESS" != worker_2 || sleep 987'], "limits": {"grace": 0}}

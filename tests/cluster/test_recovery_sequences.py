@@ -29,7 +29,7 @@ from tests.support.disks import Disk, disk  # noqa: F401
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only, own_choice, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "f": 0, "steps": 12, "eval_interval": 2, "schedule": "gated",
         "checkpoint_interval": 4, "worker_momentum": 0.9, "engine": "sequential"}
 GATED = """
@@ -180,7 +180,7 @@ def ssh_agent(key: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
             agent.terminate()
 
 
-@pytest.mark.parametrize("command", ["wait job", pytest.param("resume job --follow", marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("command", ["wait job", "resume job --follow"])
 def test_a_command_that_can_log_in_replaces_a_watcher_that_cannot(command: str, own_lab: Lab, scene: Scene, trust: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     trust(own_lab)
     with ssh_agent(own_lab.key, monkeypatch):
@@ -195,7 +195,6 @@ def test_a_command_that_can_log_in_replaces_a_watcher_that_cannot(command: str, 
     assert scene.watcher != first and "ssh-agent" in scene.log and "trust" not in scene.log
 
 
-@pytest.mark.exhaustive
 def test_a_submitter_that_was_offline_gives_up_no_host(network: Lab, scene: Scene) -> None:
     scene.start(network)
     route = ["blackhole", f"{network.switch.address(0)}/25"]
@@ -208,7 +207,7 @@ def test_a_submitter_that_was_offline_gives_up_no_host(network: Lab, scene: Scen
     assert scene.finish() == addresses(network, 0, 1) and "giving it up" not in scene.log
 
 
-@pytest.mark.parametrize("silent", [1, pytest.param(0, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("silent", [1, 0])
 def test_a_silent_host_that_takes_part_in_steps_is_kept(silent: int, lab: Lab, tmp_path: Path) -> None:
     job = submit(spec(few(lab, 2), tmp_path, "job", {**CONF, "schedule": "paced", "steps": 10**6}, limits={"grace": 0}))
     wait_for(lambda: all(one["step"] for one in status("job")["processes"]), SECONDS)
@@ -219,13 +218,12 @@ def test_a_silent_host_that_takes_part_in_steps_is_kept(silent: int, lab: Lab, t
     assert done.returncode == 101 and "is silent" in done.stderr and "giving it up" not in done.stderr, done.stderr
 
 
-@pytest.mark.parametrize("error", ["OutOfMemoryError", pytest.param("AcceleratorError", marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("error", ["OutOfMemoryError", "AcceleratorError"])
 def test_a_device_error_on_one_host_moves_the_job_to_a_spare(error: str, lab: Lab, scene: Scene) -> None:
     scene.start(lab, fault=f"if {lab.hosts[1].home!r} in sys.argv[1]: raise torch.{error}('of the test')")
     assert scene.finish() == addresses(lab, 0, 2)
 
 
-@pytest.mark.exhaustive
 def test_a_worker_that_is_killed_on_any_host_drops_only_one(lab: Lab, scene: Scene) -> None:
     scene.start(lab, hosts=3, fault="os.kill(os.getpid(), 9)")
     scene.gate.unlink()
@@ -236,7 +234,6 @@ def test_a_worker_that_is_killed_on_any_host_drops_only_one(lab: Lab, scene: Sce
     assert "more memory" in seen["watcher"]["note"] and "more memory" in shown("status", "job")
 
 
-@pytest.mark.exhaustive
 def test_the_watcher_follows_a_renamed_project(lab: Lab, scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()

@@ -17,11 +17,8 @@ from tests.support.faults import wait_for
 from tests.support.jobs import manager, wait_over
 from tests.support.releases import assert_released_result
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.mark.parametrize("worker_is_local", [False, True])
-@pytest.mark.long
 def test_resume_reaches_the_released_result(worker_is_local: bool, lab: Lab, tmp_path: Path) -> None:
     home, paused = tmp_path / "old", tmp_path / "paused"
     stored.unpack("0.1.0", home)

@@ -10,8 +10,6 @@ from tests.cluster.sites import Site
 from tests.support import forked
 from tests.support.jobs import manager, trajectory, write_spec
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.mark.parametrize("launcher", ["ssh", "slurm"])
 def test_a_search_ends_with_the_bits_of_an_ordinary_run(site: Site, launcher: str, tmp_path: Path) -> None:

@@ -26,7 +26,6 @@ from tests.cluster.namespaces import NamespaceHost
 from tests.cluster.sshd import descendants, signalled
 from tests.support.jobs import ROOT, manager
 
-pytestmark = pytest.mark.cluster
 SEED, _, SECONDS = os.environ.get("KUIPER_SEQUENCE", "1,30").partition(",")
 NAMES = "trains", "idles"
 SHELL = "/bin/sh -c PATH="
@@ -153,7 +152,6 @@ def processes_of_runs(host: NamespaceHost) -> dict[int, str]:
     return {pid: run for pid, run in found.items() if not run.startswith(SURVEY)}
 
 
-@pytest.mark.long
 def test_stop_finds_everything(network: Lab, tmp_path: Path) -> None:
     storm = Storm(few(network), tmp_path, int(SEED))
     assert manager("submit", str(storm.specs["trains"])).returncode == 0

@@ -19,8 +19,6 @@ from tests.cluster.jobs import SHORT, few, spec
 from tests.cluster.lab import Lab
 from tests.support.jobs import follow
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.mark.usefixtures("forked_jobs")
 @pytest.mark.parametrize("alone", [False, True], ids=["two hosts", "one host"])

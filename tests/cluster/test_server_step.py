@@ -11,7 +11,7 @@ from tests.cluster.lab import Lab
 from tests.support.faults import wait_for
 from tests.support.jobs import events, follow, manager
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 FEDGH = """
 import copy

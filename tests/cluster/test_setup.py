@@ -29,7 +29,6 @@ from tests.support.faults import wait_for
 from tests.support.jobs import PYTHON, ROOT, follow, manager
 
 pytestmark = pytest.mark.skipif(UV is None or SSHD is None, reason="needs uv and sshd")
-cluster = pytest.mark.cluster
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "kuiper")
 SMALL = {**SHORT, "num_workers": 2, "f": 0}
 
@@ -117,7 +116,6 @@ def findings(spec: str) -> dict[tuple[str, str], str]:
     return {(one["subject"], one["verdict"]): one["detail"] for one in json.loads(manager("doctor", spec, "--json").stdout)}
 
 
-@cluster
 def test_each_host_gets_our_versions_its_build_of_torch_and_the_requirements(site: Site) -> None:
     server, volta, hopper = site.hosts
     site.give_uv(volta, hopper)
@@ -150,8 +148,6 @@ def test_each_host_gets_our_versions_its_build_of_torch_and_the_requirements(sit
     assert installed(other)["tool"] == "3" and installed(hosts[0])["tool"] == "2"
 
 
-@cluster
-@pytest.mark.long
 def test_a_host_without_internet_or_ensurepip_gets_uv_and_wheels_from_here(site: Site, tmp_path: Path) -> None:
     venv.create(tmp_path / "debian", symlinks=True)
     [packages] = tmp_path.glob("debian/lib/*/site-packages")
@@ -172,7 +168,6 @@ def test_a_host_without_internet_or_ensurepip_gets_uv_and_wheels_from_here(site:
     assert {agent for _, agent in site.index.requests} == {"pip"} and len(kept(site.hosts[0])) == 1
 
 
-@cluster
 def test_a_python_that_is_too_old_is_replaced_through_uv_or_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """uv finds an interpreter where it keeps those that it has downloaded."""
     old = {minor: next(Path.home().glob(f".pyenv/versions/3.{minor}.*/bin/python3"), None) for minor in (6, 8)}
@@ -200,7 +195,6 @@ def test_a_python_that_is_too_old_is_replaced_through_uv_or_named(site: Site, mo
     assert set_up(site.spec(1))[0]["python"].startswith(f"3.{sys.version_info.minor}.")
 
 
-@cluster
 def test_hosts_that_share_a_folder_build_once_and_interruptions_leave_nothing(site: Site, tmp_path: Path) -> None:
     site.give_uv()
     spec, code = site.spec(3, exp_path=str(tmp_path / "shared")), tmp_path / "shared" / "code"
@@ -238,7 +232,6 @@ def test_hosts_that_share_a_folder_build_once_and_interruptions_leave_nothing(si
     assert len(list(code.glob("env-*"))) == 1 and not list(code.glob(".env-*/venv"))
 
 
-@cluster
 def test_errors_name_the_package_and_leave_no_environment(site: Site) -> None:
     site.give_uv()
     refused = manager("setup", site.spec(1, requirements=["no-such-thing"]))
@@ -249,7 +242,6 @@ def test_errors_name_the_package_and_leave_no_environment(site: Site) -> None:
     assert not list(Path(site.hosts[0].home).glob("kuiper/code/*/bin"))
 
 
-@cluster
 def test_submit_refuses_a_host_that_lacks_what_the_job_imports(site: Site, tmp_path: Path) -> None:
     site.give_uv()
     [host] = set_up(site.spec(1))
@@ -262,7 +254,6 @@ def test_submit_refuses_a_host_that_lacks_what_the_job_imports(site: Site, tmp_p
     assert "`environment: auto`" in refused.stderr and "PyYAML" in refused.stderr and not (tmp_path / "logs/job").exists()
 
 
-@cluster
 def test_resume_retry_and_clean_know_the_environment(site: Site, tmp_path: Path) -> None:
     """The spec has no `environment`: submit takes what setup has built."""
     publish_libraries(site.index.folder, working=True)
@@ -295,7 +286,6 @@ def test_resume_retry_and_clean_know_the_environment(site: Site, tmp_path: Path)
     assert not kept(host)
 
 
-@cluster
 @pytest.mark.usefixtures("forked_jobs")
 def test_a_study_runs_again_when_its_data_has_changed_here(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The table lies beside the spec, below a home that the hosts do not have."""

@@ -32,7 +32,6 @@ from tests.support.agents import RUN_ID, sh, until
 from tests.support.cards import NO_PID, Smi, gpu_order
 from tests.support.stand_in_jobs import launch
 
-pytestmark = pytest.mark.cluster
 WORK = 'echo "$KUIPER_GPU" > card.new; mv card.new card; until [ -e end ]; do sleep 0.1; done'
 LISTEN = {"address": "127.0.0.1", "host": "127.0.0.1", "ports": None}
 

@@ -23,7 +23,6 @@ from tests.cluster.lab import Lab, LabHost
 from tests.cluster.sshd import descendants, signalled
 from tests.support.addresses import HOSTILE
 
-pytestmark = pytest.mark.cluster
 FISH = ".config/fish/config.fish"
 NOISE = "echo hello\necho trouble >&2\nstty erase ^H\ntput clear\n"
 # login shell, its start-up file, what that says

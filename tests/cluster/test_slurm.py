@@ -177,7 +177,6 @@ def login(slurm: SlurmLab, tmp_path: Path, trust: Callable[[Lab], None], monkeyp
     lab.down()
 
 
-@pytest.mark.long
 def test_a_study_through_a_login_node(slurm: SlurmLab, login: Lab, tmp_path: Path) -> None:
     """The example as a study: it runs while the submitter is away, one job at a time, and ends in a report."""
     [host], path, gate = login.hosts, tmp_path / "conf.yml", tmp_path / "gate"

@@ -48,8 +48,7 @@ def allocations(lab: SlurmLab) -> list[str]:
     return lab.run("squeue", "-h", "-S", "i", "-o", "%i").split()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("count", [60, pytest.param(200, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("count", [60, 200])
 def test_many_jobs_finish_under_a_limit_of_4_submitted_jobs(count: int, accounted: SlurmLab, tmp_path: Path) -> None:
     accounted.run("sacctmgr", "-i", "modify", "user", "root", "set", "MaxSubmitJobs=4")
     wait_for(lambda: re.search(r"MaxSubmitJobs=4\b", accounted.run("scontrol", "show", "assoc_mgr")))

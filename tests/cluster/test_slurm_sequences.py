@@ -28,11 +28,9 @@ from tests.cluster.slurm_lab import SlurmLab
 from tests.support import fork_server, forked
 from tests.support.jobs import ROOT, manager, only, own_choice, trajectory, write_spec
 
-pytestmark = [pytest.mark.slow, pytest.mark.slurm, pytest.mark.long]
+pytestmark = pytest.mark.slurm
 FIRST, LAST = map(int, os.environ.get("KUIPER_SEQUENCES", "1-8").split("-"))
-LONG_FORM = () if "KUIPER_SEQUENCES" in os.environ else (1, 4, 5, 6)
-"""Seeds for `make test-long`. The other four draw every event, with and without a spare worker, forked and cold."""
-SEEDS = [pytest.param(seed, marks=pytest.mark.exhaustive if seed in LONG_FORM else ()) for seed in range(FIRST, LAST + 1)]
+SEEDS = range(FIRST, LAST + 1)
 CONF = {"algorithm": "parameter_server", "aggregator": "average", "model": "softmax", "dataset": "iris", "num_workers": 4,
         "steps": 300, "eval_interval": 50, "batch_size": 4, "schedule": "slow", "checkpoint_interval": 3,
         "engine": "sequential", "silence": 5, "join_timeout": 20}

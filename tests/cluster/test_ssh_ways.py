@@ -27,8 +27,7 @@ from tests.cluster.lab import Lab, keygen
 from tests.cluster.sshd import LabHost
 from tests.support.jobs import follow, manager
 
-pytestmark = [pytest.mark.cluster,
-              pytest.mark.skipif(shutil.which("ssh") is None, reason="there is no ssh: install openssh-client")]
+pytestmark = pytest.mark.skipif(shutil.which("ssh") is None, reason="there is no ssh: install openssh-client")
 PIPE = """
 import os, socket, sys, threading
 connection = socket.create_connection(sys.argv[1:3])

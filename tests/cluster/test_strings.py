@@ -16,7 +16,6 @@ from tests.cluster.jobs import spec as lab_spec
 from tests.cluster.lab import Lab
 from tests.support.jobs import events, manager, wait_over
 
-pytestmark = pytest.mark.cluster
 NASTY = "it's; touch hacked $(touch hacked) `touch hacked` \"x\" & | > hacked #ü\\"
 
 

@@ -16,7 +16,7 @@ from tests.support.families import COMMON, FAMILIES
 from tests.support.inputs import CONF, needs, write_data
 from tests.support.jobs import manager, trajectory, wait_over, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 
 def test_simulations_are_shared_out_over_hosts_with_the_same_bits(lab: Lab, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from tests.cluster.lab import Lab
 from tests.support.jobs import manager
 from tests.support.pages import SPEC_NAME, split_at_hosts
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("forked_jobs")]
+pytestmark = pytest.mark.usefixtures("forked_jobs")
 
 
 def follow_on_hosts(page: str, lab: Lab) -> dict[str, str]:

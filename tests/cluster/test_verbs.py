@@ -22,8 +22,6 @@ from tests.cluster.lab import Lab
 from tests.support.faults import wait_for
 from tests.support.jobs import ROOT, manager, trajectory, wait_over
 
-pytestmark = pytest.mark.cluster
-
 
 def says(*arguments: str, code: int = 0) -> Any:
     done = manager(*arguments, "--json")
@@ -99,7 +97,6 @@ def test_submit_names_the_processes_of_a_run_whose_folder_was_deleted(lab: Lab, 
     wait_for(lambda: not processes.marked(KUIPER_RUN=first["run_id"]))
 
 
-@pytest.mark.long
 def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> None:
     for host in lab.hosts:  # of other submitters, whose code would have to stay
         shutil.rmtree(Path(host.home, "kuiper"), ignore_errors=True)
@@ -143,7 +140,6 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
     nothing_left(alive)
 
 
-@pytest.mark.long
 def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
     """`pip install .` elsewhere, beside the packages of this interpreter; its groups and its code travel."""
     source, place = tmp_path / "source", tmp_path / "env"

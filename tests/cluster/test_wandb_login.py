@@ -18,8 +18,6 @@ from tests.support.jobs import manager
 from tests.support.pages import blocks
 from tests.wandb_server import KEY, WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
-pytestmark = pytest.mark.cluster
-
 
 def wandb(*words: str) -> None:
     done = subprocess.run([sys.executable, "-m", "wandb", *words], capture_output=True, text=True, timeout=120)

@@ -184,12 +184,12 @@ INTENDED = [
 ]
 
 
-def breaches(job: Job, root: Path, placement: str = "", sets: int = 3) -> Iterator[str]:
-    """Run a job with some of its three sets of changes, or only with one of `PLACEMENTS`, and describe what differs."""
+def breaches(job: Job, root: Path, placement: str = "") -> Iterator[str]:
+    """Run a job with each of its three sets of changes, or only with one of `PLACEMENTS`, and describe what differs."""
     first = simulate(job, root)
     yield from _faults_of_one_run(job, root, first)
     comparison = _Comparison(job, root, first)
-    for names in [[placement]] if placement else [] if job.has(*LARGE) else random.Random(str(job.ids)).sample(_sets_of_changes(job), sets):
+    for names in [[placement]] if placement else [] if job.has(*LARGE) else _sets_of_changes(job):
         if found := comparison.differences(names):
             alone = [each for name in names for each in comparison.differences([name])] if len(names) > 1 else []
             yield from alone or found

@@ -44,13 +44,11 @@ def generated(root, choice):
     return next(job for job in jobs if job.conf.get("num_byzantine") and not refusal(job, root))
 
 
-@pytest.mark.combinations
 def test_generated_jobs_on_real_processes(root, tmp_path):
     choices = ["compressor=top_k", *(f"algorithm={name}" for name in ("fedavg", "byzsgd", "learn", "robust_gossip", "ad_psgd"))]
     assert loaded_late([stage(generated(root, choice).spec(root), tmp_path) for choice in choices]) == {}
 
 
-@pytest.mark.combinations
 def test_the_kernels_of_large_models(tmp_path):
     common = {"dataset": "digits", "model": {"mlp": {"hidden": [1024, 1024]}}, "num_workers": 3, "steps": 2, "clock": "wall"}
     confs = [

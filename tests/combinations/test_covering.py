@@ -60,7 +60,6 @@ def assert_covered(covering, root):
                 simulate(job_of(ids), root)
 
 
-@pytest.mark.combinations
 def test_every_choice_occurs_and_every_pair_of_features_occurs_or_is_refused(covering, root):
     assert_covered(covering, root)
     assert covering.jobs() == stored(), "run `python -m tests.combinations.covering` to bring jobs.txt up to date"

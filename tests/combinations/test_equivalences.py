@@ -11,10 +11,8 @@ from tests.combinations.equivalences import breaches, can_place
 from tests.combinations.jobs import job_of
 from tests.combinations.running import simulate
 
-SAMPLE, PARTS = 16, 60
-"""`make test` runs the first jobs. The others are divided into so many cases."""
 SEEDS, JOBS_PER_SEED = 40, 4
-"""Further jobs for `make test-long`. Covering every pair of single choices would take thousands."""
+"""Jobs beyond the covering set. Covering every pair of single choices would take thousands."""
 PLACED = [
     *(("processes", f"algorithm={name}") for name in ("parameter_server", "all_reduce", "byzsgd", "diloco", "fedavg", "fedper", "fedbuff", "d_psgd")),
     *(("processes", each) for each in ("local_update=own", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
@@ -23,52 +21,34 @@ PLACED = [
 """Real processes take seconds, so they run one job with each of these choices."""
 
 
-def assert_equivalent(jobs, root, placement="", sets=3):
+def assert_equivalent(jobs, root, placement=""):
     found = []
     for job in (job_of(ids) for ids in jobs if is_accepted(ids, root)):  # test_covering.py replaces the others
         try:
-            found += [f"{breach}\n{job}" for breach in breaches(job, root, placement, sets)]
+            found += [f"{breach}\n{job}" for breach in breaches(job, root, placement)]
         except Exception as error:
             error.add_note(str(job))
             raise
     assert not found, "\n\n".join(found)
 
 
-@pytest.mark.parametrize("number", range(SAMPLE))
-def test_the_sample(root, number):
-    assert_equivalent(stored()[number : number + 1], root)
+@pytest.mark.parametrize("number", range(len(stored())))
+def test_the_covering_set(root, number):
+    assert_equivalent([stored()[number]], root)
 
 
-@pytest.mark.combinations
-@pytest.mark.parametrize("part", range(PARTS))
-def test_the_covering_set(root, part):
-    """To fit the time of CI, every job is checked against plain PyTorch, and every second gets one set of changes."""
-    jobs = stored()[SAMPLE + part :: PARTS]
-    assert_equivalent(jobs[part % 2 :: 2], root, sets=1)
-    assert_equivalent(jobs[1 - part % 2 :: 2], root, sets=0)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("part", range(PARTS))
-def test_the_covering_set_with_all_changes(root, part):
-    assert_equivalent(stored()[SAMPLE + part :: PARTS], root)
-
-
-@pytest.mark.combinations
 @pytest.mark.parametrize(("placement", "needed"), PLACED)
 def test_real_processes_equal_a_simulation(root, placement, needed):
     jobs = (ids for ids in stored() if needed in ids and "clock=wall" not in ids and is_accepted(ids, root))
     assert_equivalent([next(ids for ids in jobs if can_place(job_of(ids), root, placement))], root, placement)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_pairs_of_single_choices(root, seed):
     """Unlike in the covering set, choices with the same properties count apart, and destructive ones are combined too."""
     assert_equivalent(Covering(root, exhaustive=True, seed=seed).jobs(JOBS_PER_SEED), root)
 
 
-@pytest.mark.combinations
 @pytest.mark.parametrize("attack", ["nan", "inf"])
 def test_every_algorithm_that_takes_the_median_survives_an_attack_that_is_not_finite(root, attack):
     jobs = [(f"algorithm={name}", "aggregator=median", f"attack={attack}") for name in registry.table("algorithm")]

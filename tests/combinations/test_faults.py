@@ -58,7 +58,6 @@ FAULTS = {
 """Each fault, the function that it replaces, and the choices of the jobs that are searched for it."""
 
 
-@pytest.mark.combinations
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
 def test_a_planted_fault_is_found(root, monkeypatch, fault):
     monkeypatch.setattr(self_check, "_check", lambda *arguments: (True, ""))  # it would refuse some of these jobs first

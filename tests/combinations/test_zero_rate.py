@@ -11,7 +11,6 @@ def factor(step):
     return [0, 1, 1e-60, 1][step % 4]
 
 
-@pytest.mark.sampled("scaffold", "qfedavg")
 @pytest.mark.parametrize("name", registry.table("algorithm"))
 def test_a_rate_of_zero(name, root, caplog):
     length = "rounds" if registry.table("algorithm")[name].get("_unit_") == "round" else "steps"

@@ -98,7 +98,6 @@ def test_a_newer_key_can_still_be_set_beside_such_a_folder(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("key", ADDED)
-@pytest.mark.sampled
 def test_a_users_group_keeps_the_name_of_a_newer_key(key: str, tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(sys, "path", list(sys.path))
     module = f"damped_by_{key}"
@@ -133,7 +132,6 @@ def test_a_released_run_and_a_new_one_differ_only_in_what_the_user_changed(home:
 
 @pytest.mark.parametrize("version", ["0.3.0"])
 @pytest.mark.parametrize("name", ["finished", "table", "personalised", "pytorch"])
-@pytest.mark.sampled
 def test_a_released_run_is_reused_when_other_code_is_accepted(name: str, home: Path) -> None:
     ledger.register(home / "logs")
     [job] = ledger.find(name)

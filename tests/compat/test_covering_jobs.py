@@ -15,7 +15,6 @@ CORRECTIONS = {}
 """The jobs that gave a wrong result and are refused now: {(version, line from 0): the entry of CHANGELOG.md}."""
 
 
-@pytest.mark.sampled("0-0.5.0")
 @pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.5.0") :])
 @pytest.mark.parametrize("part", range(PARTS))
 def test_a_released_job_is_accepted_or_a_listed_correction(part, version, tmp_path):

@@ -49,7 +49,6 @@ def fork_is_refused_as_too_old() -> None:
 
 
 @pytest.mark.parametrize("name", VERSIONS)
-@pytest.mark.sampled
 def test_a_file_of_a_newer_kuiper_is_refused(name: str, home: Path) -> None:
     ledger.register(home / "logs")
     pattern, read = READERS[name]

@@ -25,7 +25,6 @@ def move(home: Path) -> Path:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.sampled
 def test_tables_are_the_same_after_a_move(home: Path) -> None:
     before = [str(kuiper.table(kuiper.load(name))) for name in ("study", "finished")]
     move(home)
@@ -43,9 +42,7 @@ def test_a_reused_run_with_an_absolute_path_is_that_of_the_copy(home: Path) -> N
     assert [run.folder.parent.name for run in kuiper.load("study")] == ["seed=2"]
 
 
-@pytest.mark.cluster
-@pytest.mark.parametrize("version", [
-    *(pytest.param(version, marks=pytest.mark.exhaustive) for version in VERSIONS[:-1]), VERSIONS[-1]])
+@pytest.mark.parametrize("version", VERSIONS)
 def test_resume_after_a_move_reaches_the_released_result(version: str, home: Path, command: Any) -> None:
     new = move(home)
     command("resume federated")
@@ -65,7 +62,6 @@ def test_a_project_that_the_release_moved_has_its_runs_from_both_places(version,
     assert list(stopped.loss) == released["carried"]["loss"][:3]
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.6.0") :])
 def test_a_run_that_the_release_moved_is_resumed_after_another_move(version, home, command):
     os.chdir((home / "project").rename(home / "third_place"))

@@ -24,7 +24,6 @@ def test_a_program_computes_what_it_did_with_the_release(version: str, home: Pat
 
 
 @pytest.mark.parametrize("name", [*SIMULATED, "gossip"])
-@pytest.mark.sampled
 def test_a_users_copy_of_released_group_files_trains_alike(version: str, name: str, home: Path) -> None:
     path = home / "specs" / f"{name}.yml"
     spec = yaml.safe_load(path.read_text())

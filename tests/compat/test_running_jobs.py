@@ -21,7 +21,7 @@ from tests.support.agents import RUN_ID, SLEEP, Case, series_of, sh
 from tests.support.faults import wait_for
 from tests.support.releases import assert_released_result
 
-pytestmark = [pytest.mark.cluster, pytest.mark.parametrize("version", ["0.3.0"])]
+pytestmark = pytest.mark.parametrize("version", ["0.3.0"])
 
 
 @pytest.fixture

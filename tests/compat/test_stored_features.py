@@ -121,7 +121,6 @@ def test_the_current_code_continues_a_run_that_paused_at_a_rung(version: str, ho
     assert_released_result(version, run.folder)
 
 
-@pytest.mark.cluster
 def test_a_paused_search_ends_with_the_released_winner(version: str, command: Any) -> None:
     assert not lost_keys(version, "wait search", command("wait search"))
     [run] = kuiper.load("search")
@@ -130,7 +129,6 @@ def test_a_paused_search_ends_with_the_released_winner(version: str, command: An
     assert sorted(job["state"] for job in command("status search")) == ["STOPPED", "STOPPED", "SUCCEEDED"]
 
 
-@pytest.mark.cluster
 def test_a_finished_run_is_forked_and_trained_longer(version: str, home: Path, command: Any) -> None:
     [stored] = (home / "logs/fork").iterdir()
     assert not lost_keys(version, "fork", command(FORK))

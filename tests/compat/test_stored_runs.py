@@ -44,7 +44,7 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
 
 @pytest.mark.parametrize(("version", "asks_hosts"), [
     *((version, False) for version in VERSIONS),
-    *(pytest.param(version, True, marks=pytest.mark.cluster) for version in VERSIONS[1:])])
+    *((version, True) for version in VERSIONS[1:])])
 def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr("sys.executable", str(fork_server.python()))  # for the processes of `check --build` and `plan`
     lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]
@@ -80,7 +80,6 @@ def ran_code_of(run_dir: Path) -> str:
     return "0.2.0" if version == "0.1.0" and (package / "warm.py").exists() else version
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(("version", "code", "name"), [
     ("0.1.0", "0.1.0", "gossip"), ("0.1.0", TODAY, "gossip"), ("0.2.0", "0.2.0", "gossip"),
     ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
@@ -98,7 +97,6 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
     assert_released_result(version, run_dir)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(("version", "code"), [
     ("0.1.0", "0.1.0"), ("0.1.0", TODAY), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
     ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0")])
@@ -115,7 +113,6 @@ def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, h
         assert_released_result(version, run_dir)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("version", VERSIONS[1:])
 def test_a_released_spec_gives_the_released_result(version: str, command: Any) -> None:
     for verb, argument in (("submit", "specs/finished.yml"), ("retry", "finished")):

@@ -18,7 +18,6 @@ from kuiper.errors import SpecError
 from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, simulate, text_table
 from tests.support.jobs import events
 
-pytestmark = pytest.mark.pretrained
 HEAD = ["RED", "BLUE", "GREEN"]
 TEXTS, LABELS = [row["text"] for row in ROWS], [row["label"] for row in ROWS]
 LETTERS = ["<eos>", "<bos>", *"abcdefghijklmnopqrstuvwxyz ", "\n"]

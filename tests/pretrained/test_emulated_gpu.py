@@ -10,8 +10,6 @@ from tests.pretrained.jobs import image_folder, simulate, text_table
 from tests.support.gpu_jobs import losses
 from tests.support.pretrained import model
 
-pytestmark = pytest.mark.pretrained
-
 
 @pytest.mark.parametrize("name, options, job", [
     ("llama", {"lora": {}}, {"task": "language"}),

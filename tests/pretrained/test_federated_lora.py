@@ -10,7 +10,6 @@ from tests.pretrained.jobs import builder, simulate, text_table
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, TEXTS, model
 
-pytestmark = pytest.mark.pretrained
 CLIENTS, ROUNDS, LOCAL_STEPS, LR = 4, 3, 2, 0.1
 FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": LOCAL_STEPS}},
           "steps": None, "rounds": ROUNDS}

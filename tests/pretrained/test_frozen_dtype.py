@@ -25,7 +25,6 @@ from tests.pretrained.jobs import builder, image_folder, simulate, text_table
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, TEXTS, model
 
-pytestmark = pytest.mark.pretrained
 HALF = {"frozen_dtype": "bfloat16"}
 
 

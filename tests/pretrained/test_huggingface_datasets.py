@@ -16,8 +16,6 @@ from kuiper.errors import SpecError
 from tests.pretrained.frames import assert_matches, random_frames
 from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, text_table
 
-pytestmark = pytest.mark.pretrained
-
 
 @pytest.fixture
 def datasets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:

@@ -7,7 +7,6 @@ from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.table.huggingface import huggingface
 
-pytestmark = pytest.mark.pretrained
 FRAME = pd.DataFrame({"site": ["007", "7", "8"], "label": ["01", "1", "1"], "kind": ["None", "", "x"], "text": ["NA", "null", "a"]})
 
 

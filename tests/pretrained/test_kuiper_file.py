@@ -15,7 +15,6 @@ from kuiper.analysis.saved_model import load
 from kuiper.record import load_perf
 from kuiper.runtime.process import Process
 
-pytestmark = pytest.mark.pretrained
 SMALL = {"embedding_size": 8, "hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 16}
 
 

@@ -21,7 +21,6 @@ from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, s
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, PAIRS, TEXTS, model
 
-pytestmark = pytest.mark.pretrained
 LORA = {"lora": {"r": 2, "alpha": 4}}
 
 

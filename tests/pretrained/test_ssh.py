@@ -15,8 +15,6 @@ from tests.cluster.jobs import few, spec
 from tests.pretrained.jobs import JOB, simulate, text_table
 from tests.support.jobs import follow, manager
 
-pytestmark = [pytest.mark.pretrained, pytest.mark.long]
-
 
 def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Path) -> None:  # noqa: F811
     job = JOB | {"model": {"pretrained": {"name": str(models / "gpt2"), "lora": {"dropout": 0.1}}},

@@ -8,8 +8,6 @@ from kuiper.attacks.triggers import word_trigger
 from tests.pretrained.jobs import ROWS, builder, simulate, text_table
 from tests.support.jobs import events
 
-pytestmark = pytest.mark.pretrained
-
 
 @pytest.mark.parametrize(("name", "length", "pair"), [("bert", 12, None), ("bert", 7, None), ("gpt2", 12, None),
                                                       ("gpt2", 5, None), ("bert", 14, "other")])

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from kuiper import registry
 from tests.emulated_gpu import emulated_gpu
@@ -18,18 +15,6 @@ from tests.support.jobs import events, write_spec
 Conf = dict[str, Any]
 SERVER = {"algorithm": "parameter_server", "num_workers": 3, "steps": 3}
 ATTACKED = {**SERVER, "num_workers": 7, "num_byzantine": 1, "attack": "ipm", "aggregator": "median"}
-
-
-def slow_but(names: Collection[str], quick: Collection[str], short: Collection[str] | None = None) -> list[Any]:
-    """Return cases for `make test` if they are quick, else for `make test-slow`; outside `short`, for `make test-long`."""
-    assert set(quick) <= set(names)
-    marks = {name: pytest.mark.slow if short is None or name in short else pytest.mark.exhaustive for name in names}
-    return [pytest.param(name, marks=() if name in quick else marks[name]) for name in names]
-
-
-def choices(conf: Conf, *keys: str) -> set[tuple[str, str]]:
-    """Return what a job chooses for some keys, without the parameters."""
-    return {(key, registry.split(conf[key])[0]) for key in keys if key in conf}
 
 
 def be_on_gpu(*arguments: Any) -> None:

@@ -15,8 +15,6 @@ import pytest
 from kuiper.agent import processes
 from tests.support.agents import RUN_ID, SLEEP, Case, sh, until
 
-pytestmark = pytest.mark.cluster
-
 
 def test_stop_finds_everything_and_only_that(case: Case, tmp_path: Path) -> None:
     other = Case(tmp_path / "other" / "ps", RUN_ID + "0")  # one whose id begins alike

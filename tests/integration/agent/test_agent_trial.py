@@ -11,8 +11,6 @@ import pytest
 from kuiper.agent import processes, protocol
 from tests.support.agents import AGENT, LONG, RUN_ID, sleepers, until
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.mark.parametrize(("script", "seconds", "code"), [
     (f"(setsid env -i sleep {LONG} &); setsid -f sleep {LONG}; exit 7", "600", 7),

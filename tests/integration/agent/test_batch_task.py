@@ -15,8 +15,6 @@ from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers.batch import Batch
 from tests.support.agents import AGENT, SLEEP, Case
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_process_that_cannot_listen_on_its_node_of_slurm(case: Case) -> None:
     """Nobody starts it who would hear that: the others learn it from its exit.json."""

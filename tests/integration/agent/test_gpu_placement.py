@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.jobs import manager, write_spec
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("cold")]
+pytestmark = pytest.mark.usefixtures("cold")
 
 JOB = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 1}
 SITE = """

@@ -57,7 +57,6 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
     return [python, "-I", str(folder)]
 
 
-@pytest.mark.sampled
 def test_a_job_and_one_behind_it(program: list[str], tmp_path: Path) -> None:
     case, queued, stopped = (Case(tmp_path / "runs" / "job" / name / "ps", f"{RUN_ID}-{name}", program) for name in "abc")
     case.start(SLEEP, retry=1, setup_commands=["export A=b"])

@@ -90,7 +90,6 @@ def test_agents_queue_and_stop_on_macos(agent: list[str], python: str, tmp_path:
     assert queued.json("exit.json")["code"] == 3
 
 
-@pytest.mark.cluster
 def test_stop_after_the_agent_was_killed_on_macos(agent: list[str], tmp_path: Path) -> None:
     case = Case(tmp_path / "run" / "ps", program=agent)
     case.start(sh(f"sleep {LONG} & wait"))
@@ -99,7 +98,6 @@ def test_stop_after_the_agent_was_killed_on_macos(agent: list[str], tmp_path: Pa
     assert json.loads(case.stop().stdout) == {"left": []} and not sleepers()
 
 
-@pytest.mark.cluster
 def test_a_trial_on_macos(agent: list[str]) -> None:
     done = subprocess.run([*agent, "trial", "60", *sh(f"(env -i sleep {LONG} &); exit 7")], timeout=120)
     assert done.returncode == 7 and not sleepers()
@@ -110,8 +108,6 @@ def test_a_mac_is_refused_as_a_remote_host(python: str, tmp_path: Path) -> None:
     assert done.returncode == 1 and "must run Linux" in done.stderr and "Traceback" not in done.stderr
 
 
-@pytest.mark.cluster
-@pytest.mark.long
 def test_a_local_job_on_macos_equals_one_on_linux(python: str, tmp_path: Path) -> None:
     path = write_spec(tmp_path, "local", CONF, 1, log_path=str(tmp_path / "logs"), setup_commands=["export A=b"])
     job = only(on_mac(python, "submit", path, "--follow", "--json"))
@@ -124,7 +120,6 @@ def test_a_local_job_on_macos_equals_one_on_linux(python: str, tmp_path: Path) -
     assert not list(tmp_path.glob("logs/local/*")) and not list(tmp_path.glob("logs/.code/*"))
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("helpers", [{"pool": 1}, {"loader_workers": 1}], ids=["pool", "loader"])
 def test_helper_processes_on_macos(helpers: dict[str, int], python: str, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(OWN_DATA)

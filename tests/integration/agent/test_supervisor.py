@@ -16,8 +16,6 @@ import pytest
 from kuiper.agent import files, processes, supervisor
 from tests.support.agents import RUN_ID, Case, sh, until
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_run_that_succeeds_outlives_its_starter_and_is_started_once(case: Case) -> None:
     waits = [*sh('echo begin; until test -e "$0/go"; do sleep 0.05; done; echo end'), str(case.folder)]

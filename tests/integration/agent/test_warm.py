@@ -22,7 +22,6 @@ from tests.support.faults import wait_for
 from tests.support.jobs import gate_at, trajectory, write_spec
 from tests.support.series import seen
 
-pytestmark = pytest.mark.cluster
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "aggregator": "median",
         "num_workers": 4, "steps": 150, "eval_interval": 50, "checkpoint_interval": 5, "schedule": "paced"}

@@ -10,7 +10,6 @@ import pytest
 from tests.support import forked
 from tests.support.jobs import events, own_choice, write_spec
 
-pytestmark = pytest.mark.cluster
 
 COMMON = {"dataset": "digits", "aggregator": "median", "batch_size": 1, "steps": 10, "schedule": "held",
           "security": "none"}

@@ -30,7 +30,6 @@ def test_processes_equal_the_simulation(clock: str, tmp_path: Path) -> None:
         assert found == expected
 
 
-@pytest.mark.cluster
 def test_the_job_continues_without_a_lost_worker(tmp_path: Path) -> None:
     source = FAULTY.format(faults=[(7, "worker_2")], at="worker_2", logs=str(tmp_path / "logs"))
     own_choice(tmp_path, "schedule", "faulty", source)

@@ -1,7 +1,7 @@
-"""The law of the design: one spec, one seed, one trajectory, bit for bit, wherever the nodes are.
+"""One spec and one seed give one result, bit for bit: wherever the nodes are, and however the run is interrupted.
 
-Each family runs as a simulation, and as local processes of which some have one node and some two; sequential engine,
-full quorum, an attack in every row.
+Each family is simulated once. That run is compared with one that is killed twice and resumed, with a short one that is
+continued, and with local processes of which some have one node and some two.
 """
 
 from __future__ import annotations
@@ -11,30 +11,71 @@ from pathlib import Path
 import pytest
 
 from kuiper import registry
+from kuiper.algorithms.base import Algorithm
 from tests.support import forked
+from tests.support.continuing import result, simulate
 from tests.support.families import COMMON, FAMILIES
 from tests.support.jobs import events, follow, trajectory, write_spec
+from tests.support.resuming import Killed
+
+QUORUM = FAMILIES["parameter_server"] | {"algorithm": "parameter_server", "aggregator": "median", "quorum": "n-f", "worker_momentum": "storm"}
+"""On the wall clock, its result depends on who answers first."""
 
 
 def test_every_yaml_is_in_the_table() -> None:
     assert set(registry.table("algorithm")) <= {registry.split(conf["algorithm"])[0] for conf in FAMILIES.values()}
 
 
-@pytest.mark.sampled("parameter_server", "all_reduce", "diloco", "d_psgd", "ad_psgd", "fedavg", "fedper", "byzsgd")
-@pytest.mark.parametrize("family", FAMILIES)
-def test_placement_changes_no_bit(family: str, tmp_path: Path) -> None:
-    conf = {**COMMON, **FAMILIES[family]}
-    expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
+def killed_twice(folder, conf, monkeypatch):
+    """The second attempt continues from the first one's checkpoint, and leaves another."""
+    lr_scale = Algorithm.lr_scale
+    for last in (4, 5):
+        def dying(self, step):
+            if step == last:
+                raise Killed
+            return lr_scale(self, step)
+
+        with monkeypatch.context() as patch, pytest.raises(BaseExceptionGroup):
+            patch.setattr(Algorithm, "lr_scale", dying)
+            simulate(folder, conf, resume=last == 5)
+    return simulate(folder, conf, resume=True)
+
+
+def continued(folder, conf):
+    """Finish a shorter run and train it to the full length. Return None if it records why that would differ."""
+    diloco = conf["algorithm"].get("diloco", {}) if isinstance(conf["algorithm"], dict) else {}
+    [end] = events(simulate(folder, conf | {f"{registry.unit(conf)}s": 3 * diloco.get("local_steps", 1)}), "end")
+    if "length_dependence" in end:
+        assert conf.get("schedule") == "cosine" or diloco["delay"], end
+        return None
+    return simulate(folder, conf, resume=True)
+
+
+def placed(folder, conf):
     workers, servers = (-(-count * 2 // 3) for count in (conf["num_workers"], conf.get("num_servers", 1)))
-    placed = forked.follow(write_spec(tmp_path, "b", conf, workers, ps_ip=[f"localhost:{servers}"]))
+    run_dir = forked.follow(write_spec(folder, "placed", conf, workers, ps_ip=[f"localhost:{servers}"]))
+    assert not events(run_dir, "gone")
+    return run_dir
+
+
+@pytest.mark.parametrize("family", [*FAMILIES, "quorum"])
+def test_resuming_training_longer_and_placement_change_no_bit(family, tmp_path, monkeypatch):
+    conf = COMMON | FAMILIES.get(family, QUORUM)
+    simulated = conf | {"checkpoint_interval": 2, "devices": "lognormal"}
+    whole = simulate(tmp_path / "whole", simulated)
+    expected = trajectory(whole)
     assert len(expected["losses"]) == (conf.get("steps") or conf["rounds"])
     assert len({each[-2:] for each in expected["evaluations"]}) == len(expected["evaluations"]), "nothing was learned"
-    assert trajectory(placed) == expected and not events(placed, "gone")
+
+    assert result(killed_twice(tmp_path / "killed", simulated, monkeypatch)) == result(whole)
+    if longer := continued(tmp_path / "longer", simulated):
+        assert result(longer) == result(whole)
+    if family != "quorum":
+        assert trajectory(placed(tmp_path, conf)) == expected
 
 
-@pytest.mark.sampled("parameter_server")
 @pytest.mark.parametrize("family", ["parameter_server", "d_psgd_adapt_first", "fedavg"])
-def test_nor_with_nodes_that_are_computed_together(family: str, tmp_path: Path) -> None:
+def test_placement_changes_no_bit_of_nodes_that_are_computed_together(family: str, tmp_path: Path) -> None:
     """An MLP without dropout: the simulation has one block of 7 nodes, and the processes have 2 or 3."""
     conf = {**COMMON, **FAMILIES[family], "model": {"mlp": {"hidden": [32]}}, "engine": "auto", "num_workers": 7}
     expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
@@ -51,8 +92,7 @@ LARGE = {"dataset": {"synthetic": {"features": 1001, "test_samples": 20}}, "mode
     ("all_reduce", 2, {"row_dtype": "bfloat16"}), ("all_reduce", 3, {"compressor": "top_k"}),
     ("all_reduce", 3, {"compressor": "power_sgd_all_reduce"}),
 ])
-@pytest.mark.slow
-def test_nor_with_a_large_model(algorithm: str, workers: int, more: dict[str, str], tmp_path: Path) -> None:
+def test_placement_changes_no_bit_of_a_large_model(algorithm: str, workers: int, more: dict[str, str], tmp_path: Path) -> None:
     conf = {**COMMON, **LARGE, "algorithm": algorithm, "num_workers": workers, **more}
     expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))
     assert len({bits for *_, bits in expected["evaluations"]}) == 2, "nothing was learned"
@@ -60,8 +100,7 @@ def test_nor_with_a_large_model(algorithm: str, workers: int, more: dict[str, st
 
 
 @pytest.mark.usefixtures("cold")
-@pytest.mark.slow
-def test_nor_does_a_submit(tmp_path: Path) -> None:
+def test_a_submit_changes_no_bit(tmp_path: Path) -> None:
     """With agents, and processes that import everything themselves."""
     conf = {**COMMON, **FAMILIES["parameter_server"]}
     expected = trajectory(forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True))

@@ -99,7 +99,6 @@ def results(run: Path, *of_steps: str) -> list[Any]:
     ("", {}, {"optimizer": {"adam": {"lr": 0.01}}}), ("Named", {"head": "1.bias"}, {}), ("Named", {"head": " "}, {}),
     ("Dynamic", {"local_epochs": 1.0}, {}),
 ])
-@pytest.mark.sampled
 def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, conf: dict, tmp_path: Path) -> None:
     path = spec(tmp_path, variant, options, **conf)
     run, builder = simulate(path), Builder(compose(load(path, simulate=True), True))
@@ -149,7 +148,6 @@ def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, con
         [ROUNDS, np.mean(losses), np.mean(accuracies), min(accuracies)], rel=1e-5)
 
 
-@pytest.mark.slow
 def test_heads_are_not_sent_and_scoring_is_free(tmp_path: Path) -> None:
     often, seldom = (simulate(spec(tmp_path / str(n), eval_interval=n, devices="lognormal")) for n in (1, 5))
     assert results(often, "clock", "bytes_in", "bytes_out")[1:] == results(seldom, "clock", "bytes_in", "bytes_out")[1:]
@@ -165,7 +163,6 @@ def test_heads_are_not_sent_and_scoring_is_free(tmp_path: Path) -> None:
         "devices": "lognormal", "compressor": {"power_sgd": {"rank": 1}}, "aggregator": "median", "num_byzantine": 1,
         "attack": {"min_max": {"knowledge": "own", "batches": 2}}, "validation": 0.1}),
 ])
-@pytest.mark.sampled
 def test_processes_and_resumed_runs_equal_the_simulation(variant: str, options: dict, conf: dict, tmp_path: Path) -> None:
     path, costs = spec(tmp_path, variant, options, **conf), ("clock", "bytes_in", "bytes_out") if conf else ()
     job = forked.Forked(path, simulate=True)
@@ -180,7 +177,6 @@ def test_processes_and_resumed_runs_equal_the_simulation(variant: str, options: 
         assert results(each.run_dir, *costs) == expected
 
 
-@pytest.mark.slow
 def test_a_lost_process_stops_the_job_and_resume_restores_its_heads(tmp_path: Path) -> None:
     everyone = {"clients_per_round": N}
     job = forked.Forked(spec(tmp_path / "crash", "Crashing", everyone, {"on_failure": {"tolerate": 1}}))

@@ -54,7 +54,6 @@ def test_gossip_compares_with_the_weights_of_the_graph():
     ],
     ids=["server", "peers", "servers", "diloco", "federated", "gossip", "gossip-graph-weights"],
 )
-@pytest.mark.sampled
 def test_every_family_records_whom_it_rejects(tmp_path, conf, honest):
     """Multi-Krum keeps n - f - 2 = 5 of the 7 honest inputs. The gossip aggregators leave out just the f farthest."""
     job = follow(write_spec(tmp_path, "rejects", JOB | conf, 1, mode="simulate"))
@@ -64,7 +63,6 @@ def test_every_family_records_whom_it_rejects(tmp_path, conf, honest):
         assert (step["attackers_rejected"], step["honest_rejected"]) == pytest.approx((100, 100 * honest))
 
 
-@pytest.mark.slow
 def test_tables_and_plots_offer_both_shares(tmp_path):
     conf = {name: value for name, value in JOB.items() if name != "aggregator"} | {"steps": 3}
     study = {"grid": {"aggregator": ["multi_krum", "krum", "median"]}}

@@ -31,7 +31,6 @@ def slow_spec(folder: Path, conf: dict[str, Any], processes: int = 2) -> Path:
     return write_spec(folder, "slow", CONF | conf, processes, allow=["slow"])
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [{"algorithm": "all_reduce"}, {"algorithm": "no_comm"}, GOSSIP | {"clock": "virtual"}],
                          ids=["all_reduce", "no_comm", "virtual"])
 def test_peers_are_at_most_two_evaluations_ahead_and_compute_the_same(conf: dict[str, Any], tmp_path: Path) -> None:
@@ -44,9 +43,7 @@ def test_peers_are_at_most_two_evaluations_ahead_and_compute_the_same(conf: dict
     assert trajectory(run) == trajectory(forked.follow(spec, simulate=True))
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("lost", ["ps", "worker_2"])
-@pytest.mark.slow
 def test_a_lost_process_does_not_block_waiting_peers(lost: str, tmp_path: Path) -> None:
     (tmp_path / "gate").touch()
     job = only(manager("submit", str(slow_spec(tmp_path, GOSSIP)), "--json"))

@@ -13,7 +13,6 @@ import pytest
 import kuiper
 from tests.support.jobs import events, manager, write_spec
 
-pytestmark = pytest.mark.slow
 CONF = {"algorithm": "parameter_server", "num_workers": 5, "num_byzantine": 1, "dataset": "digits", "model": "softmax",
         "validation": 0.2, "steps": 12, "eval_interval": 2, "optimizer": "sgd"}
 DIVERGES = 2_000_000_000  # as a seed, and so as the learning rate
@@ -59,7 +58,7 @@ def time_to(job: dict, target: float) -> float | None:
     return first["clock"] if first and first["step"] > inherited else None
 
 
-@pytest.mark.parametrize("case", [0, 1, *(pytest.param(case, marks=pytest.mark.exhaustive) for case in range(2, 12))])
+@pytest.mark.parametrize("case", range(12))
 def test_studies_with_divergence_and_early_ends(case: int, tmp_path: Path) -> None:
     draw = random.Random(case)
     ending = [{"stop_at": {"top_1": draw.randint(45, 70)}}, {"patience": 1}, {}][case % 3]

@@ -118,7 +118,6 @@ def test_a_run_works_with_the_other_commands(command: Any) -> None:
     assert Path("a.svg").stat().st_size and Path("a.csv").stat().st_size
 
 
-@pytest.mark.slow
 def test_quitting_at_a_breakpoint_stops_the_run_and_resume_finishes_it(command: Any) -> None:
     with paused_at_breakpoint() as child:
         assert state(command) == ("RUNNING", "")
@@ -134,7 +133,6 @@ def test_quitting_at_a_breakpoint_stops_the_run_and_resume_finishes_it(command: 
     assert resumed.loss == pytest.approx(whole.loss, rel=1e-6) and len(whole.loss) == 4
 
 
-@pytest.mark.slow
 def test_a_breakpoint_in_a_submitted_job_points_to_run(command: Any, monkeypatch: Any) -> None:
     monkeypatch.setenv("ACTION", "breakpoint")
     said = command("submit conf.yml --simulate --follow", 100) + command.stderr
@@ -154,7 +152,6 @@ def test_a_run_records_the_settings_of_its_spec(command: Any) -> None:
     assert pickle.loads(next(loaded.folder.rglob("training_perf")).read_bytes())["config"]["loader_workers"] == 2
 
 
-@pytest.mark.slow
 def test_stop_ends_a_run_that_waits_at_a_prompt(command: Any) -> None:
     with paused_at_breakpoint() as child:
         command("stop job --grace 0")
@@ -165,7 +162,6 @@ def test_stop_ends_a_run_that_waits_at_a_prompt(command: Any) -> None:
     ("raise", RuntimeError, "FAILED", 4), ("exit", SystemExit, "FAILED", 4),
     ("SIGINT", KeyboardInterrupt, "STOPPED", 4), ("SIGTERM", JobFailed, "STOPPED", 7),
 ])
-@pytest.mark.slow
 def test_the_end_is_recorded_while_the_caller_lives_on(
     action: str, raised: type, expected: str, checkpoint: int, command: Any, monkeypatch: Any, caplog: Any
 ) -> None:

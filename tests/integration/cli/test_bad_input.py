@@ -182,7 +182,6 @@ def refused(call: Call, tmp_path: Path, code: int, fragments: tuple[str, ...], *
     assert ledger.jobs() == []
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("what", TABLE)
 def test_a_bad_spec_is_refused(what: str, call: Call, tmp_path: Path) -> None:
     spec, fragments = TABLE[what]

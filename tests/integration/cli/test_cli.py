@@ -48,7 +48,6 @@ def manager(*arguments: object, code: int = 0) -> subprocess.CompletedProcess[st
 @pytest.mark.parametrize("arguments", [
     ["list"], ["status", "x"], ["stop", "x"], ["logs", "x"], ["wait", "x"], ["show", "x"], ["retry", "x"],
     ["clean", "--dry-run"], ["completion", "bash"], ["init", "here.yml"], ["choices", "attack"]])
-@pytest.mark.sampled
 def test_quick_verbs_import_neither_torch_nor_hydra(arguments: list[str]) -> None:
     code = (
         "import sys; from kuiper.cli import main\n"
@@ -102,7 +101,6 @@ def test_a_simulation_followed_to_its_end(conf: Path) -> None:
     manager("logs", "hello", "--errors")
 
 
-@pytest.mark.slow
 def test_leaving_a_job_does_not_stop_it(conf: Path) -> None:
     command = [*MANAGER, "submit", str(conf), "--simulate", "-f", *LONG]
     following = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

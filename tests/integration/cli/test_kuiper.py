@@ -44,7 +44,6 @@ THEIRS = {
 
 
 @pytest.mark.parametrize("layout", THEIRS)
-@pytest.mark.slow
 def test_their_files_train_on_their_data(tmp_path: Path, layout: str) -> None:
     """Data, maps and traces in the published forms; the record is read by the keys of their scripts."""
     data = tmp_path / "data"

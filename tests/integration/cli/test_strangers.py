@@ -54,7 +54,6 @@ def ended(folder: Path, does: str, seeds: list[int] | int) -> list[ledger.Job]:
     return jobs
 
 
-@pytest.mark.slow
 def test_json_of_a_verb_has_one_shape(tmp_path: Path, called: Any) -> None:
     spec = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 1}
     path = str(write_spec(tmp_path, "planned", spec, 0))
@@ -120,7 +119,6 @@ def test_a_state_folder_that_cannot_be_one(tmp_path: Path, called: Any, monkeypa
     assert called("list")[0] == 0 and called("status", "job")[0] == 102
 
 
-@pytest.mark.slow
 def test_resume_says_why_there_is_nothing_to_resume(tmp_path: Path, called: Any) -> None:
     jobs = ended(tmp_path, "true", 1)
     code, _, err = called("resume", "job")
@@ -181,7 +179,6 @@ def test_clean_wants_a_unit(called: Any, time: str) -> None:
     assert code == 2 and ("d" in err.split("->")[1])
 
 
-@pytest.mark.slow
 def test_clean_keeps_to_its_log_path(tmp_path: Path, called: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "other").mkdir()
     mine, other = ended(tmp_path, "true", 1)[0], ended(tmp_path / "other", "true", 1)[0]
@@ -251,7 +248,6 @@ def test_every_verb_has_help_and_there_is_a_version(called: Any) -> None:
 
 
 @pytest.mark.parametrize("words", [["manager.py"], ["-m", "kuiper.cli"]])
-@pytest.mark.slow
 def test_commands_are_named_as_the_user_called_them(tmp_path: Path, words: list[str]) -> None:
     env = {**os.environ, "PYTHONPATH": str(ROOT)}
     (tmp_path / "manager.py").symlink_to(ROOT / "manager.py")

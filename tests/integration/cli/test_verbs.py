@@ -28,7 +28,6 @@ def says(*arguments: str, code: int = 0) -> Any:
     return json.loads(done.stdout)
 
 
-@pytest.mark.slow
 def test_init_writes_what_check_accepts_and_submit_trains(tmp_path: Path) -> None:
     assert manager("init", "--local", "2", "first.yml").returncode == 0
     assert manager("init").returncode == 0
@@ -42,7 +41,6 @@ def test_init_writes_what_check_accepts_and_submit_trains(tmp_path: Path) -> Non
     assert follow(Path("first.yml"))["evaluation"]["top_1"] > 90
 
 
-@pytest.mark.slow
 def test_smoke_needed_retry_and_show(tmp_path: Path) -> None:
     path = write_spec(tmp_path, "job", CONF, 0)
     both = manager("submit", str(path), "--follow", "--detach")
@@ -75,7 +73,6 @@ def test_smoke_needed_retry_and_show(tmp_path: Path) -> None:
     assert says("show", first["run_id"], again["run_id"])["differences"]["code"]["files"] == {"kuiper/run.py": "changed"}
 
 
-@pytest.mark.slow
 def test_a_retried_seed_takes_its_place(tmp_path: Path) -> None:
     follow_all = ["submit", str(write_spec(tmp_path, "job", CONF, 0)), "--simulate", "-f", "-o", "seed=[1,2]"]
     first, second = says(*follow_all)
@@ -102,7 +99,6 @@ def test_plan_tells_and_makes_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
     assert [process["nodes"] for process in host["processes"]] == [[2], [0], [1]]
 
 
-@pytest.mark.slow
 def test_clean_removes_what_is_old(tmp_path: Path) -> None:
     (tmp_path / "logs").mkdir()  # with code of its own
     run = follow(write_spec(tmp_path, "job", CONF, 0), "--simulate")
@@ -120,7 +116,6 @@ def test_clean_removes_what_is_old(tmp_path: Path) -> None:
     assert manager("clean", "--older-than", "a while").returncode == 2
 
 
-@pytest.mark.slow
 def test_job_names_complete(tmp_path: Path) -> None:
     follow(write_spec(tmp_path, "long-name", CONF, 0), "--simulate")
     program = tmp_path / "kuiper"

@@ -23,8 +23,6 @@ from kuiper.config.load import load
 from tests.support.jobs import manager
 from tests.support.projects import CONF, files_in, method, new_project, says
 
-pytestmark = pytest.mark.cluster
-
 
 def reason(*overrides: str) -> str:
     """Return why the job of conf.yml would run again; "" if it would not."""

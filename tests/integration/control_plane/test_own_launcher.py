@@ -19,8 +19,6 @@ from tests.support.forking import begin
 from tests.support.jobs import PACED, PYTHON, manager, only, own_choice, share_code
 from tests.support.pages import blocks
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:

@@ -17,7 +17,6 @@ from tests.support.copies import copy_repository
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, wait_over, write_spec
 
-pytestmark = pytest.mark.cluster
 CONF = {"algorithm": "parameter_server", "aggregator": "mine", "model": "softmax", "dataset": "iris", "num_workers": 2,
         "steps": 6, "checkpoint_interval": 2}
 MINE = """

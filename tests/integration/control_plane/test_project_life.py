@@ -17,7 +17,6 @@ from kuiper.files.messages import warnings_to
 from tests.support.jobs import manager
 from tests.support.projects import files_in, method, new_project, says
 
-pytestmark = pytest.mark.cluster
 ACTIONS = ["submit", "edit", "revert", "comment", "add_seed", "move", "copy", "switch", "forget", "lose_run", "clean"]
 
 
@@ -114,8 +113,7 @@ class Life:
             assert files_in(other.folder) == files
 
 
-@pytest.mark.parametrize(("seed", "repeats"), [
-    (0, 1), *(pytest.param(seed, 2, marks=pytest.mark.exhaustive) for seed in range(1, 9))])
+@pytest.mark.parametrize(("seed", "repeats"), [(0, 1), *((seed, 2) for seed in range(1, 9))])
 def test_results_stay_true_through_the_life_of_a_project(seed: int, repeats: int, tmp_path: Path) -> None:
     life, actions = Life(tmp_path), ACTIONS * repeats
     random.Random(seed).shuffle(actions)

@@ -123,7 +123,6 @@ def test_a_job_from_start_to_stop(spec: Spec) -> None:
     assert again.final is not None and again.final["evaluation"]["top_1"] == 80.0
 
 
-@pytest.mark.slow
 def test_stopping_exp1_leaves_exp10_alone(tmp_path: Path) -> None:
     jobs = [start(make_spec(tmp_path, name)) for name in ("exp1", "exp10")]
     stop(*ledger.find("exp1"))
@@ -175,7 +174,6 @@ def test_a_start_that_cannot_complete_is_rolled_back(tmp_path: Path) -> None:
     assert status.state is State.FAILED and "/no/such/python" in status.reason
 
 
-@pytest.mark.slow
 def test_a_server_that_does_not_say_where_it_listens(spec: Spec) -> None:
     with pytest.raises(JobFailed, match="ps on localhost did not listen within 1 s"):
         start(spec, "mute", join_timeout=1)
@@ -216,7 +214,6 @@ def test_what_stands_in_the_way(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             ledger.find(key)
 
 
-@pytest.mark.slow
 def test_a_submitter_that_dies_in_the_middle(spec: Spec) -> None:
     submitter = os.fork()
     if submitter == 0:

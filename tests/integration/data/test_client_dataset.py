@@ -80,7 +80,6 @@ def test_fedavg_equals_a_plain_loop(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.sampled
 def test_it_trains_as_natural_clients_do(family: str, tmp_path: Path) -> None:
     conf = FAMILIES[family]
     central = "dataset" in conf
@@ -99,7 +98,6 @@ def test_it_trains_as_natural_clients_do(family: str, tmp_path: Path) -> None:
     ("fedavg", {}), ("fedper", {}), ("parameter_server", {}), ("all_reduce", {"transport": "collective"}),
     ("d_psgd", {}), ("byzsgd", {}),
 ])
-@pytest.mark.sampled
 def test_processes_equal_the_simulation_and_read_only_their_own(family: str, more: Any, tmp_path: Path) -> None:
     log = tmp_path / "calls"
     conf = {**FAMILIES[family], **more}
@@ -161,7 +159,6 @@ def test_the_example_equals_a_plain_loop(tmp_path: Path, monkeypatch: Any) -> No
 
 
 @pytest.mark.parametrize("family", ["fedavg", "d_psgd"])
-@pytest.mark.sampled
 def test_a_resumed_run_equals_an_uninterrupted_one(family: str, tmp_path: Path, monkeypatch: Any) -> None:
     conf = {**FAMILIES[family], "checkpoint_interval": 2}
     spec, lr_scale = spec_of(tmp_path, conf), Algorithm.lr_scale
@@ -202,7 +199,6 @@ def after_losing_worker_2(spec: Path) -> str:
     return job["run_dir"]
 
 
-@pytest.mark.slow
 def test_a_client_moves_only_where_its_data_is_the_same(tmp_path: Path) -> None:
     versions = {"worker_1": {0: 0, 1: 0, 2: 0, 3: 1}, "worker_2": {2: 0, 3: 0}}
     run_dir = after_losing_worker_2(with_files(tmp_path, versions, on_failure={"tolerate": 1}))
@@ -212,7 +208,6 @@ def test_a_client_moves_only_where_its_data_is_the_same(tmp_path: Path) -> None:
     assert "client 3 cannot move to worker_1" in log and "scores leave out 1 clients" in log
 
 
-@pytest.mark.slow
 def test_a_restarted_process_reports_again(tmp_path: Path) -> None:
     spec = with_files(tmp_path, {"worker_1": {0: 0, 1: 0}, "worker_2": {2: 0, 3: 0}}, on_failure={"retry": 1})
     run_dir = after_losing_worker_2(spec)

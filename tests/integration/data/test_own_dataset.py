@@ -39,7 +39,6 @@ def load():
 """
 
 
-@pytest.mark.slow
 def test_a_simulation_equals_a_pool_and_processes_with_loaders(tmp_path: Path) -> None:
     (tmp_path / "signals.py").write_text(MINE)
     conf = {

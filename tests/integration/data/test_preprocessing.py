@@ -48,7 +48,6 @@ def test_raw_rows_and_a_continued_job_get_the_inputs_of_the_first_training_set(t
     assert data.test_y.tolist() == [sorted(train["label"].unique()).index(one) for one in test["label"]]
 
 
-@pytest.mark.slow
 def test_a_submitted_job_continues_a_text_model_on_other_texts(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     first = simulate(tmp_path, model="bag_of_words", dataset=text_table(tmp_path), **FAST)

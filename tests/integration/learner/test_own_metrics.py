@@ -157,7 +157,6 @@ def test_records_without_a_test_loss_can_be_read(tmp_path, conf):
     {"algorithm": "d_psgd", "num_workers": 4, "topology": "ring", "steps": 4},
     {"algorithm": "d_psgd", "num_workers": 4, "topology": "ring", "steps": 4, "client_holdout": 0.25},
 ], ids=["held out", "in memory", "personal", "peers", "peers held out"])
-@pytest.mark.sampled
 def test_scores_of_nodes_use_the_primary_metric(tmp_path, conf):
     built_in = run(tmp_path / "built_in", **conf)[-1]
     metric = run(tmp_path / "metric", metrics={"acc": own("accuracy")}, primary_metric="acc", **conf)[-1]
@@ -222,7 +221,6 @@ def test_check_refuses(tmp_path, conf, key, said):
     ({"task": "binary"}, "task", "has 0 to 9"),
     ({"dataset": own("mixed_digits"), "num_workers": 3, "num_byzantine": 1, "attack": "label_flip"}, "attack", "soft"),
 ])
-@pytest.mark.sampled
 def test_a_build_and_a_run_refuse(tmp_path, conf, key, said):
     [problem] = trial(configure(tmp_path, **conf))["problems"]
     assert problem["key"] == key and said in problem["message"]
@@ -240,7 +238,6 @@ def test_a_build_and_a_run_refuse(tmp_path, conf, key, said):
     ({}, {"outputs": 2}, {"loss": BCE}),
     ({}, {"sigmoid": True}, {"task": {"binary": {"probabilities": True}}, "loss": {"_target_": "torch.nn.BCELoss"}}),
 ])
-@pytest.mark.sampled
 def test_binary_scores_equal_scikit_learns(tmp_path, data, model, conf):
     model = {"outputs": 1} | model
     metrics = {"roc": {"_target_": "torchmetrics.AUROC", "task": "binary"}}
@@ -302,7 +299,6 @@ def test_one_tag_is_scored_by_accuracy(tmp_path):
     assert last["top_1"] == pytest.approx(100 * sk.accuracy_score(TEST_Y < 3, predicted)) and last["top_1"] < 100
 
 
-@pytest.mark.slow
 def test_soft_labels_train_alike_on_every_path_and_keep_the_accuracy(tmp_path):
     paths = {"torch": {"loss": {"_target_": "torch.nn.CrossEntropyLoss"}}, "own": {}, "batched": {"engine": "batched"}}
     for name, conf in paths.items():

@@ -12,7 +12,6 @@ from tests.emulated_gpu import emulated_gpu
 from tests.laws import plain_pytorch
 from tests.support import forked
 from tests.support.families import FAMILIES as EVERY_ALGORITHM
-from tests.support.gpu_jobs import slow_but
 from tests.support.jobs import events, manager, trajectory
 from tests.support.own_pytorch import of_torch, own, spec
 from tests.support.resuming import forget_last_checkpoint, simulate
@@ -34,7 +33,6 @@ def own_import_path(monkeypatch):
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.sampled
 def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
     path = spec(tmp_path, 2, **COMMON | FAMILIES[family])
     expected = trajectory(simulate(path, tmp_path / "simulated"))
@@ -50,7 +48,6 @@ def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.sampled
 def test_on_an_emulated_gpu(family, tmp_path):
     path = spec(tmp_path, **COMMON | FAMILIES[family] | {"attack": "none"})
     expected = events(simulate(path, tmp_path / "cpu"), "evaluation")[-1]["loss"]
@@ -86,7 +83,7 @@ def test_check_shows_the_kind_of_each_tensor(tmp_path):
     assert "torch.nn.CrossEntropyLoss(weight=[1, 2, 1, 2])" in lines["model"]
 
 
-@pytest.mark.parametrize("name", slow_but(EVERY_ALGORITHM, ["power_gossip", "choco_top_k"]))
+@pytest.mark.parametrize("name", EVERY_ALGORITHM)
 def test_every_algorithm_trains_such_a_model(name, tmp_path):
     conf = {"steps": None} | EVERY_ALGORITHM[name] | {"model": own("Everything"), "dataset": own("data"), "partition": "iid", "engine": "sequential"}
     if name == "choco_top_k":  # its attacker would flip the sign of the counter that the model divides by

@@ -22,7 +22,6 @@ LONG = {"dataset": "digits", "model": "mlp", "algorithm": "parameter_server", "n
 
 
 @pytest.mark.parametrize("family", ["adam_trimmed_mean_optimal_alie", "gossiping_sgd", "fedavg", "fedprox", "fedavg_backdoor"])
-@pytest.mark.sampled
 def test_a_pool_changes_no_bit(family: str, tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "a", {**COMMON, **FAMILIES[family]}, 0)
     alone, pooled = (forked.follow(spec, f"pool={count}", simulate=True) for count in ("null", 2))

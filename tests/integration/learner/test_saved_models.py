@@ -40,7 +40,6 @@ def accuracy(module: torch.nn.Module) -> float:
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.sampled
 def test_a_saved_model_scores_the_same_and_starts_jobs_with_the_same_bits(family: str, tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES[family]}
     run_dir = forked.follow(write_spec(tmp_path, "first", conf, 0), simulate=True)
@@ -58,7 +57,6 @@ def test_a_saved_model_scores_the_same_and_starts_jobs_with_the_same_bits(family
     assert (processes / "ps" / "model.safetensors").read_bytes() == (again / "ps" / "model.safetensors").read_bytes()
 
 
-@pytest.mark.slow
 def test_weights_travel_with_the_code_of_a_job(tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES["parameter_server"]}
     run_dir = Path(follow(write_spec(tmp_path, "first", conf, 0), "--simulate")["run_dir"])

@@ -30,7 +30,6 @@ def test_every_task_is_in_the_table() -> None:
 
 
 @pytest.mark.parametrize("task", JOBS)
-@pytest.mark.sampled
 def test_a_job_is_told_by_its_tasks_score(task: str, tmp_path: Path) -> None:
     conf, name, target, axis, word = JOBS[task]
     shutil.copy(plain_pytorch.__file__, tmp_path)

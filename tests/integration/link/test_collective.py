@@ -30,7 +30,6 @@ def test_gathered_rows_are_the_meshs_bit_for_bit(tmp_path: Path) -> None:
         {key: other[key] for key in ("bytes_in", "bytes_out", "rows")}, rel=0.02)
 
 
-@pytest.mark.slow
 def test_torchmetrics_do_not_wait_for_the_process_group(tmp_path: Path) -> None:
     metric = {"_target_": "torchmetrics.Accuracy", "task": "multiclass", "num_classes": 4}
     conf = own_jobs.COMMON | {"num_workers": 2, "transport": "collective", "metrics": {"entry": metric},
@@ -47,7 +46,6 @@ TWO_BUCKETS = {**COMMON, "algorithm": "all_reduce", "num_workers": 3, "steps": 3
 POWER_SGD = ALL_REDUCE | {"compressor": "power_sgd_all_reduce", "attack": "label_flip"}
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [ALL_REDUCE, TWO_BUCKETS, POWER_SGD], ids=["small", "two buckets", "power_sgd"])
 def test_reduced_rows_are_the_meshs_to_rounding(conf: dict[str, Any], tmp_path: Path) -> None:
     mesh, collective = both(tmp_path, conf)
@@ -59,7 +57,6 @@ def test_reduced_rows_are_the_meshs_to_rounding(conf: dict[str, Any], tmp_path: 
 
 
 @pytest.mark.parametrize("algorithm", ["parameter_server", "all_reduce"])
-@pytest.mark.slow
 def test_a_killed_worker_ends_the_job(algorithm: str, tmp_path: Path) -> None:
     conf = {**LONG, "algorithm": algorithm, "transport": "collective", "model": {"mlp": {"hidden": [4096]}}}
     if algorithm == "all_reduce":
@@ -71,7 +68,6 @@ def test_a_killed_worker_ends_the_job(algorithm: str, tmp_path: Path) -> None:
     wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
 
 
-@pytest.mark.slow
 def test_a_dead_server_ends_the_job(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "server", {**LONG, "transport": "collective"}, 2))
     kill(job, "ps")

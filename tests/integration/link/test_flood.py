@@ -122,7 +122,6 @@ KNOCKS: dict[str, Callable[[socket.socket], None]] = {
 
 
 @pytest.mark.parametrize("kind", KNOCKS)
-@pytest.mark.slow
 def test_a_flood_of_connections_keeps_nobody_out(kind: str, mesh, tls: Path, told, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 600.0)  # a busy machine takes long to accept a full backlog
     server = mesh(0, tls)

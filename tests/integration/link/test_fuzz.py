@@ -41,7 +41,6 @@ HONEST, LIAR = 1, 2
 ENDS = ("broke the protocol", "was cut off inside", "closed the connection without a goodbye", "left")
 
 
-@pytest.mark.slow
 def test_mutated_streams_over_real_connections(mesh) -> None:
     server, first = start(mesh, range(1, 2))
     generator = random.Random(2)
@@ -158,18 +157,13 @@ def judge(frames: int, watch: Callable[[], None] = lambda: None, seed: int = 0) 
     assert min(ends.values()) > frames / 1000
 
 
-MILLION = [pytest.param(100_000, seed, marks=[pytest.mark.exhaustive, pytest.mark.long]) for seed in range(1, 11)]
-"""In parts, so that workers can share them."""
-
-
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize(("frames", "seed"), [(10_000, 0), *MILLION])
-def test_no_frame_changes_an_honest_bit(frames: int, seed: int, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("seed", range(100))
+def test_no_frame_changes_an_honest_bit(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    """A million frames in all."""
     caplog.set_level(logging.ERROR)
-    judge(frames, seed=seed)
+    judge(10_000, seed=seed)
 
 
-@pytest.mark.slow
 def test_no_frame_takes_more_memory_than_one(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
     seen = []

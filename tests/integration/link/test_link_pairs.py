@@ -270,7 +270,6 @@ def run_over_pipes(config: dict[str, Any], folder: Path, rank: int, ends: dict[i
 
 
 @pytest.mark.parametrize("family", ["parameter_server", "fedbuff", "virtual_gossip"])
-@pytest.mark.sampled
 def test_a_toy_transport_runs_real_algorithms(family: str, tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "toy", {**COMMON, **FAMILIES[family]}, 2)
     config = compose(load(spec))

@@ -271,7 +271,6 @@ time.sleep(600)
 """
 
 
-@pytest.mark.slow
 def test_a_killed_peer_is_noticed_at_once(mesh, tls: Path) -> None:
     server = mesh(0, tls, silence=3600)  # longer than the test may take
     host, port = listen(server)

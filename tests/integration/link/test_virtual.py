@@ -18,7 +18,6 @@ from tests.support.virtual import QUORUMS, SLOW, STARS, course
 
 
 @pytest.mark.parametrize("star", STARS)
-@pytest.mark.sampled
 def test_spread_over_processes_a_simulation_is_the_same(star: str, tmp_path: Path) -> None:
     conf = {**COMMON, **STARS[star]}
     simulated = forked.follow(write_spec(tmp_path, "a", conf, 0), simulate=True)
@@ -31,7 +30,6 @@ def test_spread_over_processes_a_simulation_is_the_same(star: str, tmp_path: Pat
 
 
 @pytest.mark.parametrize("name", QUORUMS)
-@pytest.mark.sampled
 def test_each_server_and_peer_has_the_quorums_of_a_simulation(name: str, tmp_path: Path) -> None:
     """Also after a resume, with what their rules keep."""
     conf = {**COMMON, **QUORUMS[name]}
@@ -52,7 +50,6 @@ def test_state_at_the_nodes_goes_on_with_the_same_bits(tmp_path: Path) -> None:
     assert trajectory(run_dir) == trajectory(whole) and course(run_dir) == course(whole)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("attackers", [30, 0], ids=["updates", "sums"])
 def test_the_clients_of_a_killed_process_go_to_the_others(attackers: int, tmp_path: Path) -> None:
     """In the same round, so that no bit changes."""
@@ -71,7 +68,6 @@ def test_the_clients_of_a_killed_process_go_to_the_others(attackers: int, tmp_pa
     assert trajectory(run_dir) == trajectory(simulated) and course(run_dir) == course(simulated)
 
 
-@pytest.mark.cluster
 def test_clients_with_variates_are_taken_over_too(tmp_path: Path) -> None:
     """No bit differs before the kill. A job that is resumed later needs nothing of the dead process."""
     conf = {**COMMON, **SLOW, "model": "softmax", "num_workers": 12, "eval_interval": 1000, "schedule": "paced",
@@ -94,7 +90,6 @@ def test_clients_with_variates_are_taken_over_too(tmp_path: Path) -> None:
     assert manager("stop", "killed").returncode == 0
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("retry", [1, 2], ids=["last-attempt", "attempts-left"])
 def test_a_process_that_is_started_again_costs_no_bit(retry: int, tmp_path: Path) -> None:
     conf = {**COMMON, **STARS["fedavg"], "rounds": 60, "eval_interval": 30, "schedule": "paced"}

@@ -20,7 +20,6 @@ from tests.support.resuming import forget_last_checkpoint
 from tests.support.trackers import CONFIG, event_files, losses, record, records
 from tests.wandb_server import KEY, WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
-pytestmark = pytest.mark.cluster
 ID = CONFIG["job"]["run_id"]
 ONLINE = {**CONFIG, "job": {**CONFIG["job"], "wandb": {"mode": "online"}}}
 CONF = {**SHORT, "dataset": "iris", "num_workers": 2, "f": 0, "steps": 40, "eval_interval": 5, "checkpoint_interval": 10,

@@ -14,7 +14,6 @@ CONF = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.0, "loc
         "engine": "sequential", "eval_interval": 6, "checkpoint_interval": 1}
 
 
-@pytest.mark.slow
 def test_every_mode_names_the_same_step_and_stop_fails(tmp_path: Path) -> None:
     spec = str(write_spec(tmp_path, "wild", CONF, 2))
     modes = {"pool": ["--simulate", "-o", "pool=2"], "virtual": ["-o", "clock=virtual", "-o", "on_divergence=stop"]}

@@ -48,7 +48,6 @@ def clocks(run_dir: Path) -> list[float]:
 
 
 @pytest.mark.parametrize("family", LOOPS)
-@pytest.mark.sampled
 def test_a_paused_run_continues_as_if_it_had_not_paused(tmp_path, family):
     conf = {**SMALL, **FAMILIES[family], "schedule": "cosine", "devices": "lognormal"}
     length = conf.get("steps") or conf["rounds"]
@@ -77,7 +76,6 @@ def test_a_run_with_checkpoints_has_one_of_its_last_step(tmp_path, family):
     assert checkpoints(run)[-1] == (conf.get("steps") or conf["rounds"]) and early_end(run) is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family", ["parameter_server", "diloco", "osgp"])
 def test_processes_pause_and_continue(tmp_path, monkeypatch, family):
     def paused(*arguments: Any) -> dict[str, Any]:
@@ -108,7 +106,6 @@ def target_of(whole: Path, step: int = 4) -> tuple[dict[str, float], int]:
 
 
 @pytest.mark.parametrize("family", LOOPS)
-@pytest.mark.sampled
 def test_a_run_ends_at_the_first_evaluation_that_reaches_its_target(tmp_path, family):
     conf = {**SMALL, **FAMILIES[family], "checkpoint_interval": 3}
     whole = simulate(tmp_path / "whole", conf)
@@ -122,7 +119,6 @@ def test_a_run_ends_at_the_first_evaluation_that_reaches_its_target(tmp_path, fa
         simulate(run, conf | {"stop_at": target}, resume=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family, more", [
     ("parameter_server", {}), ("diloco", {}), ("osgp", {}), ("fedper", {}), ("learn", {}), ("byzsgd_median", {}),
     ("fedbuff", {"clock": "virtual"}),
@@ -195,7 +191,6 @@ def net():
     ("steps", {"diloco": {"local_steps": 2, "outer_lr": 1, "outer_momentum": 0}}, 1),
     ("rounds", {"fedavg": {"clients_per_round": 1, "overcommit": 1.0, "local_steps": 3}}, 3),
 ])
-@pytest.mark.sampled
 def test_plateau_equals_a_plain_pytorch_loop_across_a_resume(tmp_path, monkeypatch, length, algorithm, local_steps):
     """One worker whose batch is its whole data."""
     (tmp_path / "plateau_objects.py").write_text(TINY)
@@ -221,7 +216,6 @@ def test_plateau_equals_a_plain_pytorch_loop_across_a_resume(tmp_path, monkeypat
     torch.testing.assert_close(load_file(tmp_path / "ps" / "model.safetensors"), dict(model.state_dict()))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family", ["scaffold", "fedbuff", "diloco", "byzsgd"])
 def test_plateau_is_the_same_in_processes(tmp_path, family):
     conf = {**SMALL, **FAMILIES[family], "validation": 0.2, "eval_interval": 1}
@@ -312,7 +306,6 @@ def test_a_copy_of_a_model_that_the_run_has_replaced_is_refused(tmp_path, keep):
         runs.model()
 
 
-@pytest.mark.slow
 def test_wandb_marks_a_pause_until_the_run_has_finished(tmp_path, monkeypatch):
     from kuiper.record.trackers import wandb
 
@@ -329,7 +322,6 @@ def test_wandb_marks_a_pause_until_the_run_has_finished(tmp_path, monkeypatch):
         tracker.close(failed=False)
 
 
-@pytest.mark.slow
 def test_commands_say_why_a_run_ended(tmp_path):
     spec = write_spec(tmp_path, "early", PLAIN | {"checkpoint_interval": 10}, 0)
     done = manager("submit", str(spec), "--simulate", "--follow", "-o", "stop_at.loss=10")

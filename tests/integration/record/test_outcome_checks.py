@@ -22,7 +22,6 @@ def update(model, batches):
 """
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [
     STEPS, STEPS | {"algorithm": "all_reduce"}, STEPS | {"algorithm": "d_psgd", "topology": "ring"},
     ROUNDS | {"model.norm": "batch", "buffers": "aggregate"}, ROUNDS | {"algorithm": "fedper", "client_holdout": 0.25},
@@ -44,7 +43,6 @@ def test_clients_that_share_nothing_get_no_caveat(tmp_path):
     assert not caveats_in(simulate(tmp_path, ROUNDS | {"algorithm": "local_only", "client_holdout": 0.25}))
 
 
-@pytest.mark.slow
 def test_the_summary_and_the_report_name_attacks_that_krum_rejects(tmp_path):
     conf = STEPS | {"num_workers": 7, "num_byzantine": 1, "aggregator": "krum"}
     assert not manager("submit", str(write_spec(tmp_path, "reused", conf | {"attack": "gaussian"}, 0, mode="simulate")), "--follow").returncode

@@ -37,7 +37,6 @@ def step_with_clock(model, batch):
     return {"loss": torch.nn.functional.cross_entropy(model(batch[0]), batch[1]), "clock": -7.0}
 
 
-@pytest.mark.sampled("server")
 @pytest.mark.parametrize(("conf", "processes", "pauses"), [
     pytest.param({"worker_momentum": 0.9}, 1, 4, id="server"),  # evaluations at 0 and 2, and a checkpoint of each process
     pytest.param({"algorithm": "all_reduce"}, 1, 2, id="peers"),  # they train during the evaluation at 0

@@ -12,8 +12,6 @@ import pytest
 from tests.support.jobs import ROOT
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_the_first_job_after_it_compiles_no_kernel(tmp_path: Path) -> None:
     env = {**os.environ, "XDG_CACHE_HOME": str(tmp_path / "cache"), "XDG_STATE_HOME": str(tmp_path / "state")}
 

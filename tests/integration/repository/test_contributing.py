@@ -79,7 +79,6 @@ def run(folder: Path, *arguments: str) -> str:
 
 @pytest.mark.docs
 @pytest.mark.timeout(1200)
-@pytest.mark.long
 def test_the_recipes_work_as_written(tmp_path: Path) -> None:
     """One code file, one yaml, one row; then the laws hold, and a job can use it."""
     copy = copy_repository(tmp_path / "copy")

@@ -423,7 +423,6 @@ def test_gpt_diloco(tmp_path):
     assert job.scores["perplexity"] == pytest.approx(F.cross_entropy(logits.transpose(1, 2), targets).exp().item(), rel=1e-4)
 
 
-@pytest.mark.slow
 def test_lightning_gossip(tmp_path):
     job = Job("lightning_gossip", tmp_path, ["num_workers=5", "steps=6"])
     first = initial(job.code.Classifier, **DIGITS)
@@ -474,8 +473,7 @@ LEARNED = {
 
 
 @pytest.mark.docs
-@pytest.mark.parametrize("name", [
-    pytest.param(name, marks=pytest.mark.exhaustive) if name in ("moon", "gpt_diloco", "gan") else name for name in LEARNED])
+@pytest.mark.parametrize("name", LEARNED)
 def test_the_whole_spec_learns(name, tmp_path):
     metric, low, high = LEARNED[name]
     # These two bounds belong to one partition: scores at alpha 0.1 differ by over 10 points between partitions.
@@ -520,10 +518,7 @@ def test_the_defences_that_we_teach_cover_batch_norm(name, tmp_path):
     assert events(tmp_path / "run", "evaluation")[-1]["top_1"] > 80 and not caveats_in(tmp_path / "run")
 
 
-IN_CI = ("README", "zeno", "fedproto")
-
-
-@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.slow if name in IN_CI else pytest.mark.exhaustive) for name in ["README", *NAMES]])
+@pytest.mark.parametrize("name", ["README", *NAMES])
 def test_the_emulated_gpu_gives_the_losses_of_the_cpu(name, tmp_path):
     spec, overrides, unit = shipped(name, tmp_path)
     overrides += [f"{unit}={2 if unit == 'rounds' else 10}", "self_check=false"]

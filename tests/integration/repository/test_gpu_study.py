@@ -22,7 +22,6 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.docs
-@pytest.mark.long
 def test_all_of_it_runs_on_a_cpu(tmp_path: Path) -> None:
     words = [fork_server.python(), "-m", "evals.gpu.run", "--device", "cpu", "--small", "--out", str(tmp_path / "results.md"),
              "--skip=pretrained", "--skip=batchnorm-reestimate"]  # tests/pretrained/test_ssh.py runs these two
@@ -102,7 +101,6 @@ def test_the_table_has_no_names_or_secrets(session, tmp_path, monkeypatch) -> No
     assert session.failures == ["mlp: cannot reach LOGIN@HOST (ADDRESS, ADDRESS) or HOST: $MINE, SETUP, https://mirror/whl; torch 2.13.0"]
 
 
-@pytest.mark.cluster
 @pytest.mark.skipif(torch.cuda.is_available(), reason="needs a host without a GPU")
 def test_a_worker_that_falls_back_to_the_cpu_fails_the_first_check(session, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("sys.executable", str(fork_server.python()))

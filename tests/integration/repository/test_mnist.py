@@ -1,4 +1,4 @@
-"""What the shipped MNIST configs must reach; CI runs the first test, and `make test-long` the full runs."""
+"""What the shipped MNIST configs must reach."""
 
 from __future__ import annotations
 
@@ -8,10 +8,7 @@ import pytest
 
 from tests.support.jobs import ROOT, follow
 
-
-def study(test):
-    """Takes minutes."""
-    return pytest.mark.exhaustive(pytest.mark.long(pytest.mark.timeout(1200)(test)))
+pytestmark = pytest.mark.timeout(1200)
 
 
 @pytest.fixture
@@ -29,13 +26,11 @@ def test_one_epoch_learns(accuracy) -> None:
     assert accuracy("mnist_parameter_server", "epochs=1") >= 94
 
 
-@study
 @pytest.mark.parametrize(("algorithm", "aggregator"), [("parameter_server", "average"), ("all_reduce", "null")])
 def test_synchronous_training_reaches_97(algorithm: str, aggregator: str, accuracy) -> None:
     assert accuracy("mnist_parameter_server", f"algorithm={algorithm}", f"aggregator={aggregator}") >= 97
 
 
-@study
 def test_multi_krum_holds_under_attack_where_the_average_does_not(accuracy) -> None:
     config, ipm = "mnist_multi_krum_alie", ("attack=ipm", "attack.eps=10")
     honest = accuracy(config, "num_byzantine=0", "attack=none", "aggregator=average")
@@ -44,7 +39,6 @@ def test_multi_krum_holds_under_attack_where_the_average_does_not(accuracy) -> N
     assert accuracy(config, *ipm, "aggregator=average") < 20
 
 
-@study
 def test_gossip_and_federated_learn(accuracy) -> None:
     assert accuracy("mnist_elastic_gossip") >= 96
     assert accuracy("mnist_fedavg_dirichlet") >= 93

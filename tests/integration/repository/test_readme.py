@@ -55,7 +55,6 @@ def paste(folder: Path, language: str, text: str) -> str:
 @pytest.mark.docs
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
-@pytest.mark.long
 def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> None:
     (language, install), *readme = blocks("README.md")
     paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone

@@ -19,7 +19,6 @@ job_conf: {algorithm: parameter_server, num_workers: 3, dataset: synthetic, mode
 """
 
 
-@pytest.mark.slow
 def test_a_cell_is_computed_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     spec, logs, elsewhere = tmp_path / "study.yml", tmp_path / "logs", tmp_path / "elsewhere"

@@ -53,7 +53,6 @@ def test_a_driver_that_only_nvidia_smi_reports_counts(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize("device", ["auto", "cpu"])
-@pytest.mark.slow
 def test_follow_status_and_the_report_warn_if_slurm_has_given_gpus(device: str, tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "fallback", CONF | {"device": device}, 1, setup_commands=["export SLURM_JOB_GPUS=0"])
     followed, warns = manager("submit", str(spec), "--follow"), device == "auto"
@@ -76,7 +75,6 @@ def test_follow_status_and_the_report_warn_if_slurm_has_given_gpus(device: str, 
     assert "device of" not in manager("status", "fallback").stdout
 
 
-@pytest.mark.slow
 def test_following_a_study_warns_once(tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "several", CONF, 0, setup_commands=["export SLURM_JOB_GPUS=0"], study={"grid": {"seed": [1, 2]}})
     followed = manager("submit", str(spec), "--simulate", "--follow")

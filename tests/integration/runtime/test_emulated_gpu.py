@@ -17,9 +17,8 @@ from kuiper.runtime.build import Builder
 from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
-from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, be_on_gpu, choices, losses, slow_but, spec_of
+from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, be_on_gpu, losses, spec_of
 from tests.support.resuming import forget_last_checkpoint, simulate
-from tests.support.scheduling import covering
 
 GOSSIP = {**ATTACKED, "algorithm": "robust_gossip", "topology": "complete"}
 FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "num_workers": 6, "rounds": 3,
@@ -71,19 +70,10 @@ def jobs() -> Iterator[tuple[str, Conf]]:
 
 
 JOBS = dict(jobs())
-QUICK = ["parameter_server_top_k", "relay_sgd", "relay_sgd-alone", "osgp", "ad_psgd", "scaffold", "fedbuff", "learn",
-         "batched-augmented"]
-IN_CI = JOBS.keys() - {"model-resnet50", "model-preact_resnet18"} - {
-    name for name in JOBS if name.startswith("gossip-aggregator-") and name.replace("gossip", "attacked", 1) in JOBS and name != "gossip-aggregator-median"}
-"""All but two more ResNets, and gossip with aggregators that a server runs too."""
 PLACED = FAMILIES | VIRTUAL | {name: conf for name, conf in JOBS.items() if "compressor" in conf} | {
     "collective-server": collective.ROBUST | {"transport": "collective"},
     "collective-all_reduce": collective.ALL_REDUCE | {"transport": "collective"},
 }
-LINKS = {"byzsgd", "virtual-fedavg", "virtual-asynchronous", "virtual-quorum_momentum", "collective-server", "collective-all_reduce"}
-PLACED_IN_CI = LINKS | covering({
-    name: choices(conf, "algorithm", "compressor", "row_dtype", "clock", "buffers", "security") for name, conf in PLACED.items()})
-"""Every kind of link, and every choice that changes what processes send. The simulations have all other choices."""
 
 
 @pytest.fixture(autouse=True)
@@ -101,7 +91,7 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
 
 
-@pytest.mark.parametrize("job", slow_but(JOBS, QUICK, IN_CI))
+@pytest.mark.parametrize("job", JOBS)
 def test_a_simulation_and_its_resumption(job: str, tmp_path: Path) -> None:
     spec = spec_of(JOBS[job], tmp_path)
     expected = losses(simulate(spec, tmp_path / "cpu"), "cpu")
@@ -113,7 +103,7 @@ def test_a_simulation_and_its_resumption(job: str, tmp_path: Path) -> None:
     assert resumed == whole
 
 
-@pytest.mark.parametrize("job", slow_but(PLACED, ["all_reduce"], PLACED_IN_CI))
+@pytest.mark.parametrize("job", PLACED)
 def test_processes_and_their_resumption(job: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spec = spec_of(PLACED[job], tmp_path, processes=2)
     expected = losses(forked.follow(spec), "cpu")

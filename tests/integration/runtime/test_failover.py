@@ -14,7 +14,6 @@ from tests.support import forked
 from tests.support.faults import kill, start, status, wait_for
 from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, wait_over, write_spec
 
-pytestmark = pytest.mark.cluster
 
 COMMON = {"dataset": "iris", "model": "softmax", "engine": "sequential", "num_workers": 4, "batch_size": 8,
           "eval_interval": 5, "checkpoint_interval": 5, "schedule": "faults"}

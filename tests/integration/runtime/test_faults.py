@@ -13,8 +13,6 @@ from kuiper.agent import processes
 from tests.support.faults import LONG, at_step, await_failure, kill, pid_of, start, status, wait_for
 from tests.support.jobs import events, manager, only, write_spec
 
-pytestmark = pytest.mark.cluster
-
 
 def test_up_to_f_are_survived_and_more_is_a_failure(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "faults", LONG | {"join_timeout": 3600}, 4))

@@ -36,7 +36,6 @@ FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1.0, "l
 LARGE = {"model": {"mlp": {"hidden": [1001, 1001], "norm": "batch"}}, "num_workers": 2, "optimizer": "adam"}
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [SERVER, SERVER | {"algorithm": "all_reduce"}, FEDAVG | {"rounds": 3}], ids=["server", "all_reduce", "fedavg"])
 def test_a_large_model_trains_as_on_the_cpu(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its gradients are handed over inside hooks, and most of its tensors begin at odd offsets."""
@@ -86,7 +85,6 @@ def optimizer_of(name: str, model: FlatModel) -> Any:
     return ModelOptimizer(made, model.parameters, tuple(part.numel() for part in model.parts)) if model.flags else made
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "unused", "per_step"), [
     ("Adam", "zero", 0), ("AdamW", "zero", 0), ("torch.Adam", "zero", 1), ("torch.AdamW", "zero", 1), ("Adam", "skip", 2),
     ("torch.Adam", "skip", 2),

@@ -49,12 +49,12 @@ def verdict(config: dict[str, Any], seed: int, **noise: Any) -> str:
     return "unchecked" if builder.unchecked else "passed" if builder.shortcuts else "without shortcuts"
 
 
-@pytest.mark.parametrize("count", [2, pytest.param(100, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("first", range(0, 100, 5))
 @pytest.mark.parametrize("noise", NOISES)
-def test_nondeterministic_gradients_refuse_no_correct_job(noise: str, count: int, tmp_path: Path) -> None:
+def test_nondeterministic_gradients_refuse_no_correct_job(noise: str, first: int, tmp_path: Path) -> None:
     """The gradient of a bias before BatchNorm is only rounding error, which Adam turns into steps of full size."""
     config = configure(tmp_path, {"model": own("biased_net"), "optimizer": ADAM})
-    found = Counter(verdict(config, seed, **NOISES[noise]) for seed in range(count))
+    found = Counter(verdict(config, seed, **NOISES[noise]) for seed in range(first, first + 5))
     print(noise, dict(found))
     assert set(found) <= ({"passed", "unchecked"} if NOISES[noise].get("always") else {"passed"}), found
 

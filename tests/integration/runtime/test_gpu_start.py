@@ -77,7 +77,6 @@ def test_a_rule_that_needs_more_rows_is_checked_with_those_of_the_job(tmp_path: 
         start(ATTACKED | {"num_workers": 20, "aggregator": {"multi_krum": {"m": 15}}}, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", aggregation.names())
 @pytest.mark.parametrize("pre", [[], *aggregation.pre_names()])
 def test_no_aggregator_raises_a_false_alarm(name: str, pre: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

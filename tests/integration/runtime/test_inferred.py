@@ -77,7 +77,6 @@ def test_a_run_shows_and_logs_each_line_once(spec, capsys):
     assert len(shown) == 2 and shown == [line["msg"] for line in logged if line.get("inferred")]
 
 
-@pytest.mark.slow
 def test_check_prints_the_lines(spec, capsys):
     assert check(spec(("fraud", "legit")), simulate=True, build=True) == 0
     assert capsys.readouterr().out.count("  inferred   the positive class is 'legit'") == 1

@@ -64,7 +64,6 @@ def ends(run_dir: str) -> dict[str, dict[str, Any]]:
 
 
 @pytest.mark.parametrize(("name", "rank"), [("momentum", 0), ("stateless", 0), ("scaffold", 1), ("d_psgd", 2), ("diloco", 1), ("byzsgd", 0)])
-@pytest.mark.sampled("momentum-0")
 def test_a_stop_of_any_process_leaves_a_checkpoint_that_all_have(name: str, rank: int, tmp_path: Path) -> None:
     job = forked.Forked(spec_of(tmp_path, name, TERMINATED.format(rank=rank, paced=name in ("d_psgd", "byzsgd"))))
     assert job.codes[0] == 143, forked.logs(job.run_dir)
@@ -77,7 +76,6 @@ def test_a_stop_of_any_process_leaves_a_checkpoint_that_all_have(name: str, rank
     assert trajectory(job.run_dir) == undisturbed(tmp_path, name)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(("name", "at", "faults"), [
     ("momentum", "ps", [(15, "worker_1")]),
     ("scaffold", "worker_2", [(15, "worker_1")]),
@@ -93,7 +91,6 @@ def test_any_loss_rolls_back_to_a_checkpoint_by_time(name: str, at: str, faults:
     assert CheckpointManager(Path(job["run_dir"], "worker_1", "checkpoint")).undamaged()[0] == 30
 
 
-@pytest.mark.cluster
 def test_the_same_exception_at_the_same_step_ends_the_job(tmp_path: Path) -> None:
     done = manager("submit", str(spec_of(tmp_path, "d_psgd", RAISES.format(at="worker_2", error="ValueError"))), "--follow", "--json")
     assert done.returncode == wait_over("job") == 100 and "ValueError: of the test" in only(done)["reason"]
@@ -102,7 +99,6 @@ def test_the_same_exception_at_the_same_step_ends_the_job(tmp_path: Path) -> Non
     assert found["worker_2"]["error_cause"] == "repeated" and {end["attempts"] for end in found.values()} == {2}
 
 
-@pytest.mark.cluster
 def test_no_process_restarts_once_the_attempts_are_used_up(tmp_path: Path) -> None:
     """An OSError may be the host's fault, so it does not count as a repeated exception."""
     spec = spec_of(tmp_path, "d_psgd", RAISES.format(at="worker_2", error="OSError"), attempts=1)

@@ -55,7 +55,6 @@ def test_a_digest_is_of_the_samples(tmp_path: Path) -> None:
     assert said == f"the test set is {first['test'][:12]} here and {test['test'][:12]} there"
 
 
-@pytest.mark.slow
 def test_data_of_its_own_has_the_classes_and_the_shape_of_all() -> None:
     """Names are compared, too: the third of other classes is another one. What is held may then differ."""
     x, y = torch.zeros(6, 2), torch.arange(6) % 3
@@ -89,7 +88,6 @@ def spec_of(folder: Path, name: str, conf: dict[str, Any], **keys: Any) -> Path:
     ({"algorithm": "all_reduce"}, {"test": 1}, "the test set is"),
     (COLLECTIVE, {"train": 1, "test": 1}, "the test set is"),
 ], ids=["peers", "collective"])
-@pytest.mark.sampled
 def test_other_data_at_one_process_fails_the_job(
     conf: dict[str, Any], change: dict[str, float], says: str, tmp_path: Path
 ) -> None:
@@ -108,7 +106,6 @@ def test_other_data_at_one_process_fails_the_job(
     assert not processes.marked(KUIPER_RUN=run_dir.name)
 
 
-@pytest.mark.slow
 def test_data_that_may_differ(tmp_path: Path) -> None:
     write(tmp_path / "one" / "data.npz")
     write(tmp_path / "other" / "data.npz", train=1)
@@ -118,7 +115,6 @@ def test_data_that_may_differ(tmp_path: Path) -> None:
     assert held["ps"] == held["worker_1"] == began["data"] != held["worker_2"]
 
 
-@pytest.mark.slow
 def test_a_worker_that_is_started_again_over_other_data_is_not_let_in(tmp_path: Path) -> None:
     """Not even where processes may differ: each keeps the data that it began with."""
     for folder in ("one", "other"):
@@ -172,7 +168,6 @@ def test_resume_refuses_data_that_changed(
     assert events(simulate(spec, run_dir, resume=True), "end")
 
 
-@pytest.mark.slow
 def test_one_that_lies_about_its_data_costs_only_itself(mesh: Any, tls: Path) -> None:
     """Before all have joined it is named; afterwards it is not let in, and nobody else notices."""
     server, first = start(mesh, range(1, 2), tls)

@@ -37,7 +37,6 @@ def test_the_counter_sees_launches_and_every_way_to_the_host() -> None:
         assert usage.host_bytes == 6 * 64 + 4
 
 
-@pytest.mark.slow
 def test_a_median_of_25_million_values_takes_at_most_30_launches() -> None:
     rows = torch.randn(25, 1_000_000, generator=torch.Generator().manual_seed(0))
     with emulated_gpu():
@@ -72,7 +71,6 @@ def test_every_aggregator_stays_on_the_gpu(name: str, pre: str) -> None:
         assert usage.multiplications[torch.float64] <= N * D + (name == "dnc") * (N + 1) ** 2 * 10_240
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, conf in registry.table("attack").items() if conf["_acts_on_"] == "gather"])
 def test_no_attack_copies_a_gradient_to_the_host(name: str) -> None:
     with emulated_gpu():

@@ -15,11 +15,9 @@ from tests.support import attacks
 from tests.support.wide_rows import F, N, drawn
 
 PLAIN, ATTACKERS = normal(0, N, 5, dtype=torch.float32), torch.tensor([1, 4])
-QUICK = {
+CASES = {
     "not finite": PLAIN.index_put((ATTACKERS, ATTACKERS), torch.tensor([torch.nan, -torch.inf])),
     "no columns": PLAIN[:, :0],
-}
-CASES = QUICK | {
     "diverged": PLAIN * torch.inf,
     "huge": PLAIN.index_fill(0, ATTACKERS, 3e38),
     "huge in float64": PLAIN.double().index_fill(0, ATTACKERS, 1e300),
@@ -49,13 +47,12 @@ def assert_same(function: Callable[[Tensor], Tensor], rows: Tensor) -> None:
 
 
 @each()
-@pytest.mark.parametrize("case", [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in CASES])
+@pytest.mark.parametrize("case", CASES)
 def test_rules(row: Row, case: str) -> None:
     assert_same(lambda rows: row(rows, F), CASES[case])
 
 
 @pytest.mark.parametrize("row", attacks.SENDING, ids=lambda row: row.name)
 @pytest.mark.parametrize("case", [name for name in CASES if name != "no columns"])
-@pytest.mark.slow
 def test_attacks_that_send(row: attacks.Row, case: str) -> None:
     assert_same(lambda rows: row.make(N, F)(rows[:-F], rows[-F:], step=1), CASES[case])

@@ -27,7 +27,6 @@ sizes = st.tuples(st.integers(0, 10**6), st.integers(5, 12), st.integers(1, 40))
 @each()
 @quick
 @given(size=sizes, data=st.data())
-@pytest.mark.sampled
 def test_equivariance(row: Row, size: tuple[int, int, int], data: st.DataObject) -> None:
     seed, n, d = size
     n = max(n, row.least(0))
@@ -110,7 +109,6 @@ def test_byzantine_rows_leave_the_result_bounded(row: Row, value: float) -> None
 @each("kappa")
 @settings(quick, max_examples=8)
 @given(seed=st.integers(0, 10**6), n=st.integers(3, 8), scale=st.sampled_from([0.0, 1.0, 3.0, 30.0, 1e4]))
-@pytest.mark.sampled
 def test_f_kappa_robust(row: Row, seed: int, n: int, scale: float) -> None:
     """||F - mean_S||^2 <= kappa / |S| sum_S ||x_i - mean_S||^2 for every S of n - f rows."""
     n = max(n, row.least(1))
@@ -137,7 +135,6 @@ def test_average_is_not_f_kappa_robust() -> None:
 
 @each()
 @pytest.mark.parametrize("dtype", DTYPES, ids=str)
-@pytest.mark.sampled
 def test_pure_and_bit_identical(row: Row, dtype: torch.dtype, monkeypatch: pytest.MonkeyPatch) -> None:
     """Input untouched, dtype kept, and the same bits whatever the memory layout and the threads: torch's, or
     where its OpenMP library lends none, Python's."""

@@ -162,7 +162,6 @@ def test_the_geometric_median_is_stationary(n: int) -> None:
 @pytest.mark.parametrize(("n", "f", "d"), [(1, 0, 40), (5, 2, 17), (12, 3, 16), (9, 2, 120_000),
                                            (33, 11, 32_000), (131, 40, 700)])
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64, torch.bfloat16], ids=str)
-@pytest.mark.sampled
 def test_order_statistics_have_the_same_bits_everywhere(n: int, f: int, d: int, dtype: torch.dtype) -> None:
     """In registers, in the cache, and in torch (what a GPU runs); the median is a sort's."""
     rows = normal(n, n, d, dtype=dtype)

@@ -57,7 +57,6 @@ def test_edges_of_compositions(name: str) -> None:
 
 
 @every_rule
-@pytest.mark.sampled
 def test_compositions_keep_dtype_and_rows(name: str) -> None:
     """Rows of any float dtype and layout give what the same numbers give in float64, rounded."""
     for words, rule in _composed(name, f=1):
@@ -87,7 +86,6 @@ def test_remote_rows_in_compositions(name: str) -> None:
 
 
 @every_rule
-@pytest.mark.sampled
 def test_a_composition_is_defined_where_the_yaml_says_so(name: str) -> None:
     """No kernel refuses what the bounds of the yamls allow, and what they refuse is refused by name."""
     for words, rule in _composed(name, f=0):
@@ -115,7 +113,6 @@ def test_buckets_hide_the_row_that_a_rule_trusts(spec: Any) -> None:
 
 
 @pytest.mark.parametrize("group", ["aggregator", "pre_aggregator"])
-@pytest.mark.sampled
 def test_functions_refuse_what_their_yaml_refuses(group: str) -> None:
     """A bound is in the yaml, for `check`, and in the function, which stands by itself: they are the same."""
     for name in registry.table(group):

@@ -18,7 +18,6 @@ def distances(gram: np.ndarray) -> np.ndarray:
     return gram.diagonal() + gram.diagonal()[:, None] - 2 * gram
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("case", CASES)
 def test_distances_are_the_direct_ones(case: str) -> None:
     rows, (change, in_float32) = drawn(), CASES[case]

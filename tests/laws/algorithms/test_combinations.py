@@ -53,7 +53,6 @@ JOBS = {
 
 
 @pytest.mark.parametrize("name", JOBS)
-@pytest.mark.sampled
 def test_a_backdoored_job_records_its_scores_and_resumes(tmp_path, name):
     conf = IMAGES | BACKDOOR | JOBS[name]
     whole = Simulation(tmp_path, conf)

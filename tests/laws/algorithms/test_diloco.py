@@ -128,7 +128,6 @@ COMBINATIONS = {
 
 
 @pytest.mark.parametrize("name", COMBINATIONS)
-@pytest.mark.sampled
 def test_a_resumed_run_has_the_same_models_and_clock(name, tmp_path):
     """The link is fast, so the clock depends on the steps that overlap the checkpoint."""
     conf = ADAMW | diloco(**STREAMING) | COMBINATIONS[name]

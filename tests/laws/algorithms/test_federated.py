@@ -122,7 +122,6 @@ def test_selector_and_server_optimizer_go_on_from_a_checkpoint(stage: Staged, tm
     (partial(Scaffold, clients_per_round=2), SGD(0.01, momentum=0.5), (0, 1e-4)),
     (partial(FedDyn, alpha=2.0), SGD(0.02), (0, 1e-4)),
 ], ids=["fedavg", "scaffold", "scaffold, 2 of 3 clients, momentum", "feddyn"])  # fmt: skip
-@pytest.mark.sampled
 def test_control_variates_reach_the_optimum_of_heterogeneous_quadratics(
     tmp_path: Path, make: Callable[..., FedAvg], optimizer: SGD, error: tuple[float, float]
 ) -> None:

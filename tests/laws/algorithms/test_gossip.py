@@ -47,7 +47,6 @@ def spec_of(name: str, folder: Any) -> Any:
 
 @pytest.mark.parametrize("weights", ["metropolis", "uniform", "lazy"])
 @pytest.mark.parametrize("name", registry.table("topology"))
-@pytest.mark.sampled
 def test_a_node_never_takes_more_than_it_gives_up(name: str, weights: str, tmp_path: Any) -> None:
     """Rows of W sum to 1, columns too where a method asks for them, and columns of P always."""
     for n in {SIZES.get(name, 8), SIZES.get(name, 7)}:
@@ -169,7 +168,6 @@ BIASED = ("relay_sgd",)
 
 
 @pytest.mark.parametrize(("name", "on"), [(name, on) for name, (_, graphs) in AGREE.items() for on in graphs])
-@pytest.mark.sampled
 def test_nodes_that_only_exchange_agree_on_their_mean(stage: Staged, name: str, on: str) -> None:
     steps = 120
     topology = graph(on, 8, "uniform" if "exponential" in on else "metropolis")
@@ -202,7 +200,6 @@ def test_the_exponential_graph_of_one_peer_is_exact_after_log_n(stage: Staged) -
     (gossip.D2, "ring", "lazy"), (gossip.ExactDiffusion, "ring", "metropolis"),
     (gossip.GradientTracking, "ring", "metropolis"), (gossip.GradientTracking, "matchings", "metropolis"),
 ], ids=lambda each: getattr(each, "__name__", each))  # fmt: skip
-@pytest.mark.sampled
 def test_some_reach_the_optimum_of_nodes_that_differ_and_d_psgd_does_not(
     stage: Staged, method: type, on: str, weights: str
 ) -> None:
@@ -295,7 +292,6 @@ def watched(method: type, states: list[dict[str, Tensor]]) -> type:
 
 
 @pytest.mark.parametrize("on", registry.table("topology"))
-@pytest.mark.sampled
 def test_every_method_brings_nodes_together_on_a_graph_or_is_refused_by_name(stage: Staged, on: str, tmp_path: Path) -> None:
     topology = graph(spec_of(on, tmp_path), SIZES.get(on, 6))
 

@@ -99,7 +99,6 @@ class Plain:
     ("ditto", {"proximal_mu": 0.7}, {}, ()),
     ("ditto", {"proximal_mu": 0.7}, NORMALISED | {"engine": "batched", "client_state_memory": 500}, ()),
 ])
-@pytest.mark.sampled
 def test_models_and_scores_equal_a_plain_loop(name: str, options: dict, conf: dict, kept: tuple[str, ...], tmp_path: Path) -> None:
     path = spec(tmp_path, name, options, **conf)
     run, plain = simulate(path), Plain(path)
@@ -262,7 +261,6 @@ def forget_after_round_2(run: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["fedper", "ditto", "scaffold"])
-@pytest.mark.sampled
 def test_spilling_and_resuming_change_no_result(name: str, tmp_path: Path) -> None:
     expected = outcome(simulate(spec(tmp_path / "memory", name, **COMBINED)))
     path = spec(tmp_path / "disk", name, client_state_memory=600, checkpoint_interval=2, **COMBINED)
@@ -276,7 +274,6 @@ def test_spilling_and_resuming_change_no_result(name: str, tmp_path: Path) -> No
     assert outcome(simulate(path, resume=True)) == expected
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(("name", "conf"), [("ditto", COMBINED), ("fedbn", COMBINED | NORMALISED), ("local_only", {"rounds": 5})])
 def test_processes_that_spill_and_resume_equal_the_simulation(name: str, conf: dict, tmp_path: Path) -> None:
     expected = outcome(forked.follow(spec(tmp_path / "one", name, **conf), simulate=True))

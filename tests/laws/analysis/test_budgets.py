@@ -24,7 +24,6 @@ JOBS = {
 
 
 @pytest.mark.parametrize("name", JOBS)
-@pytest.mark.sampled
 def test_the_last_step_within_each_budget_is_evaluated_also_after_a_resume(name: str, tmp_path: Path) -> None:
     conf = JOBS[name] | {"devices": "lognormal"}
     dense = Simulation(tmp_path / "dense", conf)

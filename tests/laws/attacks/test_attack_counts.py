@@ -78,7 +78,6 @@ def test_each_message_to_an_honest_node_counts_once(more: dict[str, Any], per_st
 ATTACKED = [name for name, conf in FAMILIES.items() if {"attack", "server_attack"} & conf.keys()]
 
 
-@pytest.mark.sampled("fedavg_backdoor", "elastic_gossip", "byzsgd")
 @pytest.mark.parametrize("family", ATTACKED)
 def test_real_processes_count_what_a_simulation_counts(family: str, tmp_path: Path) -> None:
     conf = COMMON | FAMILIES[family]

@@ -283,7 +283,6 @@ JUMPING = {"signguard"}
 
 
 @pytest.mark.parametrize("spec", aggregation.names())
-@pytest.mark.sampled
 def test_optimal_attacks_reach_the_optimum_of_a_dense_grid(spec: str) -> None:
     """Of both signs, for every rule, which keeps its state."""
     points, shapes = (51, [(11, 3, 8)]) if spec in SLOW else (151, [(11, 3, 40), (15, 3, 8)])

@@ -108,7 +108,6 @@ EVERYTHING = {"distributed": True, "start": 2, "end": 4, "every": 2, "boost": 3.
     *((family, parameters) for family in FAMILIES for parameters in ({}, EVERYTHING)),
     ("fedavg", EVERYTHING | {"local_steps": 3, "lr_scale": 0.5}),
 ])
-@pytest.mark.sampled
 def test_a_job_follows_a_plain_loop(tmp_path, family, parameters, engine):
     conf = FAMILIES[family] | {"attack": attack(**parameters), "engine": engine}
     plain, run = Plain(learner_of(tmp_path, **conf), **parameters), jobs.simulate(tmp_path, **conf)
@@ -188,10 +187,9 @@ def test_the_score_reaches_records_dashboards_status_tables_and_reports(tmp_path
 
 
 ALGORITHMS = {registry.split(conf["algorithm"])[0]: conf for conf in reversed(families.FAMILIES.values())}
-QUICK = ("all_reduce", "ad_psgd", "fedbuff", "scaffold", "diloco", "fedper")
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in ALGORITHMS])
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_every_algorithm_trains_its_attackers_on_the_trigger(tmp_path, monkeypatch, name):
     monkeypatch.setattr(jobs, "JOB", families.COMMON | ALGORITHMS[name] | {"num_byzantine": 1})
     clean, poisoned = (events(jobs.simulate(tmp_path, attack=attack(fraction=fraction)), "evaluation")[-1] for fraction in (0, 1))

@@ -21,7 +21,6 @@ JOBS = {
 
 
 @pytest.mark.parametrize("name", JOBS)
-@pytest.mark.sampled
 def test_without_an_attack_marking_nodes_changes_neither_clock_nor_selection(name: str, tmp_path: Path) -> None:
     conf = JOBS[name] | {"devices": "lognormal", "f": 2, "attack": "none"}
     marks = {"num_byzantine": 2} | ({"num_byzantine_servers": 1} if name == "byzsgd" else {})

@@ -24,9 +24,7 @@ from tests.support.resuming import forget_last_checkpoint, run_config
 WITH_MODEL = ("train_step", "local_update", "evaluate", "server_update", "server_message")
 KINDS = (*WITH_MODEL, "aggregator", "pre_aggregator", "attack", "selector", "compressor", "partition")
 WAYS = (*ways.OTHERS, *ways.IN_STATE, *ways.ON_MODEL)
-CELLS = [pytest.param(kind, way, marks=[pytest.mark.exhaustive] * bool(way not in ways.OTHERS and (row + column) % 3))
-         for row, kind in enumerate(KINDS) for column, way in enumerate(WAYS) if kind in WITH_MODEL or way not in ways.ON_MODEL]
-"""The short form has a third of the ways that use `state` or the model, and other ones for each kind."""
+CELLS = [(kind, way) for kind in KINDS for way in WAYS if kind in WITH_MODEL or way not in ways.ON_MODEL]
 STOPS = {
     "state": {"evaluate": "client_holdout", "server_message": "change `state` in `server_update`", "selector": "subclass of kuiper.selection.Selector",
               "compressor": "'state' that nothing gives", "partition": "'state' that nothing gives"},
@@ -110,7 +108,6 @@ def assert_like_plain_loop(run_dir, kind, way):
 
 
 @pytest.mark.parametrize(("kind", "way"), CELLS)
-@pytest.mark.sampled
 def test_a_simulation_and_its_resume_equal_the_plain_loop_or_stop(kind, way, tmp_path, caplog):
     path = spec(tmp_path, kind, way)
     if remedy := STOPS.get("state" if way in ways.IN_STATE else way, {}).get(kind):
@@ -128,6 +125,5 @@ def test_a_simulation_and_its_resume_equal_the_plain_loop_or_stop(kind, way, tmp
 
 
 @pytest.mark.parametrize(("kind", "way"), [("local_update", "counter"), ("attack", "attributes"), ("compressor", "generators")])
-@pytest.mark.sampled
 def test_processes_equal_the_plain_loop(kind, way, tmp_path):
     assert_like_plain_loop(forked.follow(spec(tmp_path, kind, way, 2)), kind, way)

@@ -111,7 +111,6 @@ def test_draws_go_by_seed_node_and_step(make: type[Compressor]) -> None:
 @each
 @settings(max_examples=40, deadline=None, derandomize=True, database=None)
 @given(data=st.data())
-@pytest.mark.sampled
 def test_any_bytes_are_decoded(compressor: Compressor, size: int, data: st.DataObject) -> None:
     """A hostile sender's row is a row like any other, and takes no more memory."""
     seed, word = data.draw(st.integers(0, 2**32)), data.draw(st.sampled_from([None, 0, 0x7F, 0x80, 0xFF]))
@@ -296,7 +295,6 @@ def test_a_server_gets_what_the_compressor_sends(make: type, compressor: Compres
     *((partial(kind, topology=Topology(chain, 4, 1)), rows) for kind, rows in (
         (gossip.D2, 6), (gossip.ExactDiffusion, 6), (gossip.GradientTracking, 12), (gossip.RelaySGD, 6), (gossip.ADPSGD, 8))),
 ], ids=lambda each: getattr(getattr(each, "func", each), "__name__", None))  # fmt: skip
-@pytest.mark.sampled
 def test_with_8_bits_an_algorithm_learns_as_with_16_and_saves_what_the_format_says(
     make: type, rows: int, stage: partial[Stage]
 ) -> None:
@@ -341,7 +339,6 @@ def test_choco_without_a_compressor_is_d_psgd(tmp_path: Path) -> None:
     assert all(torch.equal(*both) for both in zip(d_psgd, choco, strict=True))
 
 
-@pytest.mark.slow
 def test_choco_finds_the_mean_whatever_the_compressor_loses(tmp_path: Path) -> None:
     """Of nodes that only mix; D-PSGD moves it by its noise."""
     apart = {"schedule": lambda step, steps: float(step == 0), "steps": 150}

@@ -98,7 +98,6 @@ os._exit(0)  # A gloo thread that still releases the hook would abort the interp
 """
 
 
-@pytest.mark.slow
 def test_the_model_is_that_of_ddps_hook(tmp_path, monkeypatch):
     conf = {
         "algorithm": "all_reduce", "num_workers": 2, "model": {"mlp": {"hidden": [9]}}, "batch_size": 16, "schedule": "constant",

@@ -96,7 +96,6 @@ CASES |= {name: {"algorithm": name} for name in registry.table("algorithm").keys
 
 
 @pytest.mark.parametrize("name", sorted(CASES))
-@pytest.mark.sampled
 def test_a_run_is_bitwise_identical_on_both_paths(name, tmp_path, monkeypatch):
     conf = BASE | CASES[name]
     whole = Simulation(tmp_path / "whole", conf)

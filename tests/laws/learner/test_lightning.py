@@ -73,14 +73,12 @@ def messages(caplog, level=logging.WARNING):
 
 
 @pytest.mark.parametrize("form", mine.FORMS)
-@pytest.mark.sampled("two schedulers", "every second step", "plateau")
 def test_each_form_of_configure_optimizers_trains_as_under_a_trainer(form, tmp_path, caplog):
     Job(tmp_path, "Net", form=form).assert_like_trainer()
     assert not messages(caplog)
 
 
 @pytest.mark.parametrize(("form", "says"), list(zip(mine.WARNED, ["ignores too: scheduler;", "ignores too: intervall;", "never steps"])))
-@pytest.mark.sampled
 def test_what_a_trainer_ignores_is_reported_once(form, says, tmp_path, caplog):
     Job(tmp_path, "Net", form=form).assert_like_trainer()
     [message] = messages(caplog)
@@ -88,7 +86,6 @@ def test_what_a_trainer_ignores_is_reported_once(form, says, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("form", mine.REFUSED)
-@pytest.mark.sampled
 def test_what_a_trainer_refuses_is_refused(form, tmp_path):
     job = Job(tmp_path, "Net", form=form)
     with pytest.raises((RuntimeError, mine.lightning.pytorch.utilities.exceptions.MisconfigurationException)):
@@ -104,7 +101,6 @@ def test_what_a_trainer_refuses_is_refused(form, tmp_path):
     ({"returns": "predictions", "metric": True}, "val_loss that validation_step logs"),
     ({"returns": "loss", "name": "nll"}, "loss that validation_step returns"),
 ])
-@pytest.mark.sampled
 def test_the_test_loss_is_the_logged_one(arguments, source, tmp_path, caplog):
     caplog.set_level(logging.INFO, "kuiper.inferred")
     Job(tmp_path, "Validating", **arguments).assert_like_trainer(arguments.get("name", "val_loss"))

@@ -60,7 +60,6 @@ def assert_like_built_in(folder, conf, function):
 
 
 @pytest.mark.parametrize("name", registry.table("algorithm"))
-@pytest.mark.sampled
 def test_every_algorithm_trains_with_the_usual_step_as_without_it(name, tmp_path):
     assert_like_built_in(tmp_path, job(name), STEP)
     if name in LOCAL:
@@ -90,7 +89,6 @@ INSIDE = {
 
 @pytest.mark.parametrize("function", [STEP, UPDATE], ids=["train_step", "local_update"])
 @pytest.mark.parametrize("name", INSIDE)
-@pytest.mark.sampled
 def test_what_kuiper_does_inside_a_step_applies_to_the_users_function(name, function, tmp_path):
     assert_like_built_in(tmp_path, INSIDE[name], function)
 
@@ -101,7 +99,6 @@ def test_what_kuiper_does_inside_a_step_applies_to_the_users_function(name, func
     job("diloco", fragments=2, mixing=0.5),
     job("fedavg") | ATTACKED | {"attack": {"backdoor": {"patches": [[0, 0, 2, 2]], "neurotoxin": 0.1}}},
 ], ids=["accumulation", "large", "streaming", "neurotoxin"])
-@pytest.mark.sampled
 def test_a_train_step_supports_what_local_update_cannot(conf, tmp_path):
     assert_like_built_in(tmp_path, conf, STEP)
     with pytest.raises(SpecError, match="local_update"):
@@ -137,7 +134,6 @@ def test_check_refuses_what_would_be_ignored(conf, says, tmp_path):
     *((job(name) | {"train_step": own("remembering")}, "needs a state for each node") for name in ("fedbuff", "ditto", "learn", "byzsgd")),
     ({"optimizer": own("Counting", lr=0.1)}, "local_update"),
 ])
-@pytest.mark.sampled
 def test_a_job_fails_instead_of_training_differently(conf, says, tmp_path):
     with pytest.raises((KuiperError, ExceptionGroup)) as caught:
         run(tmp_path, conf)
@@ -260,7 +256,6 @@ def test_any_optimizer_keeps_its_state_in_a_local_update(optimizer, make, functi
 
 
 @pytest.mark.parametrize("name", ["fedavg", "diloco", "d_psgd", "parameter_server"])
-@pytest.mark.sampled
 def test_processes_and_resumed_runs_equal_the_simulation_with_state(name, tmp_path):
     function = {"train_step": own("remembering")} if name == "parameter_server" else {"local_update": own("remembering_update")}
     length = {"rounds" if name == "fedavg" else "steps": 6, "checkpoint_interval": 4, "partition": "zipf", "client_state_memory": 3000}
@@ -280,7 +275,6 @@ def test_processes_and_resumed_runs_equal_the_simulation_with_state(name, tmp_pa
         assert results(each.run_dir) == expected
 
 
-@pytest.mark.slow
 def test_a_lost_process_stops_a_federated_job_with_state_and_resume_restores_it(tmp_path):
     mended = tmp_path / "mended"
     conf = job("fedavg", clients_per_round=4) | {"rounds": 5, "checkpoint_interval": 2, "local_update": own("crashing_update", unless=str(mended))}
@@ -364,7 +358,6 @@ def test_lightning_uses_the_modules_steps_optimizer_and_scheduler(tmp_path, capl
 
 
 @pytest.mark.parametrize("function", [STEP, UPDATE, {"loss": own("triplet")}], ids=["train_step", "local_update", "loss"])
-@pytest.mark.sampled
 def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_path, caplog):
     conf = job("fedavg") | {"selector": "oort", "batch_size": 15} | function
     run(tmp_path, conf)

@@ -112,14 +112,12 @@ NOT_BATCHED = {"masked_gradient", "spectral_norm", "Routed", "LayerDrop", "Teach
 
 
 @pytest.mark.parametrize("name", MODELS)
-@pytest.mark.sampled
 def test_ten_steps_with_the_sequential_engine(name, tmp_path):
     follows(tmp_path, MODELS[name])
 
 
 @pytest.mark.filterwarnings("ignore:There is a performance drop")
 @pytest.mark.parametrize("name", MODELS)
-@pytest.mark.sampled
 def test_one_step_with_the_batched_engine_or_a_refusal(name, tmp_path):
     conf = MODELS[name] | {"engine": "batched", "steps": 1}
     if name in NOT_BATCHED:
@@ -136,7 +134,6 @@ def test_one_step_with_the_batched_engine_or_a_refusal(name, tmp_path):
     {"algorithm": {"fedavg": {"clients_per_round": 1, "local_steps": 10}}, "steps": None, "rounds": 1},
     {"algorithm": "no_comm"},
 ], ids=["synchronous", "federated", "gossip"])
-@pytest.mark.sampled
 def test_every_family_with_adamw(family, optimizer, name, tmp_path):
     follows(tmp_path, MODELS[name] | family | {"optimizer": optimizer}, lambda model: [optim.AdamW(model.parameters(), 0.01)])
 
@@ -146,7 +143,6 @@ OPTIMIZERS = sorted({name for name, value in vars(optim).items() if isinstance(v
 
 @pytest.mark.parametrize("model", ["ConvNet", "Routed"])
 @pytest.mark.parametrize("name", OPTIMIZERS)
-@pytest.mark.sampled
 def test_every_torch_optimizer(name, model, tmp_path):
     conf = case(model) | {"optimizer": of_torch(f"optim.{name}", lr=0.01)}
     follows(tmp_path, conf, lambda model: [getattr(optim, name)(model.parameters(), lr=0.01)])
@@ -189,7 +185,6 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-@pytest.mark.sampled
 def test_losses_optimizers_and_schedules(name, tmp_path):
     conf, plain = SETTINGS[name]
     follows(tmp_path, conf, **plain)

@@ -80,7 +80,6 @@ def test_a_compressor_without_a_cost_beside_others_is_refused():
         compose(load({"job_name": "job", "mode": "simulate", "job_conf": conf}))
 
 
-@pytest.mark.slow
 def test_plan_measures_the_costs_of_each_compressor(tmp_path):
     study = {"grid": {"compressor": ["none", "top_k", "power_sgd_all_reduce"]}}
     conf = BASE | {"algorithm": "all_reduce", "steps": 1, "model": {"mlp": {"hidden": [1100, 1000]}}}

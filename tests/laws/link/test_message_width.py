@@ -53,7 +53,6 @@ CONF = {"dataset": "digits", "model": "softmax", "num_workers": 2}
 ROUNDS = {"rounds": 1, "algorithm.clients_per_round": 2, "algorithm.overcommit": 1.0, "algorithm.local_steps": 1}
 
 
-@pytest.mark.sampled("Single-0", "Summed-0")
 @pytest.mark.parametrize("processes", [0, 1])
 @pytest.mark.parametrize("name", ["Single", "Summed", "Server", "Gossip"])
 def test_a_job_fails_and_names_both_widths(name: str, processes: int, tmp_path: Path) -> None:

@@ -78,7 +78,6 @@ def watched(tmp_path: Path) -> Callable[..., Watched]:
 
 @pytest.mark.parametrize("lr", [1e3, 1e38], ids=["huge", "not finite"])
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.sampled
 def test_the_first_step_is_named_in_every_family(watched: Callable[..., Watched], family: str, lr: float) -> None:
     here = watched(changes={"optimizer": SGD(lr), "steps": 30})
     here.play(FAMILIES[family])

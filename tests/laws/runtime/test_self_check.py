@@ -63,7 +63,6 @@ def test_the_remedies_let_such_jobs_run(conf, tmp_path):
     ("net", own("Anchored", lr=0.1), lambda model: mine.Anchored(model.parameters(), 0.1)),
     ("net", own("configure", lr=0.01), partial(mine.configure, lr=0.01)),
 ])
-@pytest.mark.sampled
 def test_unusual_models_and_optimizers_equal_a_plain_loop(model, optimizer, make, tmp_path):
     conf = {"model": own(model)} | ({"optimizer": optimizer} if optimizer else {})
     plain, run_dir = Plain(tmp_path, conf, getattr(mine, model)), run(tmp_path, conf)

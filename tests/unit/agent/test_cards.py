@@ -201,7 +201,6 @@ def study(folder: Path, device: str, **keys: Any) -> Any:
     return load(folder / "conf.yml")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("total", "mode", "at_once"), [(3000, "Default", 3), (81559, "Default", 4), (81559, EXCLUSIVE, 1)])
 def test_a_study_runs_as_many_jobs_as_cards_and_cores_allow(total: int, mode: str, at_once: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tiny job takes a CUDA context of 0.8 GB, so three fit on 3000 MiB with the margin. The mask leaves one card."""

@@ -105,7 +105,6 @@ def test_every_command_shows_that_an_attack_missed(tmp_path: Path, monkeypatch: 
         assert kuiper.load(copy)[0].caveats == expected
 
 
-@pytest.mark.slow
 def test_wandb_gets_a_tag_and_a_summary(seeds: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
     from kuiper.record.trackers import wandb
 

@@ -78,7 +78,6 @@ def test_a_repetition_takes_the_place_of_a_degraded_seed(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("seed", range(25))
-@pytest.mark.sampled
 def test_every_figure_shows_the_runs_and_the_final_value_of_its_table(seed: int, tmp_path: Path) -> None:
     draw = random.Random(seed)
     mode, include = draw.choice(["simulate", "cluster"]), draw.random() < 0.3

@@ -125,7 +125,6 @@ def test_a_report_names_what_was_lost(first: int, seeds: list[Path], tmp_path: P
     assert ("93.00" in text, bool(report.pictures)) == (not first, not first)
 
 
-@pytest.mark.slow
 def test_wandb_gets_a_tag_and_a_summary(seeds: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from kuiper.record.trackers import wandb
 

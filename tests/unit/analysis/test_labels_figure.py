@@ -87,7 +87,6 @@ def test_large_jobs_are_sampled_and_numbers_have_no_figure(tmp_path: Path) -> No
     assert figures(run(tmp_path / "numbers", dataset="synthetic_regression", partition="iid")) == []
 
 
-@pytest.mark.slow
 def test_check_draws_it_on_request(tmp_path: Path) -> None:
     path, output = str(spec(tmp_path)), tmp_path / "labels.png"
     refused = CliRunner().invoke(app, ["check", path, "--labels", str(tmp_path / "labels.txt")])

@@ -214,7 +214,6 @@ def test_bytes_that_are_far_apart_are_drawn_by_their_logarithm(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("width", "inches"), [(Width.COLUMN, 85 / 25.4), (Width.PAGE, 6.75)])
-@pytest.mark.slow
 def test_a_paper_gets_its_width_and_fonts(tmp_path: Path, width: Width, inches: float) -> None:
     curves = load_curves([run_dir(tmp_path / rule, [10.0, 97.25, 97.5], config(rule)) for rule in ("a", "b$_x$")])
     pdf = plot_curves(curves, tmp_path / "x.pdf", width=width).read_bytes()

@@ -180,7 +180,6 @@ def test_a_browser_shows_the_page_and_has_nothing_to_say(runs: Runs, tmp_path: P
     assert picture[:, -8:, :3].min() > 0.9  # and none beyond the edge
 
 
-@pytest.mark.slow
 def test_papers_get_the_same_content(folders: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     jobs = [str(folder) for folder in folders]

@@ -167,7 +167,6 @@ MODULES: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("module", MODULES)
-@pytest.mark.sampled
 def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str) -> None:
     says, remedy = MODULES[module]
     files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n"}
@@ -250,7 +249,6 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
 
 
 @pytest.mark.parametrize("what", BUILT)
-@pytest.mark.sampled
 def test_building_once_shows(what: str, write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     conf, metadata, module, key, says = BUILT[what]
     rng = np.random.default_rng(0)
@@ -305,7 +303,6 @@ def test_a_problem_found_by_building_reads_as_a_sentence(write: Write) -> None:
     assert f"{problem['key']} {problem['message']}".startswith("attack.words needs the tokenizer")
 
 
-@pytest.mark.slow
 def test_check_builds_in_a_process_of_its_own(
     write: Write, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

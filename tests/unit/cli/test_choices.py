@@ -26,7 +26,6 @@ def test_every_group_is_listed_with_its_choices_and_default() -> None:
 
 
 @pytest.mark.parametrize("group", groups())
-@pytest.mark.sampled
 def test_a_group_is_told_in_three_forms(group: str) -> None:
     text, table, told = printed(group), printed("--markdown", group), json.loads(printed("--json", group))
     assert [one["name"] for one in told] == list(registry.table(group))

@@ -69,7 +69,6 @@ def mirror(url: str, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.mark.parametrize("config", sorted(ROOT.glob("configs/*.yml")), ids=lambda path: path.name)
-@pytest.mark.sampled
 def test_a_shipped_config_needs_no_data_or_names_the_command_that_gets_it(
     config: Path, mirror: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

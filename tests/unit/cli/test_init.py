@@ -25,7 +25,6 @@ def test_no_two_specs_have_one_name() -> None:
     assert len(set(NAMES)) == len(NAMES)
 
 
-@pytest.mark.sampled("simulation", "method", "kuiper_conf", "gpt_diloco")
 @pytest.mark.parametrize("name", NAMES)
 def test_a_copy_is_valid_and_needs_no_clone(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert called(monkeypatch, "init", "paper/2026.yml", "--from", name) == 0

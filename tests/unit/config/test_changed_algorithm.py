@@ -75,7 +75,6 @@ def pasted(path: Path, algorithm: str) -> list[str]:
     return chosen[1:]
 
 
-@pytest.mark.sampled("all_reduce", "fedavg", "d_psgd")
 @pytest.mark.parametrize("algorithm", registry.table("algorithm"))
 def test_one_error_is_enough(algorithm: str, robust: Path, tmp_path: Path) -> None:
     pasted(robust, algorithm)
@@ -83,7 +82,6 @@ def test_one_error_is_enough(algorithm: str, robust: Path, tmp_path: Path) -> No
     pasted(tmp_path / "first.yml", algorithm)
 
 
-@pytest.mark.sampled("all_reduce", "ad_psgd", "byzsgd")
 @pytest.mark.parametrize("algorithm", registry.table("algorithm"))
 def test_one_error_is_enough_with_a_server_step(algorithm: str, with_server_step: Path) -> None:
     pasted(with_server_step, algorithm)

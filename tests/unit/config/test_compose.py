@@ -335,7 +335,6 @@ def test_every_choice_is_sound(group, name):
         assert set(keys) <= set(taken) or any(one.kind is one.VAR_KEYWORD for one in taken.values())
 
 
-@pytest.mark.slow
 def test_kuipers_own_groups_are_what_hydra_makes_of_them(tmp_path):
     folder = shutil.copytree(choices.PACKAGE, tmp_path / "groups")
     values = {name: metadata.MISSING if key.required else key.default for name, key in schema.VALUES.items()}

@@ -226,7 +226,6 @@ def test_submit_refuses_before_a_run_exists(spec_of, tmp_path):
     assert not (tmp_path / "logs").exists()
 
 
-@pytest.mark.slow
 def test_a_model_of_the_user_is_built_and_counted_where_its_copies_may_not_fit(spec_of, tmp_path):
     (tmp_path / "mine.py").write_text("import torch\n\ndef net():\n    return torch.nn.Linear(2000, 5000)\n")
     spec = spec_of(RING | {"model": {"_target_": "mine.net"}, "num_workers": 100}, mode="simulate", allow=["mine"])

@@ -145,7 +145,6 @@ def test_cifar_that_is_not_there(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
 def test_the_real_cifar10(data_root: Path) -> None:
     """Its known statistics, and loading in seconds (7 s of an idle processor's time to decode)."""
     if not (data_root / "CIFAR10" / "cifar10_jpeg.npz").is_file():

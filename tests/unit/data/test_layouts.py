@@ -25,7 +25,6 @@ WITH_TESTERS = {"femnist", "google_speech", "leaf_femnist", "leaf_shakespeare", 
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-@pytest.mark.sampled
 def test_a_job_learns_from_every_layout(layout: str, tmp_path: Path) -> None:
     """Each client holds its own samples, and some rounds of local training lower the loss of the test set."""
     library = LIBRARIES.get(layout)

@@ -49,7 +49,6 @@ def cut(name: str, labels: np.ndarray, nodes: int, seed: int) -> list[np.ndarray
 @pytest.mark.parametrize("name", PARTITIONS)
 @given(nodes=st.integers(1, 40), extra=st.integers(0, 300), classes=st.integers(1, 12), seed=st.integers(0, 99))
 @settings(max_examples=40, deadline=None)
-@pytest.mark.sampled
 def test_every_sample_once_and_nobody_without(name: str, nodes: int, extra: int, classes: int, seed: int) -> None:
     least = LEAST.get(name, 1)
     labels = labels_of(nodes * least + extra, classes)

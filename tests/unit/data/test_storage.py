@@ -55,7 +55,6 @@ def standardized(values: np.ndarray) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-@pytest.mark.sampled
 def test_storage_does_not_change_results(layout: str, tmp_path: Path) -> None:
     pytest.importorskip(LIBRARIES.get(layout, "numpy"))
     builder, results = builder_of(make(layout, tmp_path / "data"), "validation=0.1"), []

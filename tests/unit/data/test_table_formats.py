@@ -37,7 +37,6 @@ def labelled(*labels: str) -> str:
 
 
 @pytest.mark.parametrize("seed", range(25))
-@pytest.mark.sampled
 def test_every_format_gives_the_dataset_of_the_frame(tmp_path, seed) -> None:
     train, test, options = random_frames(seed)
     found = []

@@ -138,8 +138,7 @@ def test_random_pipelines_give_the_batches_of_a_dataloader(dataset: Any, picks: 
     check_batches(dataset, picks, key)
 
 
-@pytest.mark.exhaustive
-@settings(max_examples=600, deadline=None, phases=[Phase.generate])
+@settings(max_examples=600, deadline=None, derandomize=True, phases=[Phase.generate])
 @given(*CASES)
 def test_many_random_pipelines(dataset: Any, picks: list[int], key: int) -> None:
     check_batches(dataset, picks, key)

@@ -227,7 +227,6 @@ def test_engines_agree_within_1e_4(own: bool, loss: str) -> None:
     assert losses_too.dtype == np.float64 and not rows_too.requires_grad
 
 
-@pytest.mark.slow
 def test_batched_losses_import_nothing() -> None:
     """Under vmap some of torch's own import a compiler first: seconds, in every process of a job."""
     program = (

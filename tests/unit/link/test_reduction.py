@@ -81,7 +81,6 @@ PLACEMENTS = {
 
 @pytest.mark.parametrize(("dtype", "finite"), [(torch.float32, False), (torch.float32, True), (torch.bfloat16, False), (torch.bfloat16, True)])
 @pytest.mark.parametrize("name", PLACEMENTS)
-@pytest.mark.sampled
 def test_every_process_gets_the_float64_mean_in_node_order(name, dtype, finite, monkeypatch):
     monkeypatch.setattr(pieces, "LARGE", 16)
     blocks, sent = PLACEMENTS[name]

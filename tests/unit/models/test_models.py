@@ -166,7 +166,6 @@ def test_trying_a_network_moves_no_batch_statistics() -> None:
     assert all(int(b) == 0 for name, b in buffers.items() if name.endswith("num_batches_tracked"))
 
 
-@pytest.mark.slow
 def test_torchvision_imports_in_a_fresh_process_and_twice() -> None:
     program = (
         "from kuiper.models._torchvision import import_torchvision as get\n"

@@ -147,7 +147,6 @@ def start(*shape: int, dtype: torch.dtype = torch.float32) -> Tensor:
 
 @each
 @pytest.mark.parametrize(("dtype", "rtol"), [(torch.float64, 1e-12), (torch.float32, 1e-6)], ids=str)
-@pytest.mark.sampled
 def test_equals_torch(ours: Optimizer, theirs: Maker, dtype: torch.dtype, rtol: float) -> None:
     """300 steps along torch's own path, the learning rate falling by an lr_scale."""
     parameter = start(101, dtype=dtype).requires_grad_()
@@ -165,7 +164,6 @@ def test_equals_torch(ours: Optimizer, theirs: Maker, dtype: torch.dtype, rtol: 
 
 
 @each
-@pytest.mark.sampled
 def test_free_running_path_equals_torch(ours: Optimizer, theirs: Maker) -> None:
     parameter = start(101, dtype=torch.float64).requires_grad_()
     theta, reference = parameter.detach().clone(), theirs([parameter])

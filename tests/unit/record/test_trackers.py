@@ -18,7 +18,6 @@ from tests.support.trackers import CONFIG, event_files, losses, record, records
 from tests.wandb_server import WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
 
-@pytest.mark.slow
 def test_wandb_offline_is_read_back_and_resumes_under_its_id(
         tmp_path: Path, server: WandbServer) -> None:
     log_in(server)  # which alone uploads nothing
@@ -51,7 +50,6 @@ def test_wandb_offline_is_read_back_and_resumes_under_its_id(
     assert "train/odd" not in rows[0] and "train/clients" not in rows[0]
 
 
-@pytest.mark.slow
 def test_the_jobs_of_a_study_are_a_group_in_wandb_with_their_axes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WANDB_MODE", "offline")
     cell = {"attack": "nan", "optimizer.sgd.lr": "0.1", "seed": "3", "aggregator": "x" * 70}

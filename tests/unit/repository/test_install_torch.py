@@ -83,7 +83,6 @@ def clone(tmp_path: Path, index: Index) -> Clone:
     ("580.65.06, 9.0", "cpu", [f"torch-{TORCH}"]),
     ("580.65.06, 7.0", "cpu", [f"torch-{TORCH}+cu126", f"torchvision-{VISION}+cu126"]),
 ])
-@pytest.mark.slow
 def test_a_new_environment_gets_the_build_for_its_driver(clone, index, driver, cpu_index, expected) -> None:
     if driver:
         clone.driver(driver)
@@ -102,7 +101,6 @@ def test_a_build_that_is_not_known_to_be_wrong_stays(clone, index, build, driver
     assert clone.script("--check").returncode == clone.script().returncode == 0 and len(index.requests) == requests
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("driver", "choice", "message"), [
     ("", "cuda", "TORCH is 'cuda': choose one of auto, cpu, default, cu130"),
     ("", "cu118", "could not be installed as cu118"),
@@ -116,7 +114,6 @@ def test_a_failure_leaves_the_environment_as_it_is(clone, driver, choice, messag
     assert clone.installed() == [f"torch-{TORCH}+cpu"] and not (clone.folder / ".venv/torch-choice").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
 def test_make_replaces_a_wrong_build_with_its_libraries_and_remembers_a_choice(clone) -> None:
     (clone.packages / "kuiper").mkdir()

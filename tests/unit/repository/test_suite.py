@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.scheduling import covering, long_first, sample
+from tests.support.rotation import CI_PARTS, Rotation, long_first, read_times, record_times
 
 TESTS = Path(__file__).parents[2]
 IMPORT = re.compile(r"^ *(?:import [\w., ]+|from [\w.]+ import (?:\([^)]*\)|[\w, ]+))", re.M)
@@ -25,14 +25,46 @@ def test_no_file_imports_a_test_file() -> None:
     assert not wrong
 
 
-def test_a_sample_is_a_fifth_whatever_the_order_of_the_cases() -> None:
-    cases = [f"case{number}" for number in range(11)]
-    assert len(sample(cases)) == 3 and sample(cases) == sample(cases[::-1]) < set(cases)
-    assert sample(["only"]) == {"only"} and sample(cases, ["case7"]) == {"case7"}
+def test_every_recorded_time_is_of_a_test_that_exists():
+    defined = {f"{path.relative_to(TESTS.parent)} {name}" for path in TESTS.rglob("test_*.py")
+               for name in re.findall(r"def (test_\w+)", path.read_text())}
+    assert not [test for test in read_times() if re.sub("::(.*::)?", " ", test) not in defined], "rename or delete them in tests/times.txt"
 
 
-def test_a_covering_set_has_every_feature_and_skips_cases_that_add_none() -> None:
-    assert covering({"a": {1}, "b": {1, 2}, "c": {2, 3}, "d": {3}, "e": {4}, "f": set()}) == {"b", "c", "e"}
+def rows_of(test, count):
+    return [f"{test}[{number}]" for number in range(count)]
+
+
+@pytest.mark.parametrize(("test", "seconds", "count", "quick", "in_ci"), [
+    ("tests/laws/a.py::unlisted", None, 30, 30, 30),
+    ("tests/laws/a.py::short_rows", 0.125, 30, 4, 24),
+    ("tests/laws/a.py::many_rows", 2, 700, 7, 140),
+    ("tests/laws/a.py::few_long_rows", 50, 2, 0, 1),
+    ("tests/laws/a.py::one_row", 2, 1, 0, 1),
+    ("tests/unit/a.py::unit", 50, 10, 0, 10),
+    ("tests/compat/a.py::compatibility", 50, 10, 0, 10),
+    ("tests/cluster/test_readme_job.py::readme", 50, 1, 0, 1),
+])
+def test_the_number_of_rows_that_make_test_and_ci_run(test, seconds, count, quick, in_ci):
+    for selection in "abcdefgh":
+        rotation, rows = Rotation({test: seconds} if seconds else {}, selection), rows_of(test, count)
+        assert (len(rotation.quick(test, rows)), len(rotation.in_ci(test, rows))) == (quick, in_ci)
+        assert rotation.quick(test, rows) <= rotation.in_ci(test, rows) == rotation.in_ci(test, rows[::-1])
+
+
+def test_every_row_gets_its_turn_and_each_selection_has_the_same_share():
+    tests = {f"tests/cluster/a.py::fault_{number}": [f"tests/cluster/a.py::fault_{number}"] for number in range(4 * CI_PARTS)}
+    tests["tests/laws/a.py::table"] = rows_of("tests/laws/a.py::table", 4 * CI_PARTS)
+    rotations = [Rotation(dict.fromkeys(tests, 30.0), str(selection)) for selection in range(100)]
+    runs = [{row for test, rows in tests.items() for row in rotation.in_ci(test, rows)} for rotation in rotations]
+    assert {len(run) for run in runs} == {8} and len(set().union(*runs)) == 8 * CI_PARTS
+
+
+def test_recording_adds_slow_tests_and_updates_only_those_that_ran(tmp_path):
+    path = tmp_path / "times.txt"
+    path.write_text("9 not_run\n9 faster\n")
+    record_times({"faster": [0.01], "quick": [0.1, 0.1], "table": [0.1, 0.3, 0.2], "long": [123.4]}, path)
+    assert read_times(path) == {"not_run": 9, "faster": 0.01, "table": 0.2, "long": 120}
 
 
 @pytest.mark.parametrize(("tests", "expected"), [("abcdeXYZ", "XaYbcZde"), ("aWXYZ", "WXYZa"), ("Xa", "Xa"), ("abc", "abc"), ("", "")])

@@ -15,7 +15,6 @@ from kuiper.analysis.curves import average
 from kuiper.analysis.groups import by_configuration
 from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
 
-pytestmark = pytest.mark.slow
 
 CONF = {
     "dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "num_workers": 4, "num_byzantine": 1,

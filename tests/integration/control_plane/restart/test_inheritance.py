@@ -22,6 +22,7 @@ from kuiper.optim.local_dp import Gaussian
 from kuiper.record.perf import load_perf
 from kuiper.runtime.process import Process
 from tests.support import forked
+from tests.support.continuing import result, simulate
 from tests.support.families import COMMON, FAMILIES
 from tests.support.jobs import events, write_spec
 
@@ -30,54 +31,11 @@ JOINED = [name for name in FAMILIES if name.startswith(("parameter_server", "all
 SMALL = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2}
 
 
-def simulate(folder: Path, conf: dict[str, Any], resume: bool = False, parent: Path | None = None, step: int | None = None) -> Path:
-    """Run, continue or fork a simulation in this process, in the run directory `folder`."""
-    (folder / "ps").mkdir(parents=True, exist_ok=True)
-    config = compose(load({"job_name": "job", "job_conf": conf}, simulate=True), True, "run")
-    if parent:
-        (folder / "parent").mkdir(exist_ok=True)
-        old = yaml.safe_load((parent / "config.yaml").read_text())
-        config["job"]["parent"] = parent_record(RunState(parent), old, config, step, folder / "parent")
-        inherited_warnings(config["conf"], config["job"]["parent"])
-    (folder / "config.yaml").write_text(dump(config))
-    process = Process(config, folder, 0, resume=resume)
-    with process.recorder:
-        process.run()
-    return folder
-
-
-def result(run_dir: Path) -> dict[str, Any]:
-    """Everything that a run leaves behind, apart from wall times."""
-    timed = {"time", "wall", "phases", "cpu", "compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read"}
-    found = {kind: events(run_dir, kind) for kind in ("start", "step", "evaluation", "end")}
-    found["perf"] = list(load_perf(run_dir / "ps" / "training_perf")["perf"].values())
-    found = {kind: [{key: one[key] for key in one.keys() - timed} for one in each] for kind, each in found.items()}
-    return found | {path.name: path.read_bytes() for path in (run_dir / "ps").glob("*.safetensors")}
-
-
 def assert_longer_equals_long(folder: Path, conf: dict[str, Any], *lengths: int) -> None:
     key = "rounds" if "rounds" in conf else "steps"
     for length in lengths:
         simulate(folder / "longer", conf | {key: length}, resume=length != lengths[0])
     assert result(folder / "longer") == result(simulate(folder / "long", conf | {key: lengths[-1]}))
-
-
-def cases(names: Any, quick: tuple[str, ...]) -> list[Any]:
-    return [pytest.param(name, marks=() if name in quick else pytest.mark.slow) for name in names]
-
-
-@pytest.mark.parametrize("name", cases(FAMILIES, ("parameter_server", "scaffold")))
-def test_a_longer_run_equals_a_long_one_unless_it_records_why_not(name: str, tmp_path: Path) -> None:
-    conf = COMMON | FAMILIES[name] | {"eval_interval": 4}
-    algorithm = conf["algorithm"] if isinstance(conf["algorithm"], dict) else {}
-    period = algorithm.get("diloco", {}).get("local_steps", 1)
-    key, conf["checkpoint_interval"] = "rounds" if "rounds" in conf else "steps", 100 * period
-    [end] = events(simulate(tmp_path / "longer", conf | {key: 3 * period}), "end")
-    if "length_dependence" in end:
-        assert conf.get("schedule") == "cosine" or algorithm["diloco"]["delay"], end
-        return
-    simulate(tmp_path / "longer", conf | {key: 5 * period}, resume=True)
-    assert result(tmp_path / "longer") == result(simulate(tmp_path / "long", conf | {key: 5 * period}))
 
 
 TORCH = "torch.optim.lr_scheduler."
@@ -107,7 +65,6 @@ def test_the_best_model_and_the_budgets_ignore_the_evaluation_at_an_earlier_end(
     assert [each["step"] for each in events(tmp_path / "budget" / "long", "evaluation")] == [0, 2, 3, 4, 6]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", JOINED)
 def test_a_replay_joins_the_checkpoints_of_real_processes(name: str, tmp_path: Path) -> None:
     conf = COMMON | FAMILIES[name]
@@ -168,7 +125,6 @@ def composed_epsilon(*releases: tuple[float, int]) -> float:
     return float(accountant.get_epsilon(1e-5))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("randomness", ["seed", "system"])
 def test_a_fork_composes_its_central_epsilon_with_all_that_its_ancestors_released(randomness: str, tmp_path: Path) -> None:
     def private(rounds: int, **given: float) -> dict[str, Any]:

@@ -36,34 +36,6 @@ def clocks(run_dir: Path) -> list[float]:
     return [event["clock"] for event in events(run_dir, "step")]
 
 
-QUORUM = {**FAMILIES["parameter_server"], "algorithm": "parameter_server", "aggregator": "median", "quorum": "n-f",
-          "worker_momentum": "storm"}  # fmt: skip
-
-
-@pytest.mark.parametrize("family", [*FAMILIES, "quorum"])
-@pytest.mark.sampled
-def test_a_simulation_goes_on_with_the_same_bits(
-    family: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    conf = {**COMMON, **FAMILIES.get(family, QUORUM), "checkpoint_interval": 2, "devices": "lognormal"}
-    spec = write_spec(tmp_path, "job", conf, 0)
-    whole = simulate(spec, tmp_path / "whole")
-    run_dir, lr_scale = tmp_path / "killed", Algorithm.lr_scale
-    for step in (4, 5):  # twice: the second life goes on from the first one's checkpoint, and leaves another
-        def dying(self: Algorithm, at: int, last: int = step) -> float:
-            if at == last:
-                raise Killed
-            return lr_scale(self, at)
-
-        monkeypatch.setattr(Algorithm, "lr_scale", dying)
-        with pytest.raises(BaseExceptionGroup):
-            simulate(spec, run_dir, resume=step == 5)
-    monkeypatch.setattr(Algorithm, "lr_scale", lr_scale)
-    simulate(spec, run_dir, resume=True)
-    assert trajectory(run_dir) == trajectory(whole)
-    assert evaluations(run_dir) == evaluations(whole) and clocks(run_dir) == clocks(whole)
-
-
 @pytest.mark.parametrize("processes", [0, 2])
 def test_the_compression_errors_of_stale_clients_are_those_of_the_checkpoint(processes: int, tmp_path: Path) -> None:
     algorithm = {"fedbuff": {"buffer": 2, "concurrency": 8, "local_steps": 2}}
@@ -111,7 +83,6 @@ def killed(folder: Path, conf: dict[str, Any], processes: int, step: int) -> Pat
     return run_dir
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("family", ["parameter_server", "all_reduce", "elastic_gossip", "scaffold"])
 def test_processes_go_on_with_the_same_bits(family: str, tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES[family], "checkpoint_interval": 2, "eval_interval": 2}
@@ -141,7 +112,6 @@ def test_processes_go_on_with_the_same_bits(family: str, tmp_path: Path) -> None
     assert clocks(run_dir) == sorted(clocks(run_dir))
 
 
-@pytest.mark.cluster
 def test_a_worker_that_was_gone_takes_part_again(tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES["parameter_server"], "aggregator": "median", "num_workers": 4, "num_byzantine": 0,
             "attack": "none", "f": 1, "steps": 100_000, "eval_interval": 1000, "checkpoint_interval": 5,
@@ -162,7 +132,6 @@ def test_a_worker_that_was_gone_takes_part_again(tmp_path: Path) -> None:
     assert manager("stop", "gone").returncode == 0
 
 
-@pytest.mark.cluster
 def test_resume_as_a_user_sees_it(tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES["parameter_server"], "checkpoint_interval": 3}
     run_dir = killed(tmp_path, conf, 0, 6)
@@ -198,7 +167,6 @@ def test_resume_as_a_user_sees_it(tmp_path: Path) -> None:
     assert refused.returncode == 3 and "keeps no checkpoints" in refused.stderr
 
 
-@pytest.mark.cluster
 def test_a_job_without_a_checkpoint_is_not_begun_again_quietly(tmp_path: Path) -> None:
     conf = {**COMMON, **FAMILIES["parameter_server"], "checkpoint_interval": 1_000_000}
     run_dir = killed(tmp_path, conf, 2, 4)

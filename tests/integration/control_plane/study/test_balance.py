@@ -26,8 +26,6 @@ from kuiper.spec.address import Address
 from tests.support.balance import CELLS, prepared, ran, share_out, submitted, until
 from tests.support.folder_hosts import Reachable
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, PreparedHost]]:

@@ -18,7 +18,6 @@ from tests.support.jobs import write_spec
 from tests.support.series import says
 
 
-@pytest.mark.slow
 def test_a_study_never_mixes_runs_on_old_and_new_data(tmp_path: Path) -> None:
     data = tmp_path / "data.npz"
     conf = {**CONF, "dataset": {"npz": {"path": str(data)}}, "seed": [1]}

@@ -22,7 +22,6 @@ CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", 
 RULE = "TABLE = 'table.txt'\ndef mine(rows_nd, f):\n    return rows_nd.mean(0)\n"
 
 
-@pytest.mark.cluster
 def test_plan_and_submit_point_to_the_checkpoint_of_an_interrupted_job(tmp_path: Path) -> None:
     own_choice(tmp_path, "schedule", "fails", "def fails(step, steps):\n    assert step != 5\n    return 1.0\n")
     conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
@@ -36,7 +35,6 @@ def test_plan_and_submit_point_to_the_checkpoint_of_an_interrupted_job(tmp_path:
     assert says("plan", path)[0]["because"] == ""
 
 
-@pytest.mark.cluster
 @pytest.mark.usefixtures("cold")
 def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     own_choice(tmp_path, "aggregator", "mine", RULE)
@@ -74,7 +72,6 @@ def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     assert needs() == [("done", ""), ("again", "spec/mine.py (changed)")]  # the job that left counts when it is back
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("conf", [{"steps": None, "epochs": 3}, {"algorithm": "d_psgd", "num_workers": 4}])
 def test_two_steps_tell_the_bytes_of_all(conf: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tried = []

@@ -9,7 +9,6 @@ import kuiper
 from kuiper.cluster.runs import ledger
 from tests.support.jobs import manager, trajectory, write_spec
 
-pytestmark = pytest.mark.slow
 CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 5, "num_byzantine": 1, "dataset": "digits",
         "model": "softmax", "validation": 0.2, "steps": 8, "eval_interval": 4}
 STUDY = {"grid": {"attack": ["none", "sign_flip"], "seed": [1, 2]},

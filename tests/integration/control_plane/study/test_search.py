@@ -10,7 +10,6 @@ from kuiper.cluster.runs import ledger
 from tests.support.faults import wait_for
 from tests.support.jobs import events, gate_at, manager, trajectory, write_spec
 
-pytestmark = pytest.mark.slow
 CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 5, "num_byzantine": 1, "dataset": "digits",
         "model": "softmax", "optimizer": {"sgd": {"momentum": 0.9}}, "validation": 0.2, "steps": 8, "eval_interval": 2}
 RATES = [0.003, 0.03, 0.3, 3]

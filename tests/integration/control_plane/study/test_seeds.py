@@ -25,7 +25,6 @@ from tests.support.jobs import manager, wait_over, write_spec
 from tests.support.markers import marked
 from tests.support.series import says, seen, series
 
-pytestmark = pytest.mark.cluster
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2, "steps": 6,
         "eval_interval": 2, "checkpoint_interval": 2, "seed": [1, 2, 3]}
 

@@ -13,7 +13,6 @@ from kuiper.cluster.runs import ledger
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, write_spec
 
-pytestmark = pytest.mark.slow
 CONF = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 4, "self_check": False}
 
 

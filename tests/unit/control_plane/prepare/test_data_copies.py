@@ -91,7 +91,6 @@ def test_a_copy_resumes_and_sends_only_what_changed(tmp_path: Path, monkeypatch:
     assert contents(there) == {**contents(here), "theirs": b"kept"} and BLOCK < link.bytes < BLOCK + 2000
 
 
-@pytest.mark.slow
 def test_a_hosts_own_files_are_neither_sent_again_nor_overwritten(tmp_path: Path) -> None:
     write(tmp_path, {"here/a": b"1" * 9000, "there/a": b"2" * 9000, "here/other": b""})
     os.utime(tmp_path / "there/a", (0, 0))

@@ -35,7 +35,6 @@ CONF = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "
     ("cifar10", "half", "localhost: there is no {home}/data/cifar-10-batches-py "
                         "or {home}/data/CIFAR10/cifar10_jpeg.npz"),
 ])
-@pytest.mark.sampled
 def test_nothing_is_started_without_its_data(
     dataset: Any, home: str, says: str, simulate: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -57,7 +57,6 @@ def warnings(path: Path, about: str = "will use the CPU") -> list[str]:
     return [line for line in lines if about in line]
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("placement", [{"mode": "simulate"}, {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}])
 @pytest.mark.parametrize(("version", "cuda", "cause", "remedy"), [
     ("580.65.06", None, "torch 2.13.0 is built without CUDA", "make install TORCH=cu130"),
@@ -74,7 +73,6 @@ def test_a_build_that_does_not_suit_the_driver(
     assert len(found) == bool(cause) and all(cause in line and remedy in line for line in found), found
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("device", ["auto", "cpu"])
 def test_a_mask_that_hides_all_gpus(device: str, tmp_path: Path) -> None:
     driver(tmp_path, "580.65.06")

@@ -128,7 +128,6 @@ def test_pins_are_our_versions_unless_a_requirement_differs(tmp_path: Path) -> N
         packages_of(spec_of(tmp_path, requirements=["torch==1.0"]), imports)
 
 
-@pytest.mark.cluster
 def test_wheels_are_for_the_hosts_platform_and_markers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As from a Mac to Linux: the host's markers and tags differ from those of the machine that runs pip."""
     with served(tmp_path / "index") as index:

@@ -36,7 +36,6 @@ def own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
-@pytest.mark.slow
 def test_many_at_once(bring: Bring, tmp_path: Path) -> None:
     """As hosts that share a folder do, or submits of one moment. What is there already is as good."""
     snapshot = pack()
@@ -59,7 +58,6 @@ def test_where_it_cannot_be(bring: Bring, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
-@pytest.mark.slow
 def test_an_edit_shares_the_other_files_and_survives_their_snapshot(bring: Bring, tmp_path: Path) -> None:
     package = pack()
     old, new = (replace(package, contents={**package.contents, "spec/mine.py": text}) for text in (b"a = 1", b"a = 2"))

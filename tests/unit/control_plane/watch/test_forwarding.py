@@ -17,8 +17,6 @@ from tests.support.folder_hosts import end, folders_as_hosts, job_on  # noqa: F4
 from tests.support.trackers import CONFIG
 from tests.wandb_server import WandbServer, log_in, serve  # noqa: F401 - the fixture `server`
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:

@@ -77,17 +77,17 @@ class Sequences(RuleBasedStateMachine):
             self.cluster.settle()
 
 
-def explore(sequences: int, shrink: bool = True) -> None:
+def explore(sequences: int, shrink: bool = True, number: int = 0) -> None:
     chosen = settings(
         max_examples=sequences, stateful_step_count=8, deadline=None, database=None, suppress_health_check=list(HealthCheck),
         phases=[Phase.generate, *[Phase.shrink] * shrink], report_multiple_bugs=False,
     )
-    run_state_machine_as_test(seed(0)(Sequences), settings=chosen)
+    run_state_machine_as_test(seed(number)(Sequences), settings=chosen)
 
 
-@pytest.mark.parametrize("sequences", [1000, pytest.param(20_000, marks=pytest.mark.exhaustive)])
-def test_the_invariants_hold(sequences: int) -> None:
-    explore(sequences)
+@pytest.mark.parametrize("number", range(10))
+def test_the_invariants_hold(number: int) -> None:
+    explore(2000, number=number)
 
 
 def test_a_host_that_no_longer_prevents_a_move_is_not_given_up() -> None:
@@ -201,7 +201,6 @@ EARLIER_FAULTS = {
 }
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("fault", EARLIER_FAULTS)
 def test_the_sequences_find_planted_faults(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     module, name, faulty, invariant = EARLIER_FAULTS[fault]

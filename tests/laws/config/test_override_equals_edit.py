@@ -57,20 +57,15 @@ def legal(key):
 
 
 def cases():
-    """Yield every declared parameter. All but the first of each type belong to the long run."""
+    """Yield every declared parameter."""
     declared = [(group, name, parameter, key) for group in schema.GROUPS for name, conf in registry.table(group).items()
                 for parameter, key in metadata.keys(conf).items()]
     declared += [("", "", name, key) for name, key in schema.VALUES.items()]
-    seen = set()
     for group, name, parameter, key in declared:
-        kind = bool(group), key.kind, key.null
         if legal(key):
-            marks = [pytest.mark.exhaustive] if kind in seen else []
-            yield pytest.param(group, name, parameter, key, id=f"{group}.{name}.{parameter}".lstrip("."), marks=marks)
-            seen.add(kind)
+            yield pytest.param(group, name, parameter, key, id=f"{group}.{name}.{parameter}".lstrip("."))
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("group, name, parameter, key", list(cases()))
 def test_every_legal_value(group, name, parameter, key):
     users = [one for one, conf in registry.table("algorithm").items() if group in conf["_uses_"]]
