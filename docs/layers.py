@@ -53,7 +53,7 @@ TABLE = {
     ),
     "link": Layer(
         "Communication between nodes",
-        "aggregation.sums attacks.adversary compression devices identity.certificates topology",
+        "agent.timeouts aggregation.sums attacks.adversary compression devices identity.certificates topology",
     ),
     "learner": Layer(
         "Gradients, local training and evaluation",

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+from . import timeouts
 from .files import read
 from .look import newest_checkpoint
 from .protocol import FOLLOWS, Failures, Order
-
-PAUSES = 1.0, 4.0, 16.0, 30.0
 
 
 class Budget:
@@ -34,5 +33,5 @@ class Budget:
     @property
     def pause(self) -> float:
         """Seconds before the next attempt. The other processes wait only for `join_timeout`."""
-        longest = max(PAUSES[0], self._order.get("join_timeout", 600) / 4)
-        return min(PAUSES[: max(1, len(self.failures["blamed"]))][-1], longest)
+        longest = max(timeouts.restart_pause(), self._order.get("join_timeout", 600) / 4)
+        return min(timeouts.restart_pause(len(self.failures["blamed"])), longest)

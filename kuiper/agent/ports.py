@@ -8,11 +8,11 @@ import socket
 import stat
 import time
 
+from . import timeouts
 from .files import answer, read
 from .protocol import NAME_UNKNOWN, NOT_REACHED, PORTS_TAKEN, Connected, Listening, StartError
 
 BACKLOG = 1024
-REACH_SECONDS = 6.0
 
 
 def listen(address: str, ports: str | None) -> socket.socket:
@@ -53,10 +53,10 @@ def has_ipv6() -> bool:
 
 def reach(host: str, port: int) -> None:
     """Connect to a server, or raise StartError after trying for some seconds."""
-    deadline = time.monotonic() + REACH_SECONDS
+    deadline = time.monotonic() + timeouts.REACH
     while True:
         try:
-            return socket.create_connection((host, port), REACH_SECONDS / 2).close()
+            return socket.create_connection((host, port), timeouts.REACH / 2).close()
         except OSError as error:
             if time.monotonic() > deadline:
                 code = NAME_UNKNOWN if isinstance(error, socket.gaierror) else NOT_REACHED
@@ -74,7 +74,7 @@ def reach_command(words: list[str]) -> int:
 def is_refused(host: str, port: int) -> bool:
     """Tell if a host answers that nothing listens on a port. One that is silent may only be cut off."""
     try:
-        socket.create_connection((host, port), REACH_SECONDS / 2).close()
+        socket.create_connection((host, port), timeouts.REACH / 2).close()
     except OSError as error:
         return isinstance(error, ConnectionRefusedError)
     return False
@@ -134,7 +134,7 @@ def connect_command(words: list[str]) -> int:
     """Run `connect HOST PORT MESSAGE`. The echo proves that HOST leads to our listener, and not to another machine."""
     message = words[2].encode()
     try:
-        with socket.create_connection((words[0], int(words[1])), REACH_SECONDS) as connection:
+        with socket.create_connection((words[0], int(words[1])), timeouts.REACH) as connection:
             connection.sendall(message)
             error = "" if connection.recv(1024) == message else "another program answers there"
         answer(Connected(error=error, name_unknown=False))

@@ -17,8 +17,6 @@ from .protocol import PROCESS_MARKER, PROCESS_TABLE, PROGRAM, RUN_MARKER, Identi
 
 HAS_PROC = os.path.exists("/proc/self/stat")
 PR_SET_CHILD_SUBREAPER = 36
-LEFTOVER_GRACE = 2.0
-"""Seconds between SIGTERM and SIGKILL for the processes that a job leaves behind."""
 SIGNAL_POLL = 0.025
 OPEN_MAX = 10240
 """Highest limit of open files that every version of macOS accepts."""

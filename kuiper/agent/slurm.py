@@ -21,12 +21,12 @@ import sys
 import time
 from contextlib import suppress
 
+from . import timeouts
 from .files import has, read, remove, say, write, write_bytes
 from .folders import owner, read_order, write_end
 from .look import newest_checkpoint
 from .processes import alive, boot_id
 from .protocol import CANNOT_START, PROGRAM, REQUEUES, STATE_FILES
-from .supervisor import HEARTBEAT
 from .task import OUTLIVED, BatchJob, end_unsupervised, interrupted, run
 
 SWEEP_SECONDS = 60
@@ -128,7 +128,7 @@ def take_over(folders: list[str], job: str) -> bool:
     server, beats = folders[0], None
     ask(folders, {"again": True})  # processes outlive their job on a node that only Slurm has lost
     while beats != (beats := [read(folder, "heartbeat") for folder in folders]) and any(beats):
-        time.sleep(2 * HEARTBEAT)
+        time.sleep(2 * timeouts.HEARTBEAT)
     if has(server, "exit.json") or not interrupted(server):
         end_all(folders, "stopped")
         return False

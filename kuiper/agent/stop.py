@@ -7,14 +7,12 @@ import signal
 import time
 from contextlib import suppress
 
+from . import timeouts
 from .files import answer, has, read, remove, say, write
 from .folders import other_machine, owner, write_end
-from .processes import HAS_PROC, LEFTOVER_GRACE, alive, in_session, marked, of_runs, send, sweep
+from .processes import HAS_PROC, alive, in_session, marked, of_runs, send, sweep
 from .protocol import FAILED, RUN_MARKER, STATE_FILES, Identity, Survivors
 from .trial import abandoned
-
-MARGIN = 8.0
-"""Seconds that an agent may take after the grace period, to kill and to sweep."""
 
 
 def stop_command(words: list[str]) -> int:
@@ -27,14 +25,14 @@ def stop_command(words: list[str]) -> int:
             procs[folder] = read(folder, "proc.json")
     foreign = [folder for folder in procs if other_machine(folder)]
     stopped = [folder for folder, proc in procs.items() if folder not in foreign and (proc is None or alive(proc))]
-    _await_owners(list(procs), foreign, grace + LEFTOVER_GRACE + MARGIN)
+    _await_owners(list(procs), foreign, grace + timeouts.LEFTOVER_GRACE + timeouts.STOP_MARGIN)
     names = list(map(_marker, folders))  # two hosts of a job may be one machine
     # macOS hides the markers of Apple's programs, such as the shell of setup commands
     sessions = [] if HAS_PROC else [proc["pid"] for proc in procs.values() if proc and alive(proc)]
     sweep(abandoned, 0)
     left = sweep(
         lambda: of_runs(run_ids, names) + [who for session in sessions for who in in_session(session)],
-        min(grace, LEFTOVER_GRACE),
+        min(grace, timeouts.LEFTOVER_GRACE),
     )
     for folder in stopped if not left else ():
         if not has(folder, "exit.json"):  # it never started, or its agent had been killed
@@ -107,4 +105,4 @@ def renew_command(words: list[str]) -> int:
 
 def sweep_command(words: list[str]) -> int:
     """Run `sweep RUN_ID`: end every process on this host that is marked with the run."""
-    return FAILED if sweep(lambda: marked(**{RUN_MARKER: words[0]}), LEFTOVER_GRACE) else 0
+    return FAILED if sweep(lambda: marked(**{RUN_MARKER: words[0]}), timeouts.LEFTOVER_GRACE) else 0

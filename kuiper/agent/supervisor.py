@@ -11,12 +11,12 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+from . import timeouts
 from .budget import Budget
 from .files import first_error, has, read, remove, rotate, say, write
 from .folders import Taken, claim, markers_of, read_order, refusal, reserve_space, sign, take_resources, write_end
 from .hang import HangWatch
 from .processes import (
-    LEFTOVER_GRACE,
     become_subreaper,
     default_signals,
     full_identity,
@@ -49,13 +49,7 @@ from .protocol import (
 )
 from .start import AGENT_SIGNALS, block_signals
 
-TICK, HEARTBEAT, RETRY_PAUSE, NOTIFY_SECONDS = 0.25, 2.0, 1.0, 90.0
-SIGTERM_LAG = 1.0
-"""Seconds for which the agent of a terminated process waits for a SIGTERM of its own."""
-SCHEDULER_GRACE = 15.0
-"""Most seconds for a last checkpoint after Slurm's SIGTERM: half its default KillWait, so that the end is recorded."""
-KILL_TIMEOUT = 60.0
-"""Seconds after which a hung process that has survived SIGKILL counts as stuck in a driver."""
+TICK = 0.25
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
 SERVER_KNOWS = 4, 100
 """Exit codes of a process that has lost the server, or that ends because the job has failed."""
@@ -141,7 +135,7 @@ class Supervisor:
                 break
             if code and code != FOLLOWS:
                 self._last_failure = _signal_text(-code) if code < 0 else error or "exit code %d" % code
-            self._pause(self._budget.pause if self._budget else RETRY_PAUSE)
+            self._pause(self._budget.pause if self._budget else timeouts.restart_pause())
             if self.interrupted or self._job_has_ended():
                 error = self._error(0) if self.interrupted == "duration" else error
                 break
@@ -204,7 +198,7 @@ class Supervisor:
             self.pid = self.spawn("ended")  # see kuiper/run.py
         except (OSError, ValueError) as error:
             return say("cannot tell the server: %s" % error)
-        deadline = time.monotonic() + NOTIFY_SECONDS
+        deadline = time.monotonic() + timeouts.NOTIFY
         while reap(self.pid) is None and time.monotonic() < deadline:
             next_signal([signal.SIGCHLD], TICK)
         sweep(self._offspring, 0, reap)
@@ -246,9 +240,9 @@ class Supervisor:
         code, hung = self._wait(pid)
         self._hung = hung or self._hung
         why = hung or self._error(logged)
-        sweep(self._offspring, LEFTOVER_GRACE, reap)
+        sweep(self._offspring, timeouts.LEFTOVER_GRACE, reap)
         if not self.interrupted and code in TERMINATED:  # Slurm also sends SIGTERM to the process, which may end first
-            self.got_sigterm = self.got_sigterm or next_signal([signal.SIGTERM], SIGTERM_LAG) == signal.SIGTERM
+            self.got_sigterm = self.got_sigterm or next_signal([signal.SIGTERM], timeouts.SIGTERM_LAG) == signal.SIGTERM
             self.interrupted = self._after_sigterm() if self.got_sigterm else None
         if not (self.interrupted or hung) and code < 0:
             say("the process died of %s" % _signal_text(-code))
@@ -277,13 +271,13 @@ class Supervisor:
             if code is None and self.got_sigterm:
                 self._interrupt(self.interrupted or self._after_sigterm())
                 if self._budget and self.kill_at and REQUEUES in os.environ:
-                    self.kill_at = min(self.kill_at, time.monotonic() + SCHEDULER_GRACE)
+                    self.kill_at = min(self.kill_at, time.monotonic() + timeouts.SCHEDULER_GRACE)
             if code is None:
                 self._tick()
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
                 say("the process is killed: %s" % hung)
                 signal_group(pid, signal.SIGKILL)
-                stuck_at = time.monotonic() + KILL_TIMEOUT
+                stuck_at = time.monotonic() + timeouts.KILL
             if code is None and time.monotonic() > stuck_at:
                 self._is_stuck = True
                 code, hung = -signal.SIGKILL, hung + "; it survives SIGKILL, so it may be stuck in a driver"
@@ -324,7 +318,7 @@ class Supervisor:
     def _tick(self) -> None:
         """Write a heartbeat, rotate the log, and interrupt or kill the process, each when it is due."""
         now = time.monotonic()
-        if (self.pid and self.last_beat is None) or (self.last_beat and now - self.last_beat >= HEARTBEAT):
+        if (self.pid and self.last_beat is None) or (self.last_beat and now - self.last_beat >= timeouts.HEARTBEAT):
             self.last_beat = now
             beat = Heartbeat(time=time.time(), attempt=self.attempts, suspended=bool(self.pid and suspended(self.pid)))
             if REQUEUES in os.environ:

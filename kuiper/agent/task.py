@@ -8,9 +8,10 @@ import signal
 import time
 from collections.abc import Callable
 
+from . import timeouts
 from .files import has, read
 from .folders import markers_of, read_order, write_end
-from .processes import LEFTOVER_GRACE, become_subreaper, marked, sweep
+from .processes import become_subreaper, marked, sweep
 from .protocol import CANNOT_START, ENDPOINT, RANK
 from .start import reply_of, spawn_agent
 
@@ -80,7 +81,7 @@ def run(folders: list[str], rank: int, job: BatchJob) -> int:
 def end_unsupervised(folder: str, cancelled: bool) -> None:
     """End a process of this node whose agent has died, and write its end: others wait for that."""
     plan, proc = read_order(folder), read(os.path.join(folder, "proc.json")) or {}
-    sweep(lambda: marked(**markers_of(plan)), LEFTOVER_GRACE)
+    sweep(lambda: marked(**markers_of(plan)), timeouts.LEFTOVER_GRACE)
     if not has(folder, "exit.json") and not interrupted(folder):
         reason = "stopped" if cancelled or has(folder, "stop") else "failed"
         write_end(folder, reason, -signal.SIGTERM, "its agent died", proc.get("attempt", 0), proc.get("started"))

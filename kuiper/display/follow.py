@@ -7,8 +7,9 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
+from kuiper.agent import timeouts
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.states import END_TIMEOUT, JobStatus, parse_events
+from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.display.called import as_called
 from kuiper.display.devices import DeviceWarnings
@@ -204,7 +205,7 @@ def follow(
             last = data[-256:] if ended_at and data else last
             if status is not None and status.state.final and not watcher.busy:
                 ended_at = ended_at or time.monotonic()
-                if not status.alive or time.monotonic() - ended_at > END_TIMEOUT:
+                if not status.alive or time.monotonic() - ended_at > timeouts.LAST_PROCESSES:
                     return status
             time.sleep(READ_INTERVAL)
     finally:

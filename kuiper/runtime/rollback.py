@@ -20,7 +20,7 @@ import numpy as np
 
 from kuiper import registry
 from kuiper._base.roles import WORKER
-from kuiper.agent import files
+from kuiper.agent import files, timeouts
 from kuiper.agent.protocol import FOLLOWS
 from kuiper.errors import Cause
 from kuiper.link.placement import Placement
@@ -28,7 +28,6 @@ from kuiper.link.transport.attendance import FAILED, LEFT, Attendance
 from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.mesh.peers import Mesh
 
-REPORT_SECONDS = 60.0
 log = logging.getLogger(__name__)
 
 
@@ -97,5 +96,5 @@ def report_failure(config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
     nobody = Placement((np.empty(0, np.int64),) * len(names), (WORKER,) * len(names))
     inbox = Inbox(rank, Attendance(nobody, names), ())
     mesh = Mesh(rank, names, (), nobody, inbox, mesh_name(config), tls, last, last)
-    mesh.join(endpoint["host"], endpoint["port"], REPORT_SECONDS)
+    mesh.join(endpoint["host"], endpoint["port"], timeouts.END_REPORT)
     mesh.close(failed=True)

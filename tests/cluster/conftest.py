@@ -6,12 +6,11 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.login import Login, jump_host
 from tests.cluster import namespaces, slurm_lab
@@ -22,6 +21,7 @@ from tests.cluster.slurm_lab import SlurmLab
 from tests.support import fork_server, jobs
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
+from tests.support.time_scale import SHORT, real_speed, short_waits  # noqa: F401 - fixtures
 
 HOSTS = 4
 SAID = 30
@@ -48,14 +48,21 @@ def about_jobs() -> str:
     return "\n".join(said)
 
 
+def shared_lab(folder: Path, namespaces: bool = False) -> Lab:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(timeouts.SCALE, SHORT)
+        lab = Lab.up(folder, HOSTS, namespaces)
+    lab.share_kernels()
+    return lab
+
+
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     if SSHD is None:
         if os.environ.get("CI"):
             pytest.fail("there is no sshd: .ci/run installs openssh-server")
         pytest.skip("there is no sshd: install openssh-server")
-    lab = Lab.up(tmp_path_factory.mktemp("lab"), HOSTS)
-    lab.share_kernels()
+    lab = shared_lab(tmp_path_factory.mktemp("lab"))
     yield lab
     lab.down()
 
@@ -65,8 +72,7 @@ def networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     """A lab whose hosts have real links."""
     if problem := namespaces.lacking():
         pytest.skip(problem)
-    lab = Lab.up(tmp_path_factory.mktemp("network"), HOSTS, namespaces=True)
-    lab.share_kernels()
+    lab = shared_lab(tmp_path_factory.mktemp("network"), namespaces=True)
     yield lab
     lab.down()
 
@@ -158,10 +164,11 @@ def network(networks: Lab, trust: Callable[[Lab], None]) -> Iterator[Lab]:
         for host in networks.hosts:
             if host.was_cut and host.listens:  # sshd keeps the shell of a connection whose end was lost in the cut
                 host.drop_connections()
-        with suppress(AssertionError):
+        try:  # A second look could find a command that a watcher has started since, such as `look`.
             wait_for(lambda: not any(host.processes for host in networks.hosts), 60)
-        left = [f"{host.name}: {cmdline(pid)}" for host in networks.hosts for pid in host.processes]
-        assert not left, "\n".join(["the test left processes behind:", *left])
+        except AssertionError:
+            left = [f"{host.name}: {cmdline(pid)}" for host in networks.hosts for pid in host.processes]
+            pytest.fail("\n".join(["the test left processes behind:", *left]))
     finally:
         for host in networks.hosts:
             host.reboot()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 
 SSHD = shutil.which("sshd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
 CONFIG = """
@@ -26,7 +26,7 @@ UsePAM no
 PasswordAuthentication no
 KbdInteractiveAuthentication no
 PermitRootLogin prohibit-password
-SetEnv HOME={home}
+SetEnv HOME={home} {scale}
 Subsystem sftp internal-sftp -d {home}
 """
 
@@ -62,7 +62,8 @@ class LabHost:
         home.mkdir(exist_ok=True)
         keygen(own / "host_key")
         shutil.copyfile(authorized_key, own / "authorized_keys")
-        (own / "sshd_config").write_text(CONFIG.format(address=address, port=port, folder=own, home=home))
+        scale = f"{timeouts.SCALE}={os.environ.get(timeouts.SCALE, 1)}"
+        (own / "sshd_config").write_text(CONFIG.format(address=address, port=port, folder=own, home=home, scale=scale))
         return cls(address, port, str(own), str(home))
 
     def on(self) -> None:

@@ -1,6 +1,5 @@
 """A short version of evals/hosts/chaos.py: the two families with client state, and the faults that are noticed soon."""
 
-import pytest
 
 from evals.hosts import chaos
 

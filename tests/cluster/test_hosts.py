@@ -15,7 +15,7 @@ import paramiko
 import pytest
 import yaml
 
-from kuiper.cluster.hosts import login, shell, ssh, transport
+from kuiper.agent import timeouts
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.login import SESSIONS
@@ -105,9 +105,8 @@ def test_a_lost_connection_is_opened_again(lab: Lab) -> None:
 
 def test_a_host_that_hangs_is_not_waited_for_long(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """As one that swaps: its kernel answers, its sshd does not; that of our connection, then all of them."""
-    for module in (login, shell, ssh, transport):
-        for name in {"CONNECT_TIMEOUT", "SILENCE"} & set(vars(module)):
-            monkeypatch.setattr(module, name, vars(module)[name] / 2)
+    for name in ("CONNECT", "ANSWER"):
+        monkeypatch.setattr(timeouts, name, getattr(timeouts, name) / 2)
     hung = lab.hosts[1]
     host = SshHost(address(lab, hung))
     host.reach()

@@ -25,6 +25,7 @@ BOUND = 90
 """Twice what the silence of 30 s, the default, takes to be noticed, and the time that a process needs to end."""
 
 
+@pytest.mark.usefixtures("real_speed")
 def test_a_day_in_the_life_of_a_job(network: Lab, tmp_path: Path) -> None:
     """Its submitter is killed, a link is cut for 10 s, an sshd is ended: it has the bits of a simulation."""
     limit = held(tmp_path)

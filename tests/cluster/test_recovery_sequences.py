@@ -180,6 +180,7 @@ def ssh_agent(key: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
             agent.terminate()
 
 
+@pytest.mark.usefixtures("real_speed")
 @pytest.mark.parametrize("command", ["wait job", "resume job --follow"])
 def test_a_command_that_can_log_in_replaces_a_watcher_that_cannot(command: str, own_lab: Lab, scene: Scene, trust: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     trust(own_lab)

@@ -15,8 +15,6 @@ import sys
 import time
 from pathlib import Path
 
-import pytest
-
 from kuiper.agent import processes
 from kuiper.agent.protocol import RUN_MARKER
 from kuiper.agent.survey import SURVEY

@@ -6,7 +6,6 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-import pytest
 import yaml
 
 from tests.combinations.covering import is_accepted, stored

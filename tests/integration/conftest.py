@@ -17,6 +17,7 @@ from tests.integration.meshes import CHANNELS, NAMES, PLACEMENT, RUN, Recorder, 
 from tests.support import fork_server, jobs
 from tests.support.agents import Case
 from tests.support.disks import disk  # noqa: F401 - a fixture
+from tests.support.time_scale import short_waits  # noqa: F401 - a fixture
 
 ENDING = 30.0
 """Seconds that an agent has for its own end, once it has written exit.json."""

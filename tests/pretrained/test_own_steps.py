@@ -17,7 +17,6 @@ from kuiper.runtime.trial import trial
 from tests.pretrained.jobs import builder, simulate
 from tests.support.jobs import events
 
-
 STEPS = 6
 SGD = {"_target_": "torch.optim.SGD", "lr": 0.05}
 

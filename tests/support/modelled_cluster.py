@@ -10,6 +10,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kuiper.agent import timeouts
 from kuiper.cluster.restart import decide as decision
 from kuiper.cluster.restart.observation import (
     Abandon,
@@ -302,7 +303,7 @@ class Cluster:
         """Let no new fault happen, and check that each run finishes or says why it does not."""
         self.wait()
         idle = 0
-        while idle * TICK < 4 * decision.BACKOFF[-1] and any(run.is_wanted for run in self.runs):
+        while idle * TICK < 4 * timeouts.recovery_pause(100) and any(run.is_wanted for run in self.runs):
             before = [(run.step, run.hosts) for run in self.runs]
             self.tick()
             idle = idle + 1 if before == [(run.step, run.hosts) for run in self.runs] else 0

@@ -22,11 +22,11 @@ import invoke.exceptions
 import paramiko
 from fabric import Config, Connection
 
+from kuiper.agent import timeouts
 from kuiper.cluster.hosts.openssh import ChannelSession, Master
 from kuiper.cluster.hosts.parallel import MAX_OPEN, ConnectionLimit
-from kuiper.cluster.hosts.ssh_config import CONNECT_TIMEOUT, Jump, LocalFault, Route, route
+from kuiper.cluster.hosts.ssh_config import Jump, LocalFault, Route, route
 from kuiper.cluster.hosts.transport import (
-    SILENCE,
     NoConnection,
     ProxyCommand,
     UntrustedHost,
@@ -92,10 +92,10 @@ class ReopeningConnection(Connection):
             paramiko.ChannelException: the host refuses one more session.
         """
         # one at a time: Paramiko confuses the refusals of sessions that are opened at once
-        with self._opening, self.time_limit(2 * CONNECT_TIMEOUT):
+        with self._opening, self.time_limit(2 * timeouts.CONNECT):
             channel = self.create_session()
             channel.exec_command(command)
-        channel.settimeout(SILENCE)
+        channel.settimeout(timeouts.ANSWER)
         return ChannelSession(channel)
 
     def create_session(self) -> paramiko.Channel:
@@ -394,7 +394,7 @@ def jump_channel(route: Route) -> paramiko.Channel | ProxyCommand:
         return ProxyCommand(route.name, connection.tunnel(route), "/bin/sh")
     try:
         return connection.transport.open_channel(
-            "direct-tcpip", (route.host, route.port), ("127.0.0.1", 0), timeout=CONNECT_TIMEOUT
+            "direct-tcpip", (route.host, route.port), ("127.0.0.1", 0), timeout=timeouts.CONNECT
         )
     except paramiko.ChannelException as error:
         raise NoConnection(
@@ -426,12 +426,13 @@ def end_when_silent(connection: Any) -> None:
         return
     connection.settimeout(IDLE_CHECK)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    interval, probes = timeouts.probe_interval(), 3
     for option, value in (
-        ("TCP_KEEPIDLE", 5),
-        ("TCP_KEEPALIVE", 5),  # its name on macOS
-        ("TCP_KEEPINTVL", 5),
-        ("TCP_KEEPCNT", int(SILENCE / 5) - 1),
-        ("TCP_USER_TIMEOUT", int(1000 * SILENCE)),
+        ("TCP_KEEPIDLE", interval),
+        ("TCP_KEEPALIVE", interval),  # its name on macOS
+        ("TCP_KEEPINTVL", interval),
+        ("TCP_KEEPCNT", probes),
+        ("TCP_USER_TIMEOUT", 1000 * interval * (probes + 1)),
     ):
         if hasattr(socket, option):  # not every system has all of them
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)

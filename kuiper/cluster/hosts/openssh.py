@@ -22,10 +22,11 @@ from typing import Protocol
 
 import paramiko
 
+from kuiper.agent import timeouts
 from kuiper.agent.ports import socket_folder
 from kuiper.cluster.hosts import known_keys
-from kuiper.cluster.hosts.ssh_config import CONNECT_TIMEOUT, LocalFault, Route
-from kuiper.cluster.hosts.transport import SILENCE, recorded_keys
+from kuiper.cluster.hosts.ssh_config import LocalFault, Route
+from kuiper.cluster.hosts.transport import recorded_keys
 from kuiper.cluster.paths import known_hosts
 from kuiper.errors import Unreachable
 
@@ -47,7 +48,7 @@ LOGIN_OPTIONS = {
     "PermitLocalCommand": "no",
     "LogLevel": "ERROR",
     "ServerAliveInterval": str(PROBE_INTERVAL),
-    "ServerAliveCountMax": str(int(SILENCE / PROBE_INTERVAL) - 1),
+    "ServerAliveCountMax": str(int(timeouts.ANSWER / PROBE_INTERVAL) - 1),
 }
 """Override the user's configuration: no prompts, no unknown host keys, no forwardings."""
 SESSION_REFUSED = b"mux_client_request_session: session request failed"
@@ -130,7 +131,7 @@ class Master:
         if self.own:
             with contextlib.suppress(OSError, subprocess.TimeoutExpired):  # it then ends after LINGER
                 words = self.command("-O", "exit")
-                subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=CONNECT_TIMEOUT)
+                subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=timeouts.CONNECT)
             Path(self._path).unlink(missing_ok=True)
 
 
@@ -150,7 +151,7 @@ class MasterSession:
                 stderr=errors.fileno(),
                 start_new_session=True,  # a Ctrl-C at the terminal is for the submitter alone
             )
-        self._stream.settimeout(SILENCE)
+        self._stream.settimeout(timeouts.ANSWER)
         self._unfinished = {one.fileno(): one for one in (self._stream, self._errors)}
         self._readable = select.poll()
         for descriptor in self._unfinished:
@@ -288,7 +289,7 @@ def _log_in(route: Route, jump: Master | None, options: Mapping[str, str], flags
 def _listens(path: str) -> bool:
     """Tell if a process listens on a control socket; a killed master connection leaves its file behind."""
     with socket.socket(socket.AF_UNIX) as probe:
-        probe.settimeout(CONNECT_TIMEOUT)
+        probe.settimeout(timeouts.CONNECT)
         return os.path.exists(path) and probe.connect_ex(path) == 0
 
 

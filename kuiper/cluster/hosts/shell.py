@@ -19,7 +19,8 @@ from typing import NamedTuple
 
 import paramiko
 
-from kuiper.cluster.hosts.login import CONNECT_TIMEOUT, Login
+from kuiper.agent import timeouts
+from kuiper.cluster.hosts.login import Login
 from kuiper.errors import Unreachable
 
 STARTUP = 15.0
@@ -116,7 +117,7 @@ class Shell:
     def responds(self) -> bool:
         """True if it still runs commands."""
         try:
-            return self.usable and self.run("true", CONNECT_TIMEOUT).code == 0
+            return self.usable and self.run("true", timeouts.CONNECT).code == 0
         except (TimeoutError, ShellEnded, OSError, paramiko.SSHException):
             return False
 

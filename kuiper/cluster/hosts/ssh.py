@@ -9,9 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path, PurePath, PurePosixPath
 
+from kuiper.agent import timeouts
 from kuiper.cluster.hosts.agent import agent_folder, carried
 from kuiper.cluster.hosts.host import CommandTimeout, Result
-from kuiper.cluster.hosts.login import CONNECT_TIMEOUT, SILENCE, Login
+from kuiper.cluster.hosts.login import Login
 from kuiper.cluster.hosts.shell import Shell, ShellEnded, ShellPool
 from kuiper.errors import HostError, Unreachable
 from kuiper.spec.address import Address
@@ -75,7 +76,7 @@ class SshHost:
         late = CommandTimeout(f"{self.name}: {argv[0]} took longer than {timeout:g} s", "try again")
         with self._use_shell(f"while {argv[0]} ran") as shell:
             try:
-                done = shell.run(script, timeout + 2 * CONNECT_TIMEOUT)
+                done = shell.run(script, timeout + 2 * timeouts.CONNECT)
             except TimeoutError:
                 raise late from None
         out, err = done.out.decode(errors="replace"), done.err.decode(errors="replace")
@@ -97,13 +98,13 @@ class SshHost:
                 where = {"path": quoted(path), "folder": quoted(path.parent), "temporary": own}
                 scripts.append(PUT.format(**where, mode=mode, size=len(data)))
             with self._use_shell(f"while {some[0][1]} was written") as shell:
-                done = shell.run("\n".join(scripts), SILENCE, b"".join(data for data, _, _ in some))
+                done = shell.run("\n".join(scripts), timeouts.ANSWER, b"".join(data for data, _, _ in some))
             if done.code:
                 raise self._refused(f"cannot write {some[done.out.count(WRITTEN)][1]}", done.err)
 
     def get(self, path: PurePath, offset: int = 0) -> bytes:
         with self._use_shell(f"while {path} was read") as shell:
-            done = shell.run(GET.format(path=quoted(path), offset=offset), SILENCE)
+            done = shell.run(GET.format(path=quoted(path), offset=offset), timeouts.ANSWER)
         size, _, data = done.out.partition(b"\n")
         if done.code or not size.isdigit() or done.err.strip():
             raise self._refused(f"cannot read {path}", done.err)
@@ -117,7 +118,7 @@ class SshHost:
 
     def exists(self, path: PurePath) -> bool:
         with self._use_shell(f"while {path} was looked for") as shell:
-            return shell.run(f"[ -e {quoted(path)} ]", SILENCE).code == 0
+            return shell.run(f"[ -e {quoted(path)} ]", timeouts.ANSWER).code == 0
 
     @contextmanager
     def _use_shell(self, what: str) -> Iterator[Shell]:

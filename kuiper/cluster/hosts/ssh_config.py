@@ -15,13 +15,13 @@ from pathlib import Path
 
 import paramiko
 
+from kuiper.agent import timeouts
 from kuiper.errors import Unreachable
 from kuiper.files.user_paths import user_name
 from kuiper.spec.address import Address
 
 ASKING = 15.0
 """Timeout of `ssh -G` in seconds: a `Match exec` runs commands."""
-CONNECT_TIMEOUT = 10.0
 DEFAULT_PORT = 22
 DEFAULT_KEYS = ("~/.ssh/id_rsa", "~/.ssh/id_ecdsa", "~/.ssh/id_ed25519")
 KNOWN_HOSTS = "~/.ssh/known_hosts ~/.ssh/known_hosts2"
@@ -145,7 +145,7 @@ def route(name: str, user: str | None = None, port: int | None = None, through: 
         names=(alias.lower(),) if alias else entries(host, number),
         family={"inet": socket.AF_INET, "inet6": socket.AF_INET6}.get(family, socket.AF_UNSPEC),
         source=_one(said, "bindaddress"),
-        timeout=float(timeout) if timeout.isdigit() and int(timeout) else CONNECT_TIMEOUT,
+        timeout=float(timeout) if timeout.isdigit() and int(timeout) else timeouts.CONNECT,
         ssh=ssh,
         control_path=_one(said, "controlpath") if ssh else "",  # `ssh -G` has expanded it
         checks_host_key=_one(said, "stricthostkeychecking") not in ("false", "no", "off"),

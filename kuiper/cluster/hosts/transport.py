@@ -15,14 +15,13 @@ from typing import Any
 
 import paramiko
 
+from kuiper.agent import timeouts
 from kuiper.cluster.hosts import known_keys
 from kuiper.cluster.hosts.identities import MISSING, Identities, identities
-from kuiper.cluster.hosts.ssh_config import CONNECT_TIMEOUT, LocalFault, Route
+from kuiper.cluster.hosts.ssh_config import LocalFault, Route
 from kuiper.cluster.paths import known_hosts
 from kuiper.errors import Unreachable
 
-SILENCE = 20.0
-"""Seconds without data from a host or its kernel, after which a connection to it counts as lost."""
 OpenJumpChannel = Callable[[Route], Any]
 """A route with a jump host -> a channel from that host to the target."""
 MASTER_REMEDY = "log in once with `ssh {}` and keep that connection open with ControlMaster, see docs/cluster.md"
@@ -96,13 +95,13 @@ def open_transport(route: Route, open_jump_channel: OpenJumpChannel) -> paramiko
         sock.close()
         raise
     try:
-        transport.banner_timeout = transport.auth_timeout = transport.channel_timeout = CONNECT_TIMEOUT
+        transport.banner_timeout = transport.auth_timeout = transport.channel_timeout = timeouts.CONNECT
         options = transport.get_security_options()
         options.ciphers = sorted(
             options.ciphers, key=lambda name: "gcm" not in name
         )  # others cost Paramiko twice as much
         options.key_types = known_keys.preferred(recorded_keys(route), route.names, options.key_types)
-        transport.start_client(timeout=CONNECT_TIMEOUT)
+        transport.start_client(timeout=timeouts.CONNECT)
     except Exception as error:
         error_text = sock.error_text() if isinstance(sock, ProxyCommand) else ""
         transport.close()
@@ -178,7 +177,7 @@ def authenticate(transport: paramiko.Transport, route: Route, where: str, key: s
                 why = f"{where}it refuses keys for {route.user} and allows only {', '.join(error.allowed_types)}"
                 raise Unreachable(why, MASTER_REMEDY.format(route.name)) from error
             except paramiko.AuthenticationException as error:
-                if time.monotonic() - began >= CONNECT_TIMEOUT:  # Paramiko has no other type for that.
+                if time.monotonic() - began >= timeouts.CONNECT:  # Paramiko has no other type for that.
                     raise TimeoutError("no answer to the key") from error
                 refused.append(name)
                 if not transport.is_active():

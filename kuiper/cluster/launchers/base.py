@@ -12,8 +12,6 @@ from kuiper.errors import HostError
 if TYPE_CHECKING:
     from typing_extensions import ReadOnly
 
-START_TIMEOUT = 30.0
-
 
 class Observed(TypedDict):
     """The agent's `Report`, in which a launcher may replace the facts of a folder by an error text."""

@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import STATE_FILES, Exit, Identity, ProcessFacts
-from kuiper.agent.supervisor import HEARTBEAT
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Observed, Request, SubmitLimit
+from kuiper.cluster.launchers.base import Check, Observed, Request, SubmitLimit
 from kuiper.cluster.launchers.direct import Direct, agent_report
 from kuiper.errors import HostError
 
@@ -28,8 +28,6 @@ PAUSE = 0.5
 """Seconds after which a scheduler is asked once more for a job that it does not know."""
 FRESH = 5.0
 """Seconds for which `look` reuses a listing. It still sees at once, in the files, that a process has ended."""
-SILENT = 60.0
-"""Seconds without a heartbeat after which a process is lost, though its job goes on: its node may be down."""
 BY_ITSELF, GONE = 5.0, 60.0
 """Seconds that a job may take to end once its processes have, and once it was cancelled."""
 ENDING = 15.0
@@ -77,7 +75,7 @@ class Entry(NamedTuple):
 
 def _signs(facts: ProcessFacts, now: float) -> object:
     """Return a value that changes when a process starts, is asked to stop, or ceases to write heartbeats."""
-    is_silent = now - (facts["heartbeat"] or {}).get("time", now) > 5 * HEARTBEAT
+    is_silent = now - (facts["heartbeat"] or {}).get("time", now) > 5 * timeouts.HEARTBEAT
     return facts["agent"], facts["proc.json"], facts["stop"], is_silent
 
 
@@ -251,7 +249,7 @@ class Batch(Direct):
             return known | {"agent_alive": True, "stop": False, "queue": f"{place}in {self.name}'s queue: {why}"}
         if entry.is_active:
             beat = facts["heartbeat"] or {}
-            if (silent := now - beat.get("time", now)) > SILENT and not beat.get("requeues"):
+            if (silent := now - beat.get("time", now)) > timeouts.NODE_SILENCE and not beat.get("requeues"):
                 return known | {"lost": f"no sign from its node for {silent:.0f} s"}
             return known | {"agent_alive": True, "alive": facts["proc.json"] is not None}
         if entry.was_cancelled(_node_of(agent)):
@@ -294,7 +292,7 @@ class Batch(Direct):
             report = agent_report(host, folders)
             if isinstance(report, str):
                 raise HostError(report)
-            each, since = report["folders"], report["time"] - 2 * HEARTBEAT
+            each, since = report["folders"], report["time"] - 2 * timeouts.HEARTBEAT
             folders = [
                 folder for folder in folders
                 if not each[folder]["exit.json"] and (each[folder]["heartbeat"] or {}).get("time", since) > since
@@ -341,7 +339,7 @@ class Batch(Direct):
     def _forget(self, host: Host, folders: Iterable[str]) -> None:
         """Remove what processes on nodes have written of themselves: they have ended, and cannot be looked for here."""
         for some in in_batches([str(PurePosixPath(folder, name)) for folder in folders for name in STATE_FILES]):
-            done = host.run(["rm", "-f", "--", *some], START_TIMEOUT)
+            done = host.run(["rm", "-f", "--", *some], timeouts.START)
             if done.code:
                 raise HostError(f"{host.name}: {done.err.strip()}", "check the permissions there")
 

@@ -5,18 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kuiper.agent import look
+from kuiper.agent import look, timeouts
 from kuiper.agent.protocol import Identity, ProcessFacts, Report, Survivors
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Observed
+from kuiper.cluster.launchers.base import Check, Observed
 from kuiper.errors import HostError
 from kuiper.spec.hostnames import LOCAL
-
-LOOK_TIMEOUT = 20.0
-FETCH_TIMEOUT = 120.0
-STOP_MARGIN = 30.0
-"""Seconds that a host may take on top of `grace`, for the connection and the search for processes."""
 
 
 def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
@@ -29,7 +24,7 @@ def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
     facts: dict[str, ProcessFacts] = {}
     for some in in_batches(folders) if folders else ([],):
         try:
-            result = host.run([host.python, "-I", host.agent, "look", *some], LOOK_TIMEOUT)
+            result = host.run([host.python, "-I", host.agent, "look", *some], timeouts.ANSWER)
         except HostError as error:
             return error.message
         if result.code:
@@ -59,7 +54,7 @@ class Direct:
     def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
         done = Result(0, "", "")
         for some in in_batches(folders):
-            done = host.run(self.command(host.python, host.agent, some), START_TIMEOUT)
+            done = host.run(self.command(host.python, host.agent, some), timeouts.START)
             if done.code:
                 break
         return done
@@ -72,7 +67,7 @@ class Direct:
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
             words = [host.python, "-I", host.agent, "stop", run_ids, f"{grace:g}", *some]
-            result = host.run(words, grace + STOP_MARGIN)
+            result = host.run(words, grace + timeouts.STOP)
             if result.code:
                 try:
                     survivors: Survivors = result.json()
@@ -87,7 +82,7 @@ class Direct:
     def renew(self, host: Host, folders: Mapping[str, str]) -> str:
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
-            result = host.run([host.python, "-I", host.agent, "renew", run_ids, *some], START_TIMEOUT)
+            result = host.run([host.python, "-I", host.agent, "renew", run_ids, *some], timeouts.START)
             if result.code:
                 try:
                     survivors: Survivors = result.json()
@@ -106,4 +101,4 @@ class Direct:
         return []
 
     def fetch(self, host: Host, folders: Sequence[str]) -> Result:
-        return host.run([host.python, "-I", host.agent, "digest", *folders], FETCH_TIMEOUT)
+        return host.run([host.python, "-I", host.agent, "digest", *folders], timeouts.FETCH)

@@ -11,11 +11,12 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from kuiper._base.roles import SERVER
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import REQUEUES
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.base import START_TIMEOUT, Check, Request, SubmitLimit
+from kuiper.cluster.launchers.base import Check, Request, SubmitLimit
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, output_of
 from kuiper.cluster.launchers.slurm_commands import ask, check_partitions, clean, jobs, partitions, recorded, slurm_name
 from kuiper.errors import HostError
@@ -115,14 +116,14 @@ class Slurm(Batch):
         folders = [str(own / process["name"]) for process in config["processes"]]
         host.put(script(config, host.python, "agent", folders).encode(), own / SCRIPT)
         try:
-            tried = host.run([*clean("sbatch"), "--test-only", str(own / SCRIPT)], START_TIMEOUT)
+            tried = host.run([*clean("sbatch"), "--test-only", str(own / SCRIPT)], timeouts.START)
             said = (tried.err.strip().splitlines() or [""])[-1].removeprefix("sbatch: ")
             if tried.code:
                 return [*found, Check("slurm", "wrong", f"{version}: {said}", "correct launcher.slurm in the spec")]
             nodes = self._probe(host, config, own / SCRIPT) if probe else NOT_PROBED
             return [*found, Check("slurm", "ok", f"{version}: {said}"), nodes]
         finally:
-            host.run(["rm", "-rf", "--", str(own)], START_TIMEOUT)
+            host.run(["rm", "-rf", "--", str(own)], timeouts.START)
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
         extra = [line for line in config["job"]["launcher"]["slurm"]["extra"] if not NOT_FOR_PROBES.match(line)]

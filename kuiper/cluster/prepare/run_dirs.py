@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kuiper.agent import timeouts
 from kuiper.agent.processes import usable_cores
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
@@ -25,7 +26,7 @@ from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.active import refuse_active
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.start import NOT_SUBMITTED, START_TIMEOUT
+from kuiper.cluster.runs.start import NOT_SUBMITTED
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
@@ -182,7 +183,7 @@ def _discard(job: Job) -> None:
 
 def _remove(host_run: HostRun) -> None:
     with suppress(HostError):
-        connect(host_run.address).run(["sh", "-c", REMOVE, "sh", host_run.run_dir], START_TIMEOUT)
+        connect(host_run.address).run(["sh", "-c", REMOVE, "sh", host_run.run_dir], timeouts.START)
 
 
 def _create(job: Job) -> None:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper._base.roles import WORKER
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import Listen, Order
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
-from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.prepare.code import SPEC
@@ -198,7 +198,7 @@ def _certificates(
         return {}
     from kuiper.identity.certificates import issue  # brings cryptography, which other verbs do without
 
-    lifetime = YEAR if duration is None or job.position else duration + grace + START_TIMEOUT
+    lifetime = YEAR if duration is None or job.position else duration + grace + timeouts.START
     return issue(job.run_id, [process["name"] for process in config["processes"]], lifetime)
 
 

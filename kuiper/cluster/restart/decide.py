@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from copy import copy
 
+from kuiper.agent import timeouts
 from kuiper.cluster.restart import health
 from kuiper.cluster.restart.observation import (
     Abandon,
@@ -23,9 +24,6 @@ from kuiper.cluster.runs.active import is_between_attempts
 from kuiper.cluster.runs.states import GIVEN_UP, State
 from kuiper.errors import Cause
 from kuiper.files.early_end import is_held, is_paused
-
-BACKOFF = 2.0, 6.0, 20.0, 60.0, 180.0, 600.0
-"""Seconds between the recoveries of a job that writes no new checkpoint. The last one repeats."""
 
 
 def decide(seen: Observation, memory: Memory, limits: Limits) -> tuple[list[Action], Memory]:
@@ -172,7 +170,7 @@ def _reason_to_leave(run: Run, seen: Observation, memory: Memory, sick: set[str]
 
 def _is_pausing(run: Run, seen: Observation, memory: Memory) -> bool:
     tries, ended = memory.tries.get(run.job.run_id, (0, 0.0))
-    return tries > 0 and seen.time < ended + BACKOFF[:tries][-1]
+    return tries > 0 and seen.time < ended + timeouts.recovery_pause(tries)
 
 
 def _was_waiting(run: Run) -> bool:

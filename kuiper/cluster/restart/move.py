@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
-from kuiper.cluster.launchers.direct import LOOK_TIMEOUT
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack
@@ -112,7 +112,7 @@ def move_within(job: Job, spec: Spec, usable: list[Worker], load: Counter[str]) 
 
 def silent_hosts(addresses: Collection[Address]) -> set[str]:
     """Return the names of the hosts that do not answer now."""
-    answers = try_each(lambda address: connect(address).run(["true"], LOOK_TIMEOUT), addresses)
+    answers = try_each(lambda address: connect(address).run(["true"], timeouts.ANSWER), addresses)
     return {one.host for one, answer in zip(addresses, answers, strict=True) if isinstance(answer, KuiperError)}
 
 

@@ -6,10 +6,10 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NOT_REACHED
 from kuiper.cluster.hosts.connect import login_refusal
 from kuiper.cluster.hosts.parallel import try_each
-from kuiper.cluster.launchers.base import START_TIMEOUT
 from kuiper.cluster.prepare.preflight import folder_problem
 from kuiper.cluster.prepare.run_files import server_endpoint
 from kuiper.cluster.restart.decide import fault_of
@@ -128,4 +128,4 @@ def _is_in_trouble(run: Run) -> bool:
 
 def _connect_from(job: Job, process: PlacedProcess) -> int:
     host = job.host(process)
-    return host.run([host.python, "-I", host.agent, "reach", str(server_endpoint(job, process))], START_TIMEOUT).code
+    return host.run([host.python, "-I", host.agent, "reach", str(server_endpoint(job, process))], timeouts.START).code

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 from kuiper.agent.protocol import Exit
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.files import names_locked, read_json
@@ -52,9 +52,7 @@ from kuiper.files.early_end import is_held, is_paused
 from kuiper.spec import hostfile
 from kuiper.spec.job import Worker
 
-PAUSE = 10.0
-"""Seconds between two calls to a host that was given up."""
-ATTEMPTS, PATIENCE, LEAST_PATIENCE = 5, 600.0, 10.0
+ATTEMPTS = 5
 NO_CHECKPOINT = "no checkpoint of it can be used"
 ON_PURPOSE = ("limits.duration", "diverged at")
 """Parts of the texts of errors, for programs written against earlier releases. Decisions read `Cause` instead."""
@@ -83,7 +81,7 @@ class Recovery:
     ) -> None:
         self.busy = False
         own = _settings(jobs[0])
-        usual = min(max(LEAST_PATIENCE, 2 * (own.get("every") or PATIENCE)), PATIENCE)
+        usual = min(max(timeouts.LEAST_PATIENCE, 2 * (own.get("every") or timeouts.PATIENCE)), timeouts.PATIENCE)
         self._limits = Limits(
             attempts=own.get("attempts", ATTEMPTS) if attempts is None else attempts,
             patience=usual if patience is None else patience,
@@ -93,7 +91,7 @@ class Recovery:
         entries = _read_spares(jobs[0], spares) if spares else []
         if own and not jobs[0].scheduled and (recover := host_spec(jobs[0]).recover):
             entries += recover.spares
-        self._observer = Observer(entries, max(self._limits.patience, LEAST_PATIENCE))
+        self._observer = Observer(entries, max(self._limits.patience, timeouts.LEAST_PATIENCE))
         stored = {job.run_id: RecoveryRecord.of(job).suspicion for job in jobs}
         self._memory = Memory(suspicions={run_id: Suspicion(**one) for run_id, one in stored.items() if one})
         self._terminal = None if in_background else ledger.myself()
@@ -178,7 +176,7 @@ class Recovery:
     def _call_old_hosts(self, jobs: Sequence[Job]) -> None:
         """End old processes on hosts that have come back. A dead host takes long to fail, so a thread does this."""
         paths = [job.run_dir for job in jobs if job.given_up and not job.stranded]
-        is_due = time.monotonic() > self._called_at + min(PAUSE, self._limits.patience)
+        is_due = time.monotonic() > self._called_at + min(timeouts.given_up_pause(), self._limits.patience)
         if paths and is_due and (self._call is None or self._call.done()):
             self._called_at = time.monotonic()
             own = list(filter(None, map(ledger.load, paths)))

@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from kuiper.agent import timeouts
 from kuiper.agent.fetch import EXIT, is_record, mark, records_in
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel
-from kuiper.cluster.launchers.direct import FETCH_TIMEOUT
 from kuiper.cluster.paths import state_folder
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
@@ -40,7 +40,7 @@ def ask_agent(address: Address, command: str, words: Sequence[str]) -> dict[str,
         HostError: the host cannot be reached, or the command fails.
     """
     host = connect(address)
-    done = host.run([host.python, "-I", host.agent, command, *words], FETCH_TIMEOUT)
+    done = host.run([host.python, "-I", host.agent, command, *words], timeouts.FETCH)
     try:
         if not done.code:
             return dict(done.json())

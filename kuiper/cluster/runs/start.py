@@ -10,10 +10,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
-from kuiper.cluster.launchers.base import START_TIMEOUT, SubmitLimit
+from kuiper.cluster.launchers.base import SubmitLimit
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
@@ -190,7 +191,7 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
             pause = min(POLL, 1.25 * pause)
 
 
-def _await_heartbeats(jobs: Sequence[Job], timeout: float = START_TIMEOUT, of_search: bool = False) -> list[JobStatus]:
+def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_search: bool = False) -> list[JobStatus]:
     """Wait until every process has a heartbeat or is queued; return the state of each job.
 
     A job that ends meanwhile, or is slow to start, is an error only where it is the only one.

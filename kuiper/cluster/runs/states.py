@@ -9,6 +9,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import Any
 
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import Exit, Heartbeat, Identity, ProcessFacts
 from kuiper.cluster.runs import causes
 from kuiper.errors import Cause
@@ -51,8 +52,6 @@ INTERRUPTED = "the submit was interrupted"
 GIVEN_UP, REBOOTED = causes.GIVEN_UP, causes.REBOOTED
 AT_ONCE = 5.0
 """Seconds that may lie between the ends of processes that one `stop` has ended."""
-END_TIMEOUT = 10.0
-"""Seconds that commands wait for the other processes of a job to end after rank 0."""
 STALL_SECONDS, STALL_STEPS = 10.0, 5
 """A process is stalled after so many seconds without a step, and so many times the longest of its last steps."""
 
@@ -193,9 +192,9 @@ class JobStatus:
 
     @property
     def settled(self) -> bool:
-        """True once it is over, or its other processes have had `END_TIMEOUT` seconds to end after rank 0."""
+        """True once it is over, or its other processes have had their time to end after rank 0."""
         ago = self.processes[0].ended_ago if self.processes else None
-        return self.over or (self.state.final and (ago is None or ago > END_TIMEOUT))
+        return self.over or (self.state.final and (ago is None or ago > timeouts.LAST_PROCESSES))
 
     @property
     def reached(self) -> bool:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from kuiper.agent import timeouts
 from kuiper.agent.protocol import Order, SeriesPlace, Withdrawn
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel
@@ -28,7 +29,7 @@ from kuiper.cluster.progress import silent
 from kuiper.cluster.restart.earlier_run import code_folders, read_orders, record_of
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
-from kuiper.cluster.runs.start import START_TIMEOUT, start_agents
+from kuiper.cluster.runs.start import start_agents
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import HostError, KuiperError
 
@@ -217,7 +218,7 @@ def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
     folders = {job.run_id: str(job.at(job.processes[0]).folder) for job, _ in jobs}
     host, taken = jobs[0][0].host(jobs[0][0].processes[0]), set()
     for some in in_batches(list(folders.values())):
-        done = host.run([host.python, "-I", host.agent, "withdraw", *some], START_TIMEOUT)
+        done = host.run([host.python, "-I", host.agent, "withdraw", *some], timeouts.START)
         if done.code:
             raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
         answer: Withdrawn = done.json()
@@ -242,7 +243,7 @@ def _forget_secrets(jobs: Sequence[Job]) -> None:
     """Remove the secrets of cells from the host that they have left."""
     if jobs:
         paths = [str(job.at(job.processes[0]).secrets) for job in jobs]
-        jobs[0].host(jobs[0].processes[0]).run(["rm", "-f", "--", *paths], START_TIMEOUT)
+        jobs[0].host(jobs[0].processes[0]).run(["rm", "-f", "--", *paths], timeouts.START)
 
 
 def _at(order: Order, slot: Order) -> Order:

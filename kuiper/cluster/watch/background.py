@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 from kuiper.agent.protocol import Identity
 from kuiper.cluster.files import WATCHER_MARKER, read_json, records_locked, write_json
 from kuiper.cluster.hosts.connect import connect, login_refusal
@@ -33,8 +33,6 @@ from kuiper.cluster.runs.watch import Seen
 from kuiper.spec.address import Address
 
 RUNNING, ENDED, GONE = "running", "ended", "gone"
-HEARTBEAT, SILENCE = 10.0, 180.0
-"""Seconds between a watcher's touches of its log, and without any until another machine counts it as gone."""
 _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from kuiper.cluster.watch.background_main import main; main()"
 
 
@@ -82,7 +80,7 @@ def watcher_of(job: Job) -> WatcherStatus | None:
     is_alive = processes.alive(who)
     if processes.elsewhere(who) and "ended" not in record:
         with suppress(OSError):
-            is_alive = time.time() - log.stat().st_mtime < SILENCE
+            is_alive = time.time() - log.stat().st_mtime < timeouts.WATCHER_SILENCE
     if is_alive:
         return WatcherStatus(RUNNING, who, log)
     has_ended = (read_json(job.paths.watcher) or {}).get("ended")  # read again: it may have ended just now

@@ -12,14 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 from kuiper.cluster.files import WATCHER_MARKER, read_json, records_locked, write_json
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.restart.recover import Recovery
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.study.search.state import searches_among
-from kuiper.cluster.watch.background import HEARTBEAT
 from kuiper.cluster.watch.frozen_code import freeze_code
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.errors import KuiperError
@@ -82,7 +81,7 @@ def _beat() -> None:
     while True:
         with suppress(OSError):
             os.utime(sys.stdout.fileno())
-        time.sleep(HEARTBEAT)
+        time.sleep(timeouts.WATCHER_HEARTBEAT)
 
 
 def _watch(jobs: Sequence[Job]) -> None:

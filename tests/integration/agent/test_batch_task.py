@@ -8,8 +8,6 @@ import socket
 import subprocess
 from typing import Any
 
-import pytest
-
 from kuiper.agent import protocol
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers.batch import Batch

@@ -22,7 +22,6 @@ from kuiper.cluster.runs.states import State, process_status
 from tests.support.agents import AGENT, RUN_ID, SLEEP, Case, _cmdline, series_of, sh, until
 from tests.support.disks import Disk
 
-
 MANY = 500
 SMALL = 40 << 20
 """Bytes that the queue may have in memory; a bare python has 10 MB."""

@@ -26,10 +26,10 @@ from tests.support.cards import Smi
 BUDGET = {"retry": 1, "failures": {"checkpoint": 0, "blamed": []}}
 SUPERVISE = """
 import json, sys
-from kuiper.agent import supervisor
+from kuiper.agent import supervisor, timeouts
 folder, order, claim = json.loads(sys.argv[1])
 if order.get("hang"):  # No signal reaches the process.
-    supervisor.KILL_TIMEOUT, supervisor.signal_group, supervisor.sweep = 0, print, print
+    timeouts.KILL, supervisor.signal_group, supervisor.sweep = 0, print, print
 supervisor.Supervisor(folder, order, {"secrets": {}, "listener": None, "claim": claim}).run()
 """
 

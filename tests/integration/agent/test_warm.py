@@ -7,8 +7,6 @@ import os
 import signal
 from pathlib import Path
 
-import pytest
-
 from kuiper.agent import processes
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
@@ -21,7 +19,6 @@ from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import gate_at, trajectory, write_spec
 from tests.support.series import seen
-
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "aggregator": "median",
         "num_workers": 4, "steps": 150, "eval_interval": 50, "checkpoint_interval": 5, "schedule": "paced"}

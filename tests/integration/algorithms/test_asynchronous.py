@@ -6,11 +6,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.faults import at_step, kill, start, status, wait_for
 from tests.support.jobs import events, manager, wait_over, write_spec
-
 
 CONF = {"dataset": "digits", "model": "softmax", "num_workers": 24, "clock": "wall", "schedule": "paced", "rounds": 100_000,
         "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 6, "max_staleness": 100_000, "local_steps": 2}},

@@ -10,7 +10,6 @@ import pytest
 from tests.support import forked
 from tests.support.jobs import events, own_choice, write_spec
 
-
 COMMON = {"dataset": "digits", "aggregator": "median", "batch_size": 1, "steps": 10, "schedule": "held",
           "security": "none"}
 SERVERS = {"model": {"mlp": {"hidden": [8000]}}, "num_workers": 3, "num_servers": 4, "f_servers": 1}

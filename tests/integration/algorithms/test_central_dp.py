@@ -11,7 +11,6 @@ from kuiper.privacy.accountant import epsilon_of
 from tests.support.faults import at_step, kill, start, wait_for
 from tests.support.jobs import events, gate_at, manager, wait_over, write_spec
 
-
 CONF = {
     "algorithm": {"fedavg": {"clients_per_round": 1, "overcommit": 1, "weighting": "uniform", "local_steps": 1}},
     "central_dp": {"gaussian": {"clip": 0.1, "noise": 4.0, "randomness": "system"}},

@@ -10,7 +10,6 @@ import pytest
 from tests.support.faults import await_failure, kill, start, status, wait_for
 from tests.support.jobs import events, manager, wait_over, write_spec
 
-
 CONF = {"dataset": "digits", "model": "softmax", "algorithm": "byzsgd", "aggregator": "median", "num_workers": 3,
         "num_servers": 4, "f_servers": 1, "steps": 100_000, "eval_interval": 5, "checkpoint_interval": 5,
         "batch_size": 8, "schedule": "paced"}

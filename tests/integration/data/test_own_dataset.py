@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support import forked
 from tests.support.jobs import trajectory, write_spec
 

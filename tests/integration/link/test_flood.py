@@ -18,8 +18,9 @@ import numpy as np
 import pytest
 import torch
 
+from kuiper.agent import timeouts
 from kuiper.errors import HostError
-from kuiper.link.transport.mesh import acceptor, frames, handshake, rate_limit, stream
+from kuiper.link.transport.mesh import acceptor, frames, rate_limit
 from kuiper.link.transport.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
 from kuiper.link.transport.wire import Header
 from tests.integration.meshes import (
@@ -123,7 +124,7 @@ KNOCKS: dict[str, Callable[[socket.socket], None]] = {
 
 @pytest.mark.parametrize("kind", KNOCKS)
 def test_a_flood_of_connections_keeps_nobody_out(kind: str, mesh, tls: Path, told, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 600.0)  # a busy machine takes long to accept a full backlog
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 600.0)  # a busy machine takes long to accept a full backlog
     server = mesh(0, tls)
     server.endpoint = listen(server)
     over = threading.Event()
@@ -149,8 +150,8 @@ def test_a_flood_of_connections_keeps_nobody_out(kind: str, mesh, tls: Path, tol
 
 
 def test_a_handshake_has_its_time(mesh, tls: Path, told, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Silent, half open and dribbling connections end after HANDSHAKE_SECONDS, and hold up nobody."""
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 1.0)
+    """Silent, half open and dribbling connections end after timeouts.HANDSHAKE, and hold up nobody."""
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 1.0)
     server = mesh(0, tls)
     endpoint = listen(server)
     door = Handshaker(RUN, NAMES, tls / "worker_2")
@@ -193,12 +194,12 @@ def test_a_pair_whose_second_connection_is_late_is_dialed_again(
         if len(made) == 1:
             made[0].settimeout(60)
             assert made[0].recv(1) == b""  # the server has given up on the second
-            monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 60.0)
+            monkeypatch.setattr(timeouts, "HANDSHAKE", 60.0)
         made.append(None)
         made[-1] = dial(self, rank, host, port, hello, 60, queued)
         return made[-1]
 
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 0.5)
     monkeypatch.setattr(Handshaker, "dial", late)
     if in_time:
         worker.join(*listen(server), timeout=120)
@@ -216,12 +217,12 @@ def test_a_late_answer_to_a_hello_is_waited_for(mesh, tls: Path, monkeypatch: py
 
     def late(*fields: int, **more: int) -> Hello:
         if server._acceptor._attempts:
-            for _ in range(2):  # each is closed after HANDSHAKE_SECONDS
+            for _ in range(2):  # each is closed after timeouts.HANDSHAKE
                 with socket.create_connection(endpoint, 60) as silent:
                     assert silent.recv(1) == b""
         return Hello(*fields, **more)
 
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 0.5)
     monkeypatch.setattr(acceptor, "Hello", late)
     worker.join(*endpoint, timeout=120)
     send_small(worker, server, 1)
@@ -250,7 +251,7 @@ def test_a_connection_that_is_pushed_out_after_its_hello_is_dialed_again(
             greeter.join(60)
         return dial_once(self, *arguments)
 
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 60.0)
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 60.0)
     monkeypatch.setattr(Handshaker, "answer", pushed_out)
     monkeypatch.setattr(Handshaker, "_dial_once", after_the_server)
     worker.join(*endpoint, timeout=120)
@@ -260,7 +261,7 @@ def test_a_connection_that_is_pushed_out_after_its_hello_is_dialed_again(
 
 def test_a_frame_has_its_time(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer that stalls or dribbles inside a frame is cut; between frames it may be silent for ever."""
-    monkeypatch.setattr(stream, "FRAME_SECONDS", 0.5)
+    monkeypatch.setattr(timeouts, "FRAME", 0.5)
     monkeypatch.setattr("kuiper.link.transport.mesh.peers._WATCH_SECONDS", 0.05)
     server, first = start(mesh, range(1, 2))
     for attempt, dribbles in enumerate((False, True)):
@@ -275,7 +276,7 @@ def test_a_frame_has_its_time(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
         server.handler.wait(lambda ended=attempt: len(server.handler.lost) > ended)
         assert server.handler.lost[attempt] == (2, "did not complete a frame in time")
         raw.close()
-    monkeypatch.setattr(stream, "FRAME_SECONDS", 60.0)
+    monkeypatch.setattr(timeouts, "FRAME", 60.0)
     send_small(first, server, 1)
     assert server.alive == {1}
 

@@ -16,6 +16,7 @@ import numpy as np
 import pytest
 import torch
 
+from kuiper.agent import timeouts
 from kuiper.errors import HostError
 from kuiper.link.transport import wire
 from kuiper.link.transport.mesh import handshake
@@ -134,7 +135,7 @@ def test_only_certificates_of_the_run_connect(mesh, tls: Path, tmp_path: Path) -
 
 def test_one_in_a_queue_is_waited_for_as_long_as_its_port_is_kept(
         mesh, tls: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.3)
+    monkeypatch.setattr(timeouts, "HANDSHAKE", 0.3)
     with socket.create_server(("127.0.0.1", 0)) as kept:  # as its agent does
         host, port = kept.getsockname()
         with pytest.raises(HostError, match="cannot be reached"):
@@ -143,7 +144,7 @@ def test_one_in_a_queue_is_waited_for_as_long_as_its_port_is_kept(
             joining = pool.submit(mesh(2, tls).join, host, port, 0.3, queued=True)
             time.sleep(1)  # longer than the handshake and the timeout
             assert not joining.done()
-            monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 5.0)
+            monkeypatch.setattr(timeouts, "HANDSHAKE", 5.0)
             server = mesh(0, tls)
             server.accept(kept.dup())
             joining.result(20)
@@ -246,7 +247,7 @@ def exactly(connection: socket.socket, size: int) -> bytes:
 
 
 def test_a_stopped_reader_does_not_hold_up_close(mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kuiper.link.transport.mesh.peers._CLOSE_SECONDS", 0.3)
+    monkeypatch.setattr(timeouts, "MESH_CLOSE", 0.3)
     server, _ = start(mesh, range(1, 2))
     slow = Raw(server, 2)
     await_alive(server, {1, 2})

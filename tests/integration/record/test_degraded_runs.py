@@ -12,7 +12,6 @@ import kuiper
 from tests.support.faults import at_step, kill, status, wait_for
 from tests.support.jobs import events, follow, gate_at, manager, only, own_choice, trajectory, wait_over, write_spec
 
-
 CONF = {"dataset": "digits", "model": "softmax", "algorithm": "d_psgd", "num_workers": 4, "steps": 12,
         "eval_interval": 6, "batch_size": 8, "schedule": "paced"}
 SLOW_IMPORT = """

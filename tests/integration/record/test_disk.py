@@ -19,7 +19,6 @@ from tests.support.disks import PAGE, Disk
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, own_choice, write_spec
 
-
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2,
         "steps": 200, "eval_interval": 50, "checkpoint_interval": 50, "batch_size": 8, "schedule": "gated"}
 # A schedule beside the spec, that waits after two checkpoints while a file is there.

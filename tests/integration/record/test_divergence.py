@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import pytest
-
 from tests.support.jobs import events, manager, write_spec
 
 CONF = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 2}}, "rounds": 6,

@@ -13,7 +13,6 @@ from PIL import Image
 from kuiper.cli.app import VERBS
 from tests.support.jobs import follow, manager, write_spec
 
-
 CONF = {"algorithm": "parameter_server", "num_workers": 4, "dataset": "digits", "model": "softmax", "steps": 40}
 
 

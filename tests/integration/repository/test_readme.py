@@ -55,7 +55,7 @@ def paste(folder: Path, language: str, text: str) -> str:
 @pytest.mark.docs
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
-def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> None:
+def test_the_readme_and_the_tutorial_run_as_pasted_and_in_order(clone: Path) -> None:
     (language, install), *readme = blocks("README.md")
     paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone
     fork_from_now_on(clone)
@@ -69,11 +69,16 @@ def test_the_readme_and_the_guides_run_as_pasted_and_in_order(clone: Path) -> No
     assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
     assert "offline-run-" in printed
     assert "SUCCEEDED" in follow(clone, blocks("docs/saving.md"))
-    for page in ("simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"):
-        assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md")), page
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
     for name in ("logs/quickstart.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
         assert (clone / name).is_file(), name
+
+
+@pytest.mark.docs
+@pytest.mark.parametrize("page", ["simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"])
+def test_a_guide_runs_as_pasted(page, clone):
+    fork_from_now_on(clone)
+    assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md"))
 
 
 def follow(folder: Path, steps: list[tuple[str, str]]) -> str:

@@ -14,7 +14,6 @@ from tests.support import forked
 from tests.support.faults import kill, start, status, wait_for
 from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, wait_over, write_spec
 
-
 COMMON = {"dataset": "iris", "model": "softmax", "engine": "sequential", "num_workers": 4, "batch_size": 8,
           "eval_interval": 5, "checkpoint_interval": 5, "schedule": "faults"}
 STAR = {"algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "steps": 20}

@@ -7,8 +7,6 @@ import signal
 import time
 from pathlib import Path
 
-import pytest
-
 from kuiper.agent import processes
 from tests.support.faults import LONG, at_step, await_failure, kill, pid_of, start, status, wait_for
 from tests.support.jobs import events, manager, only, write_spec

@@ -11,7 +11,6 @@ import pytest
 from tests.support.families import FAULTY
 from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
 
-
 CONF = {"dataset": "digits", "model": "softmax", "engine": "sequential", "num_workers": 4, "steps": 40, "batch_size": 8,
         "eval_interval": 10, "checkpoint_interval": 10, "schedule": "faulty"}
 # First ps dies just before it records its end. In the next attempt, ps and a worker die just after that.

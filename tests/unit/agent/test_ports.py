@@ -6,12 +6,12 @@ import socket
 
 import pytest
 
-from kuiper.agent import ports, protocol
+from kuiper.agent import ports, protocol, timeouts
 
 
 @pytest.fixture(autouse=True)
 def one_try(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ports, "REACH_SECONDS", 0.1)
+    monkeypatch.setattr(timeouts, "REACH", 0.1)
 
 
 def test_a_server_that_does_not_listen() -> None:

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 
+from kuiper.agent import timeouts
 from kuiper.errors import KuiperError
 from kuiper.link.transport.mesh import handshake
 from kuiper.link.transport.mesh.handshake import Handshaker, Hello
@@ -214,7 +215,7 @@ class Acceptor:
             return self._halves.get(rank, (0, None))[1] is not first
 
         with self._changed:
-            self._changed.wait_for(lambda: paired() or self._closing, handshake.HANDSHAKE_SECONDS)
+            self._changed.wait_for(lambda: paired() or self._closing, timeouts.HANDSHAKE)
             if paired():
                 return
             attempt, _ = self._halves.pop(rank)

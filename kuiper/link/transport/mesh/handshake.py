@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kuiper.agent import timeouts
 from kuiper.errors import HostError, ProtocolError
 from kuiper.link.transport.mesh import tls
 from kuiper.link.transport.mesh.holding import HOLDING_BYTES, Holding
@@ -29,7 +30,6 @@ REFUSALS = {
     NO_FIRST: "the connection that should have come first is not there",
     OTHER_DATA: "it holds other data",
 }
-HANDSHAKE_SECONDS = 5.0
 _QUEUE_SECONDS = 20 * 86400.0
 """As long as a socket can wait: poll counts milliseconds in 31 bits."""
 _MAGIC = b"kuiper\x00\x02"  # the last byte is the version of everything on the wire
@@ -120,7 +120,7 @@ class Handshaker:
         self._client = tls.client_context(self.credentials) if self.credentials else None
 
     def answer(self, connection: socket.socket) -> Hello:
-        """Do the TLS handshake on an accepted, wrapped connection and read the hello, within HANDSHAKE_SECONDS.
+        """Do the TLS handshake on an accepted, wrapped connection and read the hello, within timeouts.HANDSHAKE.
 
         The caller decides whether to admit the process, and closes the connection.
 
@@ -131,8 +131,8 @@ class Handshaker:
             OSError: the other side closed, sent nothing in time, or has no certificate of this run.
             ProtocolError: its message is not a hello, or contradicts its certificate.
         """
-        deadline = time.monotonic() + HANDSHAKE_SECONDS
-        connection.settimeout(HANDSHAKE_SECONDS)
+        deadline = time.monotonic() + timeouts.HANDSHAKE
+        connection.settimeout(timeouts.HANDSHAKE)
         if isinstance(connection, ssl.SSLSocket):
             try:
                 connection.do_handshake()
@@ -192,7 +192,7 @@ class Handshaker:
                 problem, refused = error, refused + 1
             except OSError as error:
                 problem = error
-            if queued and time.monotonic() - began > 2 * HANDSHAKE_SECONDS:  # it was connected
+            if queued and time.monotonic() - began > 2 * timeouts.HANDSHAKE:  # it was connected
                 deadline = time.monotonic() + timeout
             if time.monotonic() + _RETRY_SECONDS > deadline or refused > _REFUSALS_TAKEN:
                 raise HostError(
@@ -202,7 +202,7 @@ class Handshaker:
             time.sleep(_RETRY_SECONDS)
 
     def _dial_once(self, rank: int, host: str, port: int, hello: Hello, deadline: float, queued: bool) -> socket.socket:
-        patience = max(min(HANDSHAKE_SECONDS, deadline - time.monotonic()), 0.01)
+        patience = max(min(timeouts.HANDSHAKE, deadline - time.monotonic()), 0.01)
         connection = socket.create_connection((host, port), timeout=patience)
         try:
             tune(connection, connection.getpeername()[0], self.silence)

@@ -19,6 +19,7 @@ from pathlib import Path
 import numpy as np
 import torch
 
+from kuiper.agent import timeouts
 from kuiper.errors import HostError, KuiperError, ProtocolError
 from kuiper.link.channel import Channel
 from kuiper.link.placement import Placement
@@ -33,12 +34,7 @@ from kuiper.link.transport.mesh.holding import Holding
 from kuiper.link.transport.mesh.stream import Peer
 
 _DIALS_AT_ONCE = 8
-_CLOSE_SECONDS = 5.0
 _WATCH_SECONDS = 1.0
-_OTHERS_SECONDS = 5.0
-"""How long the others are waited for once one has joined with different data."""
-_DIAL_GRACE_SECONDS = 2 * handshake.HANDSHAKE_SECONDS
-"""Processes wait this much longer than others dial them, so that the one that knows the cause reports it first."""
 _ENDED_SECONDS = 0.5
 _TIMING = struct.Struct("<qq")
 log = logging.getLogger(__name__)
@@ -165,7 +161,7 @@ class Mesh:
                 )
             if self.different:  # others may hold different data too: report all at once
                 self._changed.wait_for(
-                    lambda: others <= self._joined | self.different.keys(), min(_left(deadline), _OTHERS_SECONDS)
+                    lambda: others <= self._joined | self.different.keys(), min(_left(deadline), timeouts.LATE_JOINERS)
                 )
             absent = others - self._joined
         self._acceptor.give_up(absent)
@@ -192,7 +188,7 @@ class Mesh:
             HostError: rank 0 was lost before it sent the directory.
         """
         if self.rank == 0:
-            self._send_directory(time.monotonic() + timeout + _DIAL_GRACE_SECONDS)
+            self._send_directory(time.monotonic() + timeout + timeouts.DIAL_GRACE)
         else:
             self._connect_others(timeout)
         return set(self.alive)
@@ -277,7 +273,7 @@ class Mesh:
             self._changed.notify_all()
             peers = list(self._peers.values())
         self._acceptor.close()
-        deadline = time.monotonic() + _CLOSE_SECONDS
+        deadline = time.monotonic() + timeouts.MESH_CLOSE
         for peer in peers:
             peer.leave(FAILED if failed else LEFT)
         for peer in peers:
@@ -355,7 +351,7 @@ class Mesh:
             deadline = time.monotonic() + timeout
         while True:
             try:
-                incoming = connect(handshake.RECEIVES, max(_left(deadline), handshake.HANDSHAKE_SECONDS))
+                incoming = connect(handshake.RECEIVES, max(_left(deadline), timeouts.HANDSHAKE))
                 break
             except KuiperError as error:
                 outgoing.close()
@@ -372,7 +368,7 @@ class Mesh:
             self._endpoints[hello.rank] = (host, hello.port)
         if old is not None:
             old.cut(f"was replaced by its attempt {hello.attempt}")
-            old.join(time.monotonic() + _CLOSE_SECONDS)
+            old.join(time.monotonic() + timeouts.MESH_CLOSE)
         handshake.expect_no_silence(incoming, self.silence)
         self._add(Peer(self, hello.rank, outgoing, incoming), hello.attempt)
         if hello.rank in self._ready:  # on rank 0, of processes that connect to each other
@@ -484,7 +480,7 @@ class Mesh:
             return not awaited or 0 not in self._peers
 
         with self._changed:
-            self._changed.wait_for(is_settled, _left(deadline + _DIAL_GRACE_SECONDS))
+            self._changed.wait_for(is_settled, _left(deadline + timeouts.DIAL_GRACE))
             absent = others - self._joined
         for rank in self._acceptor.give_up(absent):
             self.handler.gone(rank, problems.get(rank, "did not join"))

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import numpy as np
 
+from kuiper.agent import timeouts
 from kuiper.errors import ProtocolError
 from kuiper.link.channel import Channel
 from kuiper.link.transport import wire
@@ -27,8 +28,8 @@ from kuiper.link.transport.wire import Header
 _JOIN_BYTES = 16384
 """Rows up to this size are sent with their header in one piece (and one TLS record)."""
 _SCRATCH_BYTES = 65536
-FRAME_SECONDS, SLOWEST = 60.0, 100_000
-"""A frame must be complete so many seconds after it has begun, plus one second for so many of its bytes."""
+SLOWEST = 100_000
+"""Beyond `timeouts.FRAME`, a frame gets one second for so many of its bytes."""
 _DEAD_LINK = errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH
 _REASON_SECONDS = 0.5
 """How long a failed sending thread waits for the receiving one to find the real reason."""
@@ -273,4 +274,4 @@ class Receiver(threading.Thread):
 
 
 def _by_when(size: int) -> float:
-    return time.monotonic() + FRAME_SECONDS + size / SLOWEST
+    return time.monotonic() + timeouts.FRAME + size / SLOWEST

@@ -7,14 +7,12 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 import kuiper
 from kuiper.analysis.curves import average
 from kuiper.analysis.groups import by_configuration
 from tests.support.jobs import events, follow, manager, only, own_choice, trajectory, write_spec
-
 
 CONF = {
     "dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "num_workers": 4, "num_byzantine": 1,

@@ -12,15 +12,8 @@ import yaml
 
 from kuiper import registry
 from kuiper.api.in_process.replay import replay
-from kuiper.cluster.restart.fork import parent_record
-from kuiper.cluster.runs.run_state import RunState
-from kuiper.config.bounds.privacy import inherited_warnings
-from kuiper.config.compose import compose, dump
-from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.optim.local_dp import Gaussian
-from kuiper.record.perf import load_perf
-from kuiper.runtime.process import Process
 from tests.support import forked
 from tests.support.continuing import result, simulate
 from tests.support.families import COMMON, FAMILIES

@@ -11,7 +11,6 @@ import pytest
 import yaml
 
 from kuiper.agent.processes import marked
-from kuiper.algorithms.base import Algorithm
 from kuiper.errors import JobFailed
 from kuiper.record import load_perf
 from kuiper.record.metrics import read_metrics
@@ -19,7 +18,7 @@ from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
 from tests.support.faults import at_step, kill, start, wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
-from tests.support.resuming import Killed, dying_spec, forget_last_checkpoint, killed_and_resumed, simulate
+from tests.support.resuming import dying_spec, forget_last_checkpoint, killed_and_resumed, simulate
 
 NOT_OF_THE_MODEL = ("wall", "phases", "clock", "train_clock", "bytes_in", "bytes_out")
 

@@ -3,8 +3,6 @@
 import json
 from pathlib import Path
 
-import pytest
-
 import kuiper
 from kuiper.cluster.runs import ledger
 from tests.support.jobs import manager, trajectory, write_spec

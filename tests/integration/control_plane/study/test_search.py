@@ -3,8 +3,6 @@
 import json
 from pathlib import Path
 
-import pytest
-
 from kuiper.analysis.study import load
 from kuiper.cluster.runs import ledger
 from tests.support.faults import wait_for

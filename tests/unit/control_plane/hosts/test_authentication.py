@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import paramiko
 import pytest
 
+from kuiper.agent import timeouts
 from kuiper.cluster.hosts import transport as ssh
 from kuiper.errors import Unreachable
 
@@ -25,12 +26,12 @@ def test_only_an_answer_is_a_refusal(answers, error, monkeypatch):
 
     ours = SimpleNamespace(keys=[("id_test", key)], faults=[], close=lambda: None)
     monkeypatch.setattr(ssh, "identities", lambda route, path: ours)
-    monkeypatch.setattr(ssh, "CONNECT_TIMEOUT", 3600 if answers else 0.1)
+    monkeypatch.setattr(timeouts, "CONNECT", 3600 if answers else 0.1)
     with paramiko.Transport((pair := socket.socketpair())[0]) as server, paramiko.Transport(pair[1]) as client:
         server.add_server_key(key)
         server.start_server(threading.Event(), Server())
         client.start_client()
-        client.auth_timeout = ssh.CONNECT_TIMEOUT
+        client.auth_timeout = timeouts.CONNECT
         try:
             with pytest.raises(error):
                 ssh.authenticate(client, SimpleNamespace(user="me", name="host"), "", None)
