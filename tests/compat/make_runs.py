@@ -362,6 +362,8 @@ def pack(home: Path, folders: list[str], archive: Path, hosts: dict[str, str]) -
             if not is_code and path.suffix not in (".checkpoint", ".safetensors") and path.name != "training_perf":
                 for text, placeholder in placeholders.items():
                     data = re.sub(rf"(?<!\w){re.escape(text)}(?!\w)".encode(), placeholder.encode(), data)
+            if path.name == "training_perf":  # A pickle stores the length of each string.
+                data = data.replace(bytes(home), b"/elsewhere".ljust(len(bytes(home)), b"_"))
             assert not any(text.encode() in data for text in (str(home), sys.prefix, "PRIVATE KEY-----\n")), path
             entry = tarfile.TarInfo(str(path.relative_to(home)))
             entry.size = len(data)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
 import tarfile
 import zlib
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -47,19 +49,26 @@ def unpack(version: str, home: Path) -> None:
     The parent of a fork keeps its id, because that is part of the digest of the fork's code snapshot.
     """
     unique = b"%08d" % (zlib.crc32(bytes(home)) % 10**8)
-    with tarfile.open(RELEASES / version / "home.tar.xz") as tar:
-        kept = {found[0] for name in tar.getnames() if "/.code/" in name for found in RUN_ID.finditer(name.encode())}
+    files = _files_of(version)
+    kept = {found[0] for name in files if "/.code/" in name for found in RUN_ID.finditer(name.encode())}
 
-        def renamed(found: re.Match[bytes]) -> bytes:
-            return found[0] if found[0] in kept else unique + found[1]
+    def renamed(found: re.Match[bytes]) -> bytes:
+        return found[0] if found[0] in kept else unique + found[1]
 
-        for entry in tar:
-            data = tar.extractfile(entry).read()
-            path = home / RUN_ID.sub(renamed, entry.name.encode()).decode()
-            if "/kuiper/" not in entry.name:
-                data = RUN_ID.sub(renamed, data)
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(data.replace(HOME.encode(), bytes(home)).replace(PYTHON.encode(), sys.executable.encode()))
+    paths = {name: os.path.join(home, RUN_ID.sub(renamed, name.encode()).decode()) for name in files}
+    for folder in set(map(os.path.dirname, paths.values())):
+        os.makedirs(folder, exist_ok=True)
+    for name, data in files.items():
+        if "/kuiper/" not in name:
+            data = RUN_ID.sub(renamed, data).replace(HOME.encode(), bytes(home)).replace(PYTHON.encode(), sys.executable.encode())
+        with open(paths[name], "wb") as file:
+            file.write(data)
+
+
+@cache
+def _files_of(version: str) -> dict[str, bytes]:
+    with tarfile.open(RELEASES / version / "home.tar.xz", "r|xz") as tar:
+        return {entry.name: tar.extractfile(entry).read() for entry in tar}
 
 
 def expected(version: str) -> dict[str, Any]:

@@ -11,6 +11,7 @@ import pytest
 import torch
 
 import kuiper
+from kuiper.cluster.prepare import run_files
 from kuiper.compat.configs import upgraded_config
 from kuiper.data.datasets.synthetic import synthetic
 from kuiper.run import read_config
@@ -114,7 +115,9 @@ def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, h
 
 
 @pytest.mark.parametrize("version", VERSIONS[1:])
-def test_a_released_spec_gives_the_released_result(version: str, command: Any) -> None:
+def test_a_released_spec_gives_the_released_result(version: str, command: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("sys.executable", str(fork_server.python()))
+    monkeypatch.setattr(run_files, "WARM", None)  # its jobs are forked from a warm process already
     for verb, argument in (("submit", "specs/finished.yml"), ("retry", "finished")):
         assert not lost_keys(version, verb, command(f"{verb} {argument}"))
         command("wait finished")
