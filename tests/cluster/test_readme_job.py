@@ -34,11 +34,11 @@ def readme_job() -> tuple[str, list[list[str]], str]:
 
 
 def run_commands(commands: list[list[str]]) -> dict[str, str]:
-    """Run the commands in order, and return the output of each subcommand. `stop` waits for the target, as a reader does."""
+    """Run the commands in order, and return the output of each subcommand. Before `status`, wait until the job has reached the target."""
     printed = {}
     try:
         for arguments in commands:
-            if arguments[0] == "stop":
+            if arguments[0] == "status":
                 wait_for(lambda: (status("demo")["evaluation"] or {}).get("top_1", 0) >= TARGET)
             done = manager(*arguments)
             assert done.returncode == 0, f"{arguments}\n{done.stdout}{done.stderr}"

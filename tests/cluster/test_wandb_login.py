@@ -58,7 +58,7 @@ def test_the_job_of_the_readme_sends_its_training_perf_from_three_hosts(lab: Lab
     log_in(server)
     files = {text.partition("\n")[0]: text for _, text in blocks("README.md")}
     job = yaml.safe_load(files["# conf.yml"]) | few(lab, 3).spec("demo", secrets=[*server.environment(), "WANDB_API_KEY"])
-    job["job_conf"] |= {"tracker": {"wandb": {"mode": "online"}}, "rounds": 30}
+    job["job_conf"] |= {"tracker": {"wandb": {"mode": "online"}}, "rounds": 30, "optimizer": "sgd"}
     Path("conf.yml").write_text(yaml.safe_dump(job))
     done = manager("submit", "conf.yml", "--follow")
     assert done.returncode == 0 and "wandb gets the metrics, but" not in done.stderr, done.stderr

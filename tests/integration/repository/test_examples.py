@@ -508,7 +508,7 @@ def shipped(name, folder):
     if name == "README":  # It inherits the model and the length.
         written |= yaml.safe_load((folder / "conf.yml").read_text())
     overrides = [f"allow={[*written['allow'], 'tests.laws']}", *BATCH_NORM] if written["job_conf"]["model"] == "mlp" else []
-    return spec, overrides + TEMPLATE * (name == "method"), "rounds" if "rounds" in written["job_conf"] else "steps"
+    return spec, overrides + {"method": TEMPLATE, "README": ["optimizer.lr=0.1"]}.get(name, []), "rounds" if "rounds" in written["job_conf"] else "steps"
 
 
 @pytest.mark.parametrize("name", ["README", "method"])
