@@ -15,7 +15,7 @@ from kuiper.cluster.hosts.host import Result
 from kuiper.cluster.launchers.slurm_commands import clean, jobs, partitions, recorded
 from tests.cluster.slurm_lab import SlurmLab, version
 
-RECORDS = Path(__file__).parents[1] / "unit" / "cluster" / "launchers" / "slurm_answers"
+RECORDS = Path(__file__).parents[1] / "unit" / "control_plane" / "launchers" / "slurm_answers"
 DAY = "20261201-"
 JOBS = {  # name -> options of sbatch, and the state that is waited for
     "done": (["-w", "n0", "--wrap=true"], "COMPLETED"),

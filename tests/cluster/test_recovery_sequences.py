@@ -1,6 +1,7 @@
 """Faults under `recover` during which the user acts, or that look like other faults, on real SSH servers.
 
-CI runs one sequence for each kind of observation that tests/support/modelled_cluster.py models.
+There is one sequence for each kind of observation and action that tests/support/modelled_cluster.py models. Decisions
+are tested in that model, by tests/laws/control_plane/test_recovery_model.py.
 """
 
 from __future__ import annotations
@@ -138,21 +139,6 @@ def test_a_run_that_awaits_recovery_is_neither_replaced_nor_cleaned_and_can_be_s
     assert {one["run_id"]: one["awaits_recovery"] for one in stopped} == {newer["run_id"]: False, scene.job["run_id"]: False}
 
 
-def test_the_held_runs_of_a_race_leave_a_dead_host(lab: Lab, scene: Scene) -> None:
-    search = {"space": {"optimizer.lr": [1e-6, 0.3]}, "race": True, "by": "validation_loss"}
-    study = {"grid": {"seed": [0, 1]}, "search": search, "on_workers": True}
-    jobs = submit(scene.write(few(lab, 3), conf={"validation": 0.2}, study=study))
-    wait_for(lambda: any(step(lab.hosts[1], job) == 6 for job in jobs), SECONDS)
-    assert manager("clean", "--older-than", "0s", "--yes").returncode == 0 and len(ledger.find("job")) == 4
-    lab.hosts[1].stop()
-    for scene.job in jobs:
-        scene.kill("ps")
-    scene.gate.unlink()
-    done = manager("wait", "job")
-    assert done.returncode == 0 and "3 of 4 runs trained for 36 steps" in done.stdout, done.stdout + done.stderr
-    assert {job.processes[0].host for job in ledger.find("job")} == {lab.hosts[2].address}
-
-
 def test_a_refused_login_is_named_and_not_repeated(master_lab: Lab, scene: Scene, trust: Any) -> None:
     trust(master_lab)
     scene.start(master_lab)
@@ -202,7 +188,6 @@ def test_a_submitter_that_was_offline_gives_up_no_host(network: Lab, scene: Scen
     subprocess.run(["ip", "route", "add", *route], check=True)
     try:
         scene.logs("nor any other host answers")
-        assert manager("wait", "job", "--timeout", "100").returncode == 101
     finally:
         subprocess.run(["ip", "route", "del", *route], check=True)
     assert scene.finish() == addresses(network, 0, 1) and "giving it up" not in scene.log
@@ -219,9 +204,8 @@ def test_a_silent_host_that_takes_part_in_steps_is_kept(silent: int, lab: Lab, t
     assert done.returncode == 101 and "is silent" in done.stderr and "giving it up" not in done.stderr, done.stderr
 
 
-@pytest.mark.parametrize("error", ["OutOfMemoryError", "AcceleratorError"])
-def test_a_device_error_on_one_host_moves_the_job_to_a_spare(error: str, lab: Lab, scene: Scene) -> None:
-    scene.start(lab, fault=f"if {lab.hosts[1].home!r} in sys.argv[1]: raise torch.{error}('of the test')")
+def test_a_device_error_on_one_host_moves_the_job_to_a_spare(lab: Lab, scene: Scene) -> None:
+    scene.start(lab, fault=f"if {lab.hosts[1].home!r} in sys.argv[1]: raise torch.OutOfMemoryError('of the test')")
     assert scene.finish() == addresses(lab, 0, 2)
 
 

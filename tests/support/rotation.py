@@ -16,7 +16,7 @@ T = TypeVar("T")
 TIMES = Path(__file__).parents[1] / "times.txt"
 HEADER = "# Seconds per row of each slow test. `pytest --record-times` updates the tests that it runs.\n"
 QUICK_SECONDS, QUICK_PARTS = 0.5, 100
-CI_SECONDS, CI_PARTS = 3.0, 5
+CI_SECONDS, CI_PARTS = 2.0, 6
 ALWAYS_IN_CI = ("tests/unit/", "tests/compat/", "tests/cluster/test_readme_job.py")
 LONG_SECONDS = 15.0
 """Rows that take longer are started first, so that no run ends with one busy worker."""
