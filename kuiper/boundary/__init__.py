@@ -1,1 +1,1 @@
-"""The one way into the user's code: calls, seeding, state, the sandbox of trials, their facts, and later checks."""
+"""Calls of the functions that define a user's method: arguments, seeding, state, trials and later checks."""

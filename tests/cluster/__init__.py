@@ -1,4 +1,4 @@
-"""Jobs over ssh, on hosts of a lab: `make test-cluster`.
+"""Jobs on real SSH and Slurm daemons of this machine: `make test-cluster` and `make test-slurm`.
 
 What has to be proved, and the tests that do it:
 
@@ -27,6 +27,6 @@ What has to be proved, and the tests that do it:
 | setup commands that choose the python, a slow login, no SFTP | test_environments; login shells: test_shells |
 | the same bits as a simulation | test_jobs: no_bit; test_links: a_day |
 | on Slurm: the queue, the time limit, `scancel`, orphans under both ways to track processes, `clean` on nodes | test_slurm |
-| on Slurm: faults that come together or at a bad moment; random sequences of them (slow) | test_slurm_faults; test_slurm_sequences |
+| on Slurm: faults that come together or at a bad moment; random sequences of them | test_slurm_faults; test_slurm_sequences |
 | the agent by itself: rotation, duration, retry, first error, Python 3.8 | integration/agent/test_supervisor, test_old_python |
 """
