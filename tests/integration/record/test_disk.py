@@ -15,6 +15,7 @@ from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf
 from kuiper.record.checkpoint import load
 from kuiper.record.metrics import read_metrics
+from tests.support import forked
 from tests.support.disks import PAGE, Disk
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, own_choice, write_spec
@@ -71,7 +72,7 @@ def test_a_disk_that_fills_up_fails_the_run_and_resume_goes_on(
     disk.fill(leaving=0)
     gate.unlink()
 
-    assert manager("wait", "full").returncode == 100
+    assert manager("wait", "full", "--timeout", "240").returncode == 100, manager("status", "full").stdout + forked.logs(run_dir)
     wait_for(lambda: not marked(KUIPER_RUN=job["run_id"]))
     seen = only(manager("status", "full", "--json"))
     assert seen["state"] == "FAILED" and seen["exit_code"] == 100
