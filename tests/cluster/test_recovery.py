@@ -179,10 +179,14 @@ def test_a_host_that_comes_back_does_not_disturb_the_simulations_that_left_it(la
     assert not list(lab.folder.glob("*/home/kuiper/runs/cells/*/*"))
 
 
-def test_recovery_goes_back_to_before_a_tolerated_loss(lab: Lab, tmp_path: Path, limit: Path) -> None:
+@pytest.mark.parametrize(("more", "steps"), [
+    ({}, ([4],)),
+    ({"worker_momentum": 0, "checkpoint_interval": 1, "steps": 8}, ([6], [7])),  # It may have answered for step 7.
+], ids=["workers with state", "a checkpoint of the first step that it missed"])
+def test_recovery_goes_back_to_before_a_tolerated_loss(more: dict[str, Any], steps: Any, lab: Lab, tmp_path: Path, limit: Path) -> None:
     """A worker vanishes with its agent, as in a reboot, and the job ends as a degraded run before anybody looks."""
-    expected = undisturbed(tmp_path, limit, f=2)
-    job = submit(spec(few(lab), tmp_path, "job", {**CONF, "f": 2}, **MORE))
+    expected = undisturbed(tmp_path, limit, f=2, **more)
+    job = submit(spec(few(lab), tmp_path, "job", {**CONF, "f": 2, **more}, **MORE))
     wait_for(lambda: step(lab.hosts[0], job) == 6)
     for who in processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS="worker_2"):
         processes.send(who, 9)
@@ -190,7 +194,7 @@ def test_recovery_goes_back_to_before_a_tolerated_loss(lab: Lab, tmp_path: Path,
     assert manager("wait", "job").returncode == 0 and status("job")["degraded"]
     done = manager("wait", "job", "--recover")
     assert done.returncode == 0 and not status("job")["degraded"], done.stderr
-    assert digests(job["run_dir"]) == expected and resumed_at(job) == [4]
+    assert digests(job["run_dir"]) == expected and resumed_at(job) in steps
 
 
 def test_recovery_ends_the_orphan_of_a_server_that_died_with_its_agent(lab: Lab, tmp_path: Path, limit: Path) -> None:

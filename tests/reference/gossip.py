@@ -96,6 +96,16 @@ def sgp(run):
         yield x / w
 
 
+@case({"topology": "one_peer_exponential"}, period=2)
+def sgp__changing_graph(run, period):
+    """The graph advances with each exchange, not with each step: node i sends half to i + 1, then to i + 2 and i + 4."""
+    x, w = run.starts, np.ones((N, 1))
+    for t in EVERY_STEP:
+        p = EYE if t % period else (EYE + np.roll(EYE, 2 ** (t // period - 1), axis=0)) / 2
+        x, w = p @ (x - lr(t) * run.gradients(x / w, t)), p @ w
+        yield x / w
+
+
 @case({"topology": DIRECTED})
 def osgp(run):
     x, w, x_in_flight, w_in_flight, own = run.starts, np.ones((N, 1)), 0, 0, P * EYE

@@ -17,6 +17,7 @@ TIMES = Path(__file__).parents[1] / "times.txt"
 HEADER = "# Seconds per row of each slow test. `pytest --record-times` updates the tests that it runs.\n"
 QUICK_SECONDS, QUICK_PARTS = 0.5, 100
 CI_SECONDS, CI_PARTS = 2.0, 6
+CHEAP_ROW_SECONDS = 0.25
 ALWAYS_IN_CI = ("tests/unit/", "tests/compat/", "tests/cluster/test_readme_job.py")
 LONG_SECONDS = 15.0
 """Rows that take longer are started first, so that no run ends with one busy worker."""
@@ -53,9 +54,9 @@ class Rotation:
 
     def in_ci(self, test: str, rows: Collection[str]) -> set[str]:
         """Return the rows of a test that CI runs. They include the quick ones."""
-        if test.startswith(ALWAYS_IN_CI):
+        if test.startswith(ALWAYS_IN_CI) or self._times.get(test, 0) <= CHEAP_ROW_SECONDS:
             return set(rows)
-        share = (len(rows) + self._turns.get(test, 0) % CI_PARTS) // CI_PARTS
+        share = (len(rows) + self._turns[test] % CI_PARTS) // CI_PARTS
         is_table = len(rows) > 1 and not test.startswith("tests/cluster/")  # there, each row is a fault
         return self._first(test, rows, CI_SECONDS, max(share, is_table))
 

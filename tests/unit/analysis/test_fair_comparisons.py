@@ -13,10 +13,13 @@ import pytest
 import yaml
 
 import kuiper
+from kuiper._base.score import Score
 from kuiper.analysis import formats, time_to_accuracy
 from kuiper.analysis.curves import average
+from kuiper.analysis.outcomes import Target
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid, Picture
+from kuiper.analysis.runs import X
 from kuiper.analysis.study import Runs
 from kuiper.analysis.style import line_style
 from kuiper.analysis.summary import compare
@@ -42,7 +45,7 @@ def run(tmp_path: Path):
         for at, score in enumerate([10, *scores]):
             train = at * step + 44 * (0 < stall < at)
             times = {"clock": train + at * pause} | ({} if old else {"train_clock": train})
-            perf[at] = {"round": at, "top_1: ": score, "loss": 1.0, **times}
+            perf[at] = {"round": at, "top_1: ": score, "loss": (100 - score) / 100, **times}
             lines += [{"event": "step", "step": at, "checkpoint": 0, **times}] if at else []
         lines += [{"event": "moved", "step": move, "before": first, "after": later}] if move and not old else []
         (folder / "config.yaml").write_text(yaml.safe_dump(settings))
@@ -112,6 +115,13 @@ def test_a_lost_target_is_marked_and_does_not_win(run, scores: list[int], diverg
     runs = kuiper.load(run("ctma", scores, diverged=diverged), run("krum", [50, 80, 87]))
     assert column(runs, target=80) == [(shown, shown == "1"), ("2", shown != "1")]
     assert compare(average(runs), 80)[0]["target_mark"] == shown.strip("1 ()")
+
+
+@pytest.mark.parametrize("last, is_lost", [(99, False), (79, False), (77, True)])
+def test_a_target_for_the_loss_is_lost_when_the_loss_rises(run, last, is_lost):
+    """The losses are 0.15, and then 0.01, 0.21 or 0.23. The target is lost above 0.22."""
+    [loaded], target = kuiper.load(run("krum", [85, last])), Target(Score("loss", "loss", lower_is_better=True), 0.2)
+    assert target.marks(loaded, X.TIME) == ["target lost"] * is_lost
 
 
 def test_a_caption_names_a_test_only_if_it_ran(run) -> None:

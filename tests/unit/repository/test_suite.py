@@ -37,7 +37,8 @@ def rows_of(test, count):
 
 @pytest.mark.parametrize(("test", "seconds", "count", "quick", "in_ci"), [
     ("tests/laws/a.py::unlisted", None, 30, 30, 30),
-    ("tests/laws/a.py::short_rows", 0.125, 30, 4, 16),
+    ("tests/laws/a.py::short_rows", 0.125, 30, 4, 30),
+    ("tests/laws/a.py::longer_rows", 0.5, 12, 1, 4),
     ("tests/laws/a.py::many_rows", 2, 600, 6, 100),
     ("tests/laws/a.py::few_long_rows", 50, 2, 0, 1),
     ("tests/laws/a.py::one_row", 2, 1, 0, 1),
