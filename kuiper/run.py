@@ -1,6 +1,6 @@
 """The entry of one process: `python -m kuiper.run <run_dir> <rank> [resume] [ended]`.
 
-Rank 0 writes its address before slow imports, so that the other processes and its own pool start
+Rank 0 writes its address before slow imports, so that the other processes start
 while it still loads. With `ended` it only tells the server, on another host, that the process of
 that rank has failed for good (see agent/supervisor.py).
 """
@@ -22,14 +22,15 @@ from typing import Any
 
 from kuiper._base import user_code
 from kuiper.compat import formats
+from kuiper.compat.keys import fixed_pool
 from kuiper.errors import Cause, KuiperError, RecordError
 from kuiper.files.starting import announce
 from kuiper.files.yaml_text import parse
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger
+from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause
-from kuiper.runtime.pool import Pool
 
 LOCAL = "127.0.0.1"
 
@@ -116,8 +117,7 @@ def main() -> int:
             placed = json.loads(os.environ.get("KUIPER_ENDPOINT", "{}"))  # by the agent
             write_json(folder / "endpoint.json", {"host": host, "port": port, **placed})
         announce(folder, "importing PyTorch")
-        count = config["conf"]["pool"]
-        pool = Pool(run_dir, rank, count) if count else None
+        cores = Cores(config["conf"]["threads"], fixed_pool(config["conf"]))
         with long_lived():
             from kuiper.runtime.process import Process
         logging.getLogger("kuiper").addHandler(bunyan_handler(name, sys.stderr))
@@ -125,7 +125,7 @@ def main() -> int:
         resume = sys.argv[3:] == ["resume"] and attempt == 0
         queued = "KUIPER_QUEUED" in os.environ
         with recording_used_files(folder, config["job"]):
-            process = Process(config, run_dir, rank, listener, resume, attempt, pool, queued)
+            process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
             with process.recorder:
                 process.run()

@@ -48,7 +48,7 @@ def prepare(words: Sequence[str]) -> None:
     config = read_config(Path(words[0]))
     conf = config["conf"]
     on_cpu = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or not has_driver()
-    if not on_cpu or config["job"]["allow"] or conf["pool"]:
+    if not on_cpu or config["job"]["allow"]:
         return
     chosen, dataset, room = set(_choices(conf)), repr(conf.get("dataset")), kept.room()
     split = dataset, conf.get("validation"), conf["seed"]

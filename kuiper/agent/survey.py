@@ -192,11 +192,7 @@ def memory_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | 
     kilobytes = dict(re.findall(r"^(\w+):\s*(\d+)", _text(proc + "/meminfo"), re.MULTILINE))
     if "MemTotal" not in kilobytes:
         return None
-    folders = []  # of this process's memory cgroups and their ancestors, in versions 1 and 2
-    for controllers, path in re.findall(r"^\d+:([^:\n]*):(.*)", _text(proc + "/self/cgroup"), re.MULTILINE):
-        names = [name for name in path.split("/") if name]
-        if (not controllers or "memory" in controllers.split(",")) and ".." not in names:
-            folders += [os.path.join(cgroups, controllers, *names[:depth]) for depth in range(len(names) + 1)]
+    folders = _cgroup_folders("memory", proc, cgroups)
 
     def limited(total: int, *files: str) -> int:
         values = [_text(os.path.join(folder, name)).strip() for folder in folders for name in files]
@@ -205,6 +201,27 @@ def memory_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | 
     ram = limited(1024 * int(kilobytes["MemTotal"]), "memory.max", "memory.limit_in_bytes")
     swap = limited(1024 * int(kilobytes.get("SwapTotal", 0)), "memory.swap.max")
     return limited(ram + swap, "memory.memsw.limit_in_bytes")
+
+
+def cpu_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | None:
+    """Return the number of cores that the CPU quota of this process's cgroups pays for; None without a quota."""
+    limits = []
+    for folder in _cgroup_folders("cpu", proc, cgroups):
+        files = ("cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+        words = " ".join(_text(os.path.join(folder, name)) for name in files).split()
+        if len(words) == 2 and all(word.isdigit() for word in words):  # no quota is "max", or -1
+            limits.append(max(1, int(words[0]) // int(words[1])))
+    return min(limits, default=None)
+
+
+def _cgroup_folders(controller: str, proc: str, cgroups: str) -> list[str]:
+    """Return the folders of this process's cgroups of a controller and of their ancestors, in versions 1 and 2."""
+    folders = []
+    for controllers, path in re.findall(r"^\d+:([^:\n]*):(.*)", _text(proc + "/self/cgroup"), re.MULTILINE):
+        names = [name for name in path.split("/") if name]
+        if (not controllers or controller in controllers.split(",")) and ".." not in names:
+            folders += [os.path.join(cgroups, controllers, *names[:depth]) for depth in range(len(names) + 1)]
+    return folders
 
 
 def _text(path: str) -> str:

@@ -62,9 +62,9 @@ class Evaluator:
         learner, recorder = self.training.learner, self.recording.recorder
         with recorder.phase("evaluate"):
             buffers.release()
-            each = [learner.evaluate(theta) for theta in models]
             mean = ordered_mean(models) if len(models) > 1 else models[0]
-            average = learner.evaluate(mean) if len(models) > 1 else each[0]
+            each = learner.evaluate_all([*models, mean] if len(models) > 1 else models)
+            each, average = each[: len(models)], each[-1]
             parameters = models[:, : learner.parameters]
             self.compare_with_start(step, parameters)
             squares = squared_distances_from_mean(parameters)
@@ -122,7 +122,7 @@ class Evaluator:
             return {}
         model_of = dict(zip(map(int, owners), models, strict=True))
         scorer = self.node_scorer(np.array(list(model_of)))
-        return scorer.summary([scorer.of_own(model_of[node], node) for node in scorer.nodes.tolist()])
+        return scorer.summary(scorer.each(scorer.of_own, map(model_of.__getitem__, scorer.nodes.tolist())))
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""

@@ -53,7 +53,7 @@ class Attributes:
         if _saves_itself(instance):
             return instance.state_dict()
         now = _of(instance)
-        now |= {name: _state_of(now[name]) for name in self._generators if isinstance(now.get(name), GENERATORS)}
+        now |= {name: generator_state(now[name]) for name in self._generators if isinstance(now.get(name), GENERATORS)}
         return {
             name: now[name].state_dict() if name in self._loadable else now[name] for name in self.changed(instance)
         }
@@ -151,7 +151,8 @@ class Attributes:
         return found
 
 
-def _state_of(generator: Any) -> Any:
+def generator_state(generator: Any) -> Any:
+    """Return the state of one of `GENERATORS`."""
     if isinstance(generator, np.random.Generator):
         return generator.bit_generator.state
     return generator.getstate() if isinstance(generator, random.Random) else generator.get_state()
@@ -203,7 +204,7 @@ def _fingerprint(value: Any, seen: set[int]) -> Any:
     if isinstance(value, np.ndarray):
         return value.shape, zlib.crc32(value.tobytes())
     if isinstance(value, GENERATORS):
-        return _fingerprint(_state_of(value), set())
+        return _fingerprint(generator_state(value), set())
     if isinstance(value, Iterator) and not hasattr(value, "write"):
         return object()  # Its position cannot be read.
     if isinstance(value, type | ModuleType) or id(value) in seen or type(value).__module__ == "logging":

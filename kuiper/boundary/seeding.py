@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import numpy as np
 import torch
@@ -22,6 +23,15 @@ def global_states() -> tuple[object, ...]:
     """Return the states of the three global generators, for comparison."""
     _, words, *position = np.random.get_state()
     return torch.get_rng_state().numpy().tobytes(), np.asarray(words).tobytes(), position, random.getstate()
+
+
+def set_global_states(states: tuple[Any, ...]) -> None:
+    """Restore the result of `global_states`, only its first item, which is torch's, or none."""
+    if states:
+        torch.set_rng_state(torch.frombuffer(bytearray(states[0]), dtype=torch.uint8))
+    if states[1:]:
+        np.random.set_state(("MT19937", np.frombuffer(states[1], np.uint32), *states[2]))
+        random.setstate(states[3])
 
 
 @contextmanager

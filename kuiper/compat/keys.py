@@ -87,6 +87,12 @@ def with_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
     return {**conf, **missing} | {key: DEFAULTS[key] for key in own_groups(conf)}
 
 
+def fixed_pool(conf: Mapping[str, Any]) -> int | None:
+    """Return the `pool` of a resolved `conf` if it is a number. `auto` reserves nothing, like the earlier default."""
+    pool = conf.get("pool")
+    return pool if isinstance(pool, int) else None
+
+
 def own_groups(conf: Mapping[str, Any]) -> list[str]:
     """Return the newer keys that hold a choice from the user's group of the same name."""
     return [key for key in added_values() if _is_group_file(conf.get(key))]

@@ -66,7 +66,7 @@ class _Workers:
     """One executor for all sources of a dataset, started on first use."""
 
     def __init__(self, sources: Sequence[Source], count: int) -> None:
-        self.sources, self.count = sources, count
+        self.sources, self.count, self.pid = sources, count, os.getpid()
         self._threaded = all(source.threaded for source in sources)
 
     def submit(self, number: int, indices: np.ndarray, key: int) -> Future[Batch]:
@@ -118,6 +118,8 @@ class _Prefetched(Source):
         return self.source.digest()
 
     def prefetch(self, indices: np.ndarray, key: int) -> None:
+        if os.getpid() != self._workers.pid:  # A worker of the pool reads its own batches.
+            return
         request = indices.tobytes(), key
         try:
             future = self._pending.pop(request, None) or self._workers.submit(self._number, indices, key)
@@ -128,7 +130,7 @@ class _Prefetched(Source):
             self._pending.pop(next(iter(self._pending))).cancel()
 
     def take(self, indices: np.ndarray, key: int = 0) -> Batch:
-        future = self._pending.pop((indices.tobytes(), key), None)
+        future = self._pending.pop((indices.tobytes(), key), None) if os.getpid() == self._workers.pid else None
         try:
             return self.source.take(indices, key) if future is None else future.result()
         except BrokenExecutor as error:

@@ -73,6 +73,15 @@ class Source(ABC):
         plan = list(zip(np.split(np.arange(len(self)), starts[1:]), keys, strict=False))
         return READING.timed(self.take_planned(plan, position) for position in range(len(plan)))
 
+    @property
+    def _reads_by_position(self) -> bool:
+        """False for a user's subclass with its own `batches`, which `_batch_at` may not match."""
+        return type(self).batches in (Source.batches, TensorSource.batches)
+
+    def _batch_at(self, start: int, size: int) -> Batch:
+        """Return the batch of `batches(size)` that begins at a sample."""
+        return self.take(np.arange(start, min(start + size, len(self))), int(random.keys(0, "pass", start)))
+
     def digest(self) -> str:
         """Return a digest of the length, the labels and the contents of 32 samples."""
         samples = (tree_leaves(self.take(index[None])) for index in probe_indices(len(self)))
@@ -101,6 +110,9 @@ class TensorSource(Source):
 
     def batches(self, size: int) -> Iterator[Batch]:
         return zip(self.inputs.split(size), self.targets.split(size), strict=True)
+
+    def _batch_at(self, start: int, size: int) -> Batch:
+        return self.inputs[start : start + size], self.targets[start : start + size]
 
     def digest(self) -> str:
         return digest_of(self.inputs, self.targets)

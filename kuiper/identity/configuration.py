@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, own_groups
+from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
 from kuiper.spec.schema import SETTINGS, VALUES
 
 _LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover")
@@ -35,7 +35,8 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
     if settings := new_settings(config):
         job["settings"] = settings
     ignored = _ignored_values(config["conf"]) - ALWAYS_STORED  # The hashes of stored runs cover all of these.
-    return job, {key: value for key, value in config["conf"].items() if key not in ignored}
+    conf = {key: value for key, value in config["conf"].items() if key not in ignored}
+    return job, conf | {"pool": fixed_pool(conf)} if "pool" in conf else conf
 
 
 def new_settings(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from itertools import repeat
 from typing import Any, cast
 
 import numpy as np
@@ -28,10 +29,13 @@ class ClientScorer(NodeScorer):
 
     def answer(self, model: torch.Tensor, clients: list[int], fine_tuned: bool) -> dict[int, Scores]:
         """Return all scores of a whole model at clients of this process."""
-        return {
-            client: self._whole.evaluate_client(self._fine_tuned(model, client) if fine_tuned else model, client)
-            for client in clients
-        }
+        scores = self.each(
+            self._fine_tuned_scores if fine_tuned else self._whole.evaluate_client, repeat(model), np.array(clients)
+        )
+        return dict(zip(clients, scores, strict=True))
+
+    def _fine_tuned_scores(self, model: torch.Tensor, client: int) -> Scores:
+        return self._whole.evaluate_client(self._fine_tuned(model, client), client)
 
     def _primary(self, model: torch.Tensor, clients: list[int]) -> dict[int, float]:
         ask, name = cast(ClientData, self._whole.data).silos.ask or self.answer, self._whole.model.task.leading.name

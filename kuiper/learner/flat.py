@@ -34,6 +34,7 @@ from kuiper.learner.module.tensors import (
     require_separate_memory,
     running_tensors,
 )
+from kuiper.learner.pool.tasks import Runner
 from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.optim.layout import shaped_views
@@ -83,6 +84,8 @@ class FlatModel:
         statistics: running buffers by name, also where theta does not hold them.
         reestimated: BatchNorm layers whose statistics theta does not hold.
         messages: between the user's functions at the server and at the nodes.
+        pool: computes the tasks that use this model.
+        seeds: the number of calls of `seed`.
         has_blank_statistics: True once an evaluation has found that it cannot re-estimate some of them.
 
     Raises:
@@ -121,7 +124,7 @@ class FlatModel:
         self._device_type = torch.device(device).type
         self._modes = TrainingModes(module)
         self.step, self.streams = _own or Step(), _shortcuts and _own is None
-        self.messages = NodeMessages()
+        self.messages, self.pool, self.seeds = NodeMessages(), Runner(), 0
         if precision is not torch.float32:
             keep_out_of_autocast(module, on_gpu=self._device_type != "cpu")
         self.calls: list[str] = []
@@ -224,9 +227,15 @@ class FlatModel:
         if not self.module.training:
             self._modes.apply()
 
+    @property
+    def seeds_all(self) -> bool:
+        """True if `seed` seeds NumPy and `random` too, and not only torch."""
+        return bool(self.behaviour.draws_outside_torch or self.step.facts.key)
+
     def seed(self, key: int) -> None:
         """Seed the global generators that the module draws from, with a key of `kuiper.random.keys`."""
-        if self.behaviour.draws_outside_torch or self.step.facts.key:
+        self.seeds += 1
+        if self.seeds_all:
             seed_with_gpu(key)
         else:
             random.key_torch(key)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from functools import cached_property
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cached_property, partial
 from typing import Any, TypeVar, cast
 
 import numpy as np
 import torch
 
-from kuiper._base.memory.buffers import empty
 from kuiper._base.memory.pieces import Sink
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.sums import partial_sum
@@ -19,18 +19,25 @@ from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines.builtin import ENGINES, Batched, Sequential
 from kuiper.learner.engines.poisoned import Poisoned
+from kuiper.learner.engines.pooled import GRADIENTS, Pooled
 from kuiper.learner.engines.stacked import Stacked, chunk_size_of
 from kuiper.learner.engines.training import Columns, LocalTraining
 from kuiper.learner.engines.user import StepEngine, UpdateEngine, plain_steps
 from kuiper.learner.evaluation.client_scores import mean_over_clients, scored_set
 from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, put, trusted_batches
 from kuiper.learner.evaluation.local_samples import local_samples
+from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.pool.tasks import Task
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.state_file import is_dense
 from kuiper.optim import SGD, Optimizer
 
 _Values = TypeVar("_Values")
+_POOLED_ROWS, _POOLED_VALUES = 8, 1 << 26
+"""Rows per process in a pool's block, at whose end all wait for the last one, and a limit on the block's values."""
+_POOLED_SUM = 1 << 21
+"""Values of rows from which a pool adds them up."""
 
 
 @keeps_old_names
@@ -60,6 +67,8 @@ class Learner:
         self.by_class = by_class
         honest, poisoning = _engine(model, batches, engine), batches.poisoning
         self._engine = Poisoned(honest, poisoning) if poisoning and poisoning.triggers else honest
+        unit = 1 if isinstance(honest, Sequential) else honest.chunk_size if self._engine is honest else sys.maxsize
+        self.pooled = Pooled(self._engine, model, unit)
 
     @property
     def size(self) -> int:
@@ -80,6 +89,14 @@ class Learner:
     def block_size(self) -> int:
         """Number of nodes whose rows are held at once where only their sum is needed."""
         return max(1, self._block_values // self.size // self.chunk_size) * self.chunk_size
+
+    def blocks(self, count: int, widens: bool = True) -> Iterator[slice]:
+        """Divide so many nodes into blocks of `block_size`, or into larger ones that keep a pool busy."""
+        size, width = self.block_size, self.model.pool.width() if widens and self.pooled.unit < count else 1
+        if width > 1:
+            rows = max(2 * width, _POOLED_VALUES // self.size)
+            size = max(size, min(rows, _POOLED_ROWS * width * size) // self.chunk_size * self.chunk_size)
+        return (slice(start, min(start + size, count)) for start in range(0, count, size))
 
     @property
     def batch_size(self) -> int:
@@ -105,7 +122,7 @@ class Learner:
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> np.ndarray:
             points = thetas if thetas.dim() == 1 or len(indices) == len(nodes) else thetas[torch.from_numpy(indices)]
-            return self._engine.gradients(points, nodes[indices], numbers.start, out)
+            return self.pooled.gradients(points, nodes[indices], numbers.start, out)
 
         return self._rows(nodes, range(batch, batch + 1), compute, thetas.device, out)
 
@@ -119,14 +136,16 @@ class Learner:
             losses (k,).
         """
         own_engine = type(self) is Learner and self.batches.adversary.acts_on != "batches"
-        if own_engine and self.model.streams and isinstance(self._engine, Sequential):
-            return self._engine.stream(thetas, nodes, batch, sinks)
+        pool = self.model.pool
+        if own_engine and self.model.streams and isinstance(self._engine, Sequential):  # noqa: SIM102
+            if len(pool.split(GRADIENTS, len(nodes))) == 1:
+                with pool.timing(GRADIENTS, len(nodes)):
+                    return self._engine.stream(thetas, nodes, batch, sinks)
         losses = np.empty(len(nodes))
-        for start in range(0, len(nodes), self.block_size):
-            block = slice(start, start + self.block_size)
+        for block in self.blocks(len(nodes)):
             rows, losses[block] = self.gradients(thetas if thetas.dim() == 1 else thetas[block], nodes[block], batch)
             for index in range(len(rows)):
-                sinks(start + index)(0, rows[index])
+                sinks(block.start + index)(0, rows[index])
             del rows  # before the next block is allocated
         return losses
 
@@ -162,7 +181,7 @@ class Learner:
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> Columns:
             own = training if len(indices) == len(nodes) else training.of(indices)
-            return self._engine.updates(theta, nodes[indices], numbers, own, out)
+            return self.pooled.updates(theta, nodes[indices], numbers, own, out)
 
         rows, columns = self._rows(nodes, range(batch, batch + local_steps), compute, theta.device, out)
         return rows, columns | {"samples": self.samples(nodes)}
@@ -197,7 +216,7 @@ class Learner:
         out: torch.Tensor | None,
     ) -> tuple[torch.Tensor, _Values]:
         """Compute rows (k, d) and their values; attackers that estimate honest rows use more batches."""
-        rows = empty((len(nodes), self.size), torch.empty(0, device=device)) if out is None else out
+        rows = self.model.pool.empty((len(nodes), self.size), torch.empty(0, device=device)) if out is None else out
         values = compute(np.arange(len(nodes)), numbers, rows)
         adversary = self.batches.adversary
         estimating = adversary.estimating(nodes)
@@ -213,13 +232,27 @@ class Learner:
 
     def weighted_sum(self, rows: torch.Tensor, weights: np.ndarray, total: torch.Tensor | None = None) -> torch.Tensor:
         """Return the sum (d,) float64 of rows (m, d) times weights (m,), see `partial_sum`."""
-        return partial_sum(rows, weights.tolist(), total)
+        pool, kind = self.model.pool, "sums of updates"
+        if rows.numel() < _POOLED_SUM or not pool.shares(rows):
+            return partial_sum(rows, weights.tolist(), total)
+        out, width = pool.empty(rows.shape[1:], torch.empty(0, dtype=torch.float64)), -(-rows.shape[1] // pool.width())
+        parts = zip(rows.split(width, 1), out.split(width), strict=True)
+        tasks = [Task(partial(_sum_into, some, weights.tolist(), place), size=some.numel()) for some, place in parts]
+        list(pool.map(kind, tasks))
+        return out if total is None else total.add_(out)
 
     def evaluate(self, theta: torch.Tensor) -> dict[str, Any]:
         """Return the scores of theta (d,) on the test set, and on a validation set, if any; see `kuiper.tasks`."""
         if isinstance(self.data, ClientData) and not self.data.has_test_set:
-            return mean_over_clients(self.evaluate_client, theta, self.data, self.batches)
+            return mean_over_clients(self.evaluate_client, theta, self.data, self.batches, scoring_pool(self.model))
         return self._evaluate_on(theta, self.data)
+
+    def evaluate_all(self, models: Iterable[torch.Tensor]) -> list[dict[str, Any]]:
+        """Return `evaluate` of each of some models (d,)."""
+        if isinstance(self.data, ClientData) and not self.data.has_test_set:  # Its tasks are those of the clients.
+            return [self.evaluate(theta) for theta in models]
+        tasks = [Task(partial(self.evaluate, theta), [0]) for theta in models]
+        return list(scoring_pool(self.model).map("scores of models", tasks))
 
     def evaluate_client(self, theta: torch.Tensor, client: int) -> dict[str, Any]:
         """Return the scores of a whole model on the `client_dataset` of a client that this process hosts."""
@@ -260,6 +293,10 @@ class Learner:
         labels = self.data.labels
         index = torch.from_numpy(self.data.trainable).to(labels.device)
         return [index[batch] for batch in trusted_batches(labels[index], self.batches.seed)]
+
+
+def _sum_into(rows: torch.Tensor, weights: list[float], out: torch.Tensor) -> None:
+    partial_sum(rows, weights, out.zero_())
 
 
 def _engine(model: FlatModel, batches: Batches, name: str) -> Sequential | Batched:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import repeat
 from typing import Any
 
 import numpy as np
@@ -15,10 +17,13 @@ from kuiper._base.score.undefined import has_diverged, mean_of_defined, warn_onc
 from kuiper.data import Dataset, Source
 from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
+from kuiper.learner.evaluation.client_scores import NODE_SCORES
 from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, evaluate_validation, trusted_batches
 from kuiper.learner.evaluation.local_samples import NODES, local_samples, validation_samples, warn_of_unscored
+from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.learner import Learner
 from kuiper.learner.personal import PersonalLearner
+from kuiper.learner.pool.tasks import Task
 from kuiper.optim import Optimizer
 
 log = logging.getLogger(__name__)
@@ -74,12 +79,22 @@ class NodeScorer:
         """Return the `summary` of nodes that all have the server's model theta (d,)."""
         model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
         if self._settings.fine_tune_steps:
-            scores, validation = zip(*(self.with_validation(model, node) for node in self._samples), strict=True)
+            scores, validation = zip(*self.each(self.with_validation, repeat(model)), strict=True)
             return mean_of_defined(validation) | self.summary(list(scores))
         if self._whole.model.messages.read_in_scoring:
-            trusted = self._whole.trusted
-            return self.summary([self._evaluate_node(model, trusted, node) for node in self._samples])
+            return self.summary(self.each(self._of_server_model, repeat(model)))
         return self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
+
+    def each(
+        self, score: Callable[[torch.Tensor, int], Any], models: Iterable[torch.Tensor], nodes: np.ndarray | None = None
+    ) -> list[Any]:
+        """Return `score(model, node)` for some nodes, by default for all `nodes`, which a pool may compute."""
+        pairs = zip((self.nodes if nodes is None else nodes).tolist(), models, strict=False)
+        tasks = (Task(partial(score, model, node), [node]) for node, model in pairs)
+        return list(scoring_pool(self._whole.model).map(NODE_SCORES, tasks))
+
+    def _of_server_model(self, model: torch.Tensor, node: int) -> float:
+        return self._evaluate_node(model, self._whole.trusted, node)
 
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
@@ -86,6 +86,15 @@ class NodeStates:
         for node, data in stored.items():
             self._write(int(node), bytearray(byte_view(data)))
 
+    def lend(self, nodes: Iterable[int]) -> BorrowedStates:
+        """Return a store with the states of some nodes, for another process."""
+        return BorrowedStates({node: self._read(node) for node in nodes}, self._key)
+
+    def take_back(self, written: dict[int, bytearray]) -> None:
+        """Store what such a process has `written`."""
+        for node, data in written.items():
+            self._write(node, data)
+
     def _read(self, node: int) -> bytearray:
         if self._file is None or node not in self._on_disk:
             return self._in_memory.get(node) or bytearray()
@@ -112,3 +121,17 @@ class NodeStates:
             message = f"cannot write the state of nodes to {self._folder}: {error.strerror or error}"
             raise RecordError(message, f"{REMEDY}; or raise client_state_memory") from error
         self._on_disk[node] = (offset, len(data))
+
+
+class BorrowedStates(NodeStates):
+    """The states of a task's nodes in a worker of the pool. Reading that of any other node raises KeyError."""
+
+    def __init__(self, lent: dict[int, bytearray], key: str) -> None:
+        super().__init__(key=key)
+        self._lent, self.written = lent, dict[int, bytearray]()
+
+    def _read(self, node: int) -> bytearray:
+        return self.written.get(node) or self._lent[node]
+
+    def _write(self, node: int, data: bytearray) -> None:
+        self.written[node] = data

@@ -13,7 +13,7 @@ import numpy as np
 import torch
 from torch.nn import functional
 
-from kuiper._base.memory.buffers import empty, empty_like
+from kuiper._base.memory.buffers import empty
 from kuiper.errors import SpecError
 from kuiper.learner.engines.training import Columns, LocalTraining
 from kuiper.learner.learner import Learner
@@ -106,8 +106,8 @@ class PersonalLearner(Learner):
             optimizer = {name.removeprefix(OPTIMIZER): each for name, each in state.items() if name != PRIVATE}
             local = replace(training.of(indices), state=optimizer or None, private=self._positions)
             models = self.joined(theta, state[PRIVATE])
-            changes = empty_like(models)
-            columns = self._engine.updates(models, nodes[indices], numbers, local, changes)
+            changes = self.model.pool.empty(models.shape, models)
+            columns = self.pooled.updates(models, nodes[indices], numbers, local, changes)
             _gathered(changes, self._shared, out)
             for run, part in _parts(state[PRIVATE], self._private):
                 part += changes[:, run]

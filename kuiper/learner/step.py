@@ -95,6 +95,24 @@ class Step:
         """Return a context whose calls start without state, and keep neither their state nor their numbers."""
         return nullcontext()
 
+    def user_objects(self) -> dict[str, Any]:
+        """Return the user's functions and objects that the step calls, by spec key."""
+        return {}
+
+    def lend(self, nodes: Sequence[int]) -> Any:
+        """Return what a forked copy of this step needs to continue with some nodes."""
+        return self.inner
+
+    def borrow(self, lent: Any) -> None:
+        """In such a copy, continue from the result of `lend`."""
+        self.inner = lent
+
+    def give_back(self) -> Any:
+        """In such a copy, return what the calls since `borrow` have changed."""
+
+    def take_back(self, changes: Any) -> None:
+        """Apply the result of `give_back`."""
+
     @contextmanager
     def taking(self, inner: InnerSteps) -> Iterator[None]:
         """Make the batches within a `with` block these inner steps."""

@@ -10,13 +10,11 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.learner import Learner
 from kuiper.learner.device import configure_kernels
 from kuiper.learner.module.tensors import frozen_digest
-from kuiper.learner.pool import PooledLearner
 from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.checks.self_check import checked_learner
-from kuiper.runtime.pool import Pool
 from kuiper.runtime.run_data import RunData
 
 
@@ -39,8 +37,3 @@ def write_label_counts(builder: Builder, learner: Learner, folder: Path) -> None
     """Write labels.json, unless the clients keep their data or have no classes."""
     if not builder.values.client_dataset and (counts := label_counts(learner.batches)):
         write_json(folder / LABELS, counts)
-
-
-def pooled(builder: Builder, learner: Learner, pool: Pool) -> Learner:
-    """Return a learner that shares its work with the processes of a pool."""
-    return PooledLearner(learner, builder.optimizer(learner), pool.memories, pool.chunk_pipe, pool.sockets)

@@ -1,95 +1,78 @@
-"""Processes that compute for another one: `python -m kuiper.runtime.pool`, started by `Pool`.
-
-They are started before slow imports, so that they load while their parent does.
-"""
+"""Gives the learner of a simulation its pool, and tells the user how many processes compute."""
 
 from __future__ import annotations
 
-import gc
-import json
-import logging
-import os
-import socket
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
-from typing import Any
+import ctypes
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 
-from kuiper._base.user_code import details
-from kuiper.files.yaml_text import parse
-from kuiper.identity.used_files import recording_used_files
+import torch
 
-MEMORIES = 5  # samples, the call, and three matrices of rows
+from kuiper.agent.processes import HAS_PROC
+from kuiper.algorithms.parts import JobParts
+from kuiper.boundary.calling import UserFunction
+from kuiper.learner.pool.pool import Pool
+from kuiper.learner.pool.tasks import Runner
+from kuiper.learner.task_context import TaskContext
+from kuiper.runtime.build import Builder, inferred
+from kuiper.runtime.cores import Cores
 
 
-def anonymous_file() -> int:
-    """Return the descriptor of an empty file without a name, in memory where the system can do that."""
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create("kuiper")
-    with tempfile.TemporaryFile() as file:
-        return os.dup(file.fileno())
+@contextmanager
+def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules: Collection[str]) -> Iterator[None]:
+    """Let a simulation use more processes within a `with` block, as its `pool` says.
 
-
-class Pool:
-    """`count` processes that build the learner of process `rank` and wait for work.
-
-    They end when this process does, however it ends, and carry the run's marker like it.
-
-    Attributes:
-        memories, chunk_pipe, sockets: arguments of `kuiper.learner.pool.PooledLearner`.
-        processes: in the order of `sockets`.
+    Args:
+        cores: None for a job in the user's own process, which gets no pool.
+        earlier_modules: see `TaskContext`.
     """
-
-    def __init__(self, run_dir: Path, rank: int, count: int) -> None:
-        self.memories = [anonymous_file() for _ in range(MEMORIES)]
-        reading_end, self.chunk_pipe = os.pipe()
-        self.sockets: list[socket.socket] = []
-        self.processes: list[subprocess.Popen[bytes]] = []
-        for _ in range(count):
-            here, there = socket.socketpair()
-            inherited = [*self.memories, reading_end, there.fileno()]
-            command = [sys.executable, "-m", "kuiper.runtime.pool", str(run_dir), str(rank), *map(str, inherited)]
-            self.processes.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=inherited))
-            there.close()
-            self.sockets.append(here)
-        os.close(reading_end)
-
-
-def main() -> None:
-    run_dir, rank, *numbers = sys.argv[1:]
-    *memories, chunk_pipe, parent = (int(number) for number in numbers)
-    link = socket.socket(fileno=parent)
+    model, setting = job.learner.model, builder.conf["pool"]
+    if cores is None or not job.in_process or setting in (None, 1):
+        yield
+        return
+    if reason := _obstacle(job, cores, setting == "auto"):
+        _announce(f"one process computes, because {reason}")
+        yield
+        return
+    context = TaskContext(job.learner, job.optimizer, builder.config["job"]["allow"], earlier_modules, builder)
+    processes = cores.processes if setting == "auto" else lambda shared_bytes: int(setting)
+    pool = model.pool = Pool(context, processes, setting != "auto", _announce)
     try:
-        config = parse((Path(run_dir) / "config.yaml").read_text())
-        with recording_used_files(Path(run_dir, config["processes"][int(rank)]["name"]), config["job"]):
-            work(config, int(rank), memories, chunk_pipe, link)
-    except Exception as error:
-        remedy = getattr(error, "remedy", "") or "see the traceback in the log"
-        message = f"{type(error).__name__}: {getattr(error, 'message', error)}"[:10_000] + details(error)
-        said = {"message": message, "remedy": remedy}
-        link.sendall(bytes(8) + json.dumps(said).encode() + b"\n")  # see `kuiper.learner.pool._DONE`
-        raise
+        yield
+    finally:
+        model.pool, reason = Runner(), pool.close()
+    if reason:
+        _announce(f"one process has computed, because {cores.limit or reason}")
 
 
-def work(config: dict[str, Any], rank: int, memories: list[int], chunk_pipe: int, parent: socket.socket) -> None:
-    import numpy as np
-    import torch
-
-    from kuiper.learner import pool
-    from kuiper.runtime.build import Builder
-    from kuiper.runtime.checks.self_check import checked_learner
-
-    logging.getLogger("kuiper").setLevel(logging.ERROR)  # of the samples and the model, the parent has warned
-    torch.set_num_threads(config["conf"]["threads"])
-    torch.autograd.set_multithreading_enabled(False)  # as in `configure_torch`
-    builder = Builder(config)
-    device = config["processes"][rank]["device"]  # the CPU: no other has a pool
-    learner = checked_learner(builder, builder.adversary(), device, pool.samples(parent, memories, builder.dataset))
-    learner.gradients(learner.model.theta.clone(), np.arange(1), 1)  # the first call is slow
-    gc.freeze()
-    pool.serve(learner, builder.optimizer(learner), memories, chunk_pipe, parent)
+def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:
+    """Return why the job can have no workers at all, or ""."""
+    adversary = job.learner.batches.adversary
+    if not job.theta.is_cpu:
+        return "the job runs on a GPU"
+    if not HAS_PROC:
+        return "forking is unsafe on this system"
+    if is_automatic and cores.count < 2 * cores.threads:
+        return f"`threads: {cores.threads}` leaves no core for another" if cores.threads > 1 else "it has one core"
+    if cores.threads > 1 and not hasattr(ctypes.CDLL(None), "omp_pause_resource_all"):
+        return "this build of PyTorch cannot fork with `threads` above 1"
+    if adversary.acts_on == "labels" and isinstance(adversary.attack, UserFunction) and job.learner.data.in_memory:
+        return "your attack gets the labels of several nodes in one call"
+    return ""
 
 
-if __name__ == "__main__":
-    main()
+def advise_on_gpus(builder: Builder) -> None:
+    """Tell how a simulation that sees several GPUs can use all of them. The jobs of a study each get their own."""
+    count = min(torch.cuda.device_count(), builder.n)
+    if count > 1 and builder.config["job"]["mode"] == "simulate" and not builder.config["job"].get("series"):
+        inferred.log.info(
+            "a simulation uses one of the %d GPUs. To use all with the same virtual clock, submit without `--simulate` "
+            "or `mode: simulate`, and write `ps_ip: localhost`, `worker_ips: [localhost:%d]` and, in job_conf, "
+            "`clock: virtual`",
+            torch.cuda.device_count(),
+            count,
+        )
+
+
+def _announce(text: str) -> None:
+    inferred.log.info("pool: %s", text)

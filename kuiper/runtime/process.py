@@ -7,6 +7,7 @@ import gc
 import json
 import os
 import socket
+import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, cast
@@ -45,10 +46,11 @@ from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
 from kuiper.runtime.continuation import Continuation
+from kuiper.runtime.cores import Cores
 from kuiper.runtime.joining import Joining
-from kuiper.runtime.learner_setup import build_learner, configure_torch, pooled, write_label_counts
+from kuiper.runtime.learner_setup import build_learner, configure_torch, write_label_counts
 from kuiper.runtime.peer_events import PeerEvents
-from kuiper.runtime.pool import Pool
+from kuiper.runtime.pool import advise_on_gpus, pooled
 from kuiper.runtime.pulse import Pulse
 from kuiper.runtime.repeated import RepeatedErrors
 from kuiper.runtime.rollback import Rollback
@@ -70,7 +72,7 @@ class Process:
         listener: a bound socket for a job of several processes.
         resume: continue from the newest checkpoint that all processes have.
         attempt: how often the agent has restarted this process.
-        pool: processes that compute for this one.
+        pool: the cores on which a simulation may start more processes; None for no more.
         queued: the job waits in the queue of each host, and rank 0 may have to wait longer than this process.
     """
 
@@ -82,7 +84,7 @@ class Process:
         listener: socket.socket | None = None,
         resume: bool = False,
         attempt: int = 0,
-        pool: Pool | None = None,
+        pool: Cores | None = None,
         queued: bool = False,
     ) -> None:
         self.config = config
@@ -102,7 +104,7 @@ class Process:
         recover, own_limit = config["job"].get("recover"), "on_failure.hang" in config["job"].get("settings", {})
         self._pulse = Pulse(Path(os.environ[PULSE]) if os.environ.get(PULSE) else None, adapts=not own_limit)
         self._errors = RepeatedErrors(self.folder if recover else None)
-        self.pool = pool
+        self.pool, self._earlier_modules = pool, set(sys.modules)
         self.queued = queued
         announce(self.folder, "importing your modules, loading data and building the model")
         self.device = device_of(self.plan, rank)
@@ -192,13 +194,13 @@ class Process:
         self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
             write_label_counts(builder, learner, self.folder)
-        learner = pooled(builder, learner, self.pool) if self.pool else learner
         saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
         if self._start.parent:
             self._start.parent.set_model(job.theta)
         if self.device != "cpu":
             start_on_gpu(builder, learner.parameters, (self.folder if self.rank else self.run_dir) / "environment.json")
+            advise_on_gpus(builder)
         self.recorder.set_caveats({UNCHECKED: builder.unchecked})
         if not self.resume:
             if self._start.kind is Start.FRESH:
@@ -214,7 +216,7 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
-            with pausing_for_kernels(self.recorder.train_clock):
+            with pausing_for_kernels(self.recorder.train_clock), pooled(builder, job, self.pool, self._earlier_modules):
                 asyncio.run(role(builder, job, adversary))
         finally:
             self._pulse.stop()  # trackers may take long to close

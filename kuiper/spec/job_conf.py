@@ -195,7 +195,12 @@ class JobConf:
         high=256,
     )
     pool: int | None = declare(
-        "local processes that share the work of one simulation; empty: no pool", low=1, high=1024
+        "local processes that share the work of one simulation; auto: one per free core, if that is faster; empty: one",
+        default="auto",
+        low=1,
+        high=1024,
+        literals=("auto",),
+        identity=False,
     )
     join_timeout: Seconds = declare(
         "maximum wait for a process that is still starting or restarting", default=600, above=0, identity=False

@@ -31,7 +31,7 @@ from typing import Any
 from evals.gpu import run as study
 from kuiper import cli, run
 from kuiper.identity import code_digest
-from kuiper.runtime import pool, trial
+from kuiper.runtime import trial
 from tests.integration import hostile
 from tests.support import fork_client
 from tests.support.forking import begin
@@ -41,7 +41,7 @@ SYS_PIDFD_OPEN = 434
 ABOVE = 500
 """The numbers of files that a process is given are smaller."""
 MAINS: dict[str, Callable[[], object]] = {
-    "kuiper.run": run.main, "kuiper.runtime.pool": pool.main, "kuiper.runtime.trial": trial.main, "manager.py": cli.main,
+    "kuiper.run": run.main, "kuiper.runtime.trial": trial.main, "manager.py": cli.main,
     "evals.gpu.run": study.main, "tests.integration.hostile": hostile.main}
 SCRIPT = """#!/bin/sh
 [ "$1" = -P ] && shift

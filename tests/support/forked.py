@@ -6,15 +6,11 @@ What is composed, staged and run is what `submit` composes, stages and runs; a f
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import time
-from collections.abc import Iterable
-from contextlib import suppress
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from socket import create_server, socket
-from types import SimpleNamespace
 
 from kuiper import run as entry
 from kuiper.agent import processes
@@ -23,7 +19,6 @@ from kuiper.cluster.prepare import run_files
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
-from kuiper.runtime import pool
 from tests.support.forking import begin, take_over
 
 SECONDS = 300.0
@@ -103,28 +98,10 @@ def be(run_dir: Path, rank: int, words: tuple[str, ...], listener: socket | None
     os.environ["KUIPER_RUN"] = run_dir.name
     if listener is not None:
         os.environ["KUIPER_LISTENER"] = str(listener.detach())
-    pool.subprocess = SimpleNamespace(Popen=fork, DEVNULL=subprocess.DEVNULL)
     sys.argv = ["kuiper.run", str(run_dir), str(rank), *words]
     code = entry.main()
     sys.stdout.flush()
     os._exit(code)
-
-
-def fork(command: list[str], stdin: int, pass_fds: Iterable[int]) -> int:
-    """Fork `python -m kuiper.runtime.pool ...`, in place of `subprocess.Popen`: the pid."""
-    pid = os.fork()
-    if pid:
-        return pid
-    kept = {0, 1, 2, *pass_fds}
-    for number in map(int, os.listdir("/proc/self/fd")):
-        if number not in kept:
-            with suppress(OSError):
-                os.close(number)
-    sys.argv = command[2:]
-    try:
-        pool.main()
-    finally:
-        os._exit(0)
 
 
 def logs(run_dir: Path) -> str:

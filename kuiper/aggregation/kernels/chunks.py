@@ -5,6 +5,7 @@ Chunks depend on n and d alone, so that sums over them have the same bits howeve
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -124,3 +125,6 @@ def written(result: Tensor, part: Part) -> Iterator[np.ndarray]:
 @lru_cache(maxsize=4)
 def _threads(count: int) -> ThreadPoolExecutor:
     return ThreadPoolExecutor(count, thread_name_prefix="rows")
+
+
+os.register_at_fork(after_in_child=_threads.cache_clear)

@@ -51,8 +51,8 @@ class Replicas:
 
     def _train(self, steps: range, lr_scales: list[float]) -> np.ndarray:
         learner, losses = self._job.learner, np.zeros(len(self._nodes))
-        for start in range(0, len(self._nodes) if steps else 0, learner.block_size):
-            block = slice(start, start + learner.block_size)
+        # The user's optimizer may draw random numbers for a whole block.
+        for block in learner.blocks(len(self._nodes) if steps else 0, widens=not self._job.own_update_rule):
             if learner.model.step.facts.gives_update:
                 how = (steps.start, len(steps), self._job.optimizer, 1.0)
                 changes, columns = learner.updates(self._local[block], self._nodes[block], *how)

@@ -28,8 +28,11 @@ from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
+from kuiper.learner import Learner
+from kuiper.learner.engines.pooled import UPDATES
 from kuiper.learner.engines.training import LocalTraining
 from kuiper.learner.personal import PRIVATE, PersonalLearner
+from kuiper.learner.pool.tasks import Runner, Task
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
@@ -187,25 +190,25 @@ class Clients(ServerAlgorithm):
             own: state of these clients (k, ...), to be changed in place.
             terms: of the loss, see `Learner.updates`.
         """
-        how = (self.job.optimizer, self.lr_scale(step))
-
-        def updates(nodes: np.ndarray, steps: int, own: State, terms: dict[str, Any]) -> Updates:
-            first = (step - 1) * steps + 1
-            if self._personal is None:
-                return self.job.learner.updates(row, nodes, first, steps, *how, utility=self.guided, **terms)
-            training = LocalTraining(*how, utility=self.guided, **terms)
-            return self._personal.personal_updates(own, row, nodes, range(first, first + steps), training)
-
-        steps_of = self.steps_of[nodes]
+        learner, steps_of = self._personal or self.job.learner, self.steps_of[nodes]
+        training = LocalTraining(self.job.optimizer, self.lr_scale(step), utility=self.guided, **terms)
         if (steps_of == steps_of[0]).all():
-            return updates(nodes, int(steps_of[0]), own, terms)
-        rows, columns = row.new_empty(len(nodes), self.job.learner.size), dict[str, np.ndarray]()
+            return _updates(learner, row, nodes, step, int(steps_of[0]), training, own)
+        pool, groups, tasks = learner.model.pool, [], []
+        rows, columns = pool.empty((len(nodes), learner.size), row), dict[str, np.ndarray]()
         for steps in np.unique(steps_of).tolist():
-            index = np.flatnonzero(steps_of == steps)
+            alike = np.flatnonzero(steps_of == steps)
+            for part in pool.split(UPDATES, len(alike), steps, learner.pooled.unit):
+                groups.append(index := alike[part])
+                group = torch.from_numpy(index).to(rows.device)
+                state = {name: each[group] for name, each in own.items()} if self._personal else {}
+                call = partial(_updates_and_state, learner, row, nodes[index], step, steps, training.of(index), state)
+                tasks.append(Task(call, nodes[index].tolist(), steps * len(index)))
+        is_estimated = len(learner.batches.adversary.estimating(nodes))  # with the server's aggregator
+        results = (Runner() if is_estimated else pool).map(UPDATES, tasks)
+        for index, ((updates, values), state) in zip(groups, results, strict=True):
             group = torch.from_numpy(index).to(rows.device)
-            state = {name: each[group] for name, each in own.items()} if self._personal else {}
-            offsets = {} if terms.get("offsets") is None else {"offsets": terms["offsets"][group]}
-            rows[group], values = updates(nodes[index], steps, state, terms | offsets)
+            rows[group] = updates
             for name, tensor in state.items():
                 own[name][group] = tensor
             for name, each in values.items():
@@ -284,9 +287,30 @@ class Clients(ServerAlgorithm):
             learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
             parts.append(columns)
 
-        for start in range(0, len(request.nodes), learner.block_size):
-            add(request.nodes[start : start + learner.block_size])
+        # A method of the user's may draw random numbers for a whole block.
+        is_built_in = all(each.__module__.startswith("kuiper.") for each in (self.train, self.learn_from, self.answer))
+        for block in learner.blocks(len(request.nodes), widens=is_built_in):
+            add(request.nodes[block])
         return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
+
+
+def _updates(
+    learner: Learner, row: torch.Tensor, nodes: np.ndarray, step: int, steps: int, training: LocalTraining, own: State
+) -> Updates:
+    """Train clients that take the same number of steps in a round, and advance their state `own` in place."""
+    first = (step - 1) * steps + 1
+    if isinstance(learner, PersonalLearner):
+        return learner.personal_updates(own, row, nodes, range(first, first + steps), training)
+    terms: dict[str, Any] = {"mu": training.mu, "offsets": training.offsets, "utility": training.utility}
+    return learner.updates(row, nodes, first, steps, training.optimizer, training.lr_scale, **terms)
+
+
+def _updates_and_state(
+    learner: Learner, row: torch.Tensor, nodes: np.ndarray, step: int, steps: int, training: LocalTraining, own: State
+) -> tuple[Updates, State]:
+    """Do `_updates` as a task, which must leave its arguments unchanged."""
+    own = {name: each.clone() for name, each in own.items()}
+    return _updates(learner, row, nodes, step, steps, training, own), own
 
 
 def plain_sgd(optimizer: Optimizer) -> SGD:

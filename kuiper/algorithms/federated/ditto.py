@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -12,6 +12,8 @@ import torch
 from kuiper.algorithms.federated.clients import Updates
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
+from kuiper.learner.engines.pooled import UPDATES
+from kuiper.learner.pool.tasks import Task
 from kuiper.link import Channel
 from kuiper.optim import State
 
@@ -47,15 +49,18 @@ class Ditto(FedAvg):
         return own[PERSONAL]
 
     def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
-        for index in np.flatnonzero(self.honest(nodes)).tolist():
+        learner, honest = self.job.learner, np.flatnonzero(self.honest(nodes)).tolist()
+
+        def task(index: int) -> Task:
             model, steps = own[PERSONAL][index], int(self.steps_of[nodes[index]])
             # The learner's proximal term is centred on the model that it starts from. The offset moves it to x.
-            offsets = (model - row)[None, : self.job.learner.parameters].mul_(self.mu) if self.mu else None
-            how = (self.job.optimizer, self.lr_scale(step))
-            [change], _ = self.job.learner.updates(
-                model, nodes[index, None], (step - 1) * steps + 1, steps, *how, mu=self.mu, offsets=offsets
-            )
+            offsets = (model - row)[None, : learner.parameters].mul_(self.mu) if self.mu else None
+            how = (step - 1) * steps + 1, steps, self.job.optimizer, self.lr_scale(step)
+            call = partial(learner.updates, model, nodes[index, None], *how, mu=self.mu, offsets=offsets)
+            return Task(call, [int(nodes[index])], steps)
+
+        for index, ([change], _) in zip(honest, learner.model.pool.map(UPDATES, map(task, honest)), strict=True):
             if change.sum(dtype=torch.float64).isfinite():
-                model += change
+                own[PERSONAL][index] += change
         self._numbers(nodes)  # Only those of the global model are recorded.
         return super().train(row, nodes, step, own, **terms)

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
+from typing import Any
 
 import numpy as np
 import torch
@@ -19,6 +20,8 @@ from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed, SpecError
+from kuiper.learner import Learner
+from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.personal import PersonalLearner
 from kuiper.link import EDGE, SHARED, Channel, Link
 from kuiper.link.channel import ATTACHED
@@ -145,10 +148,10 @@ class ClientScoring:
             await self._receive_messages(link, step)
         columns = {name: np.full(len(link.nodes), np.nan) for name in self.scores.columns}
         with self._recorder.phase("evaluate"):
-            for node, model in self._models(theta, np.intersect1d(link.nodes, self._scorer.nodes), states):
-                with self._messages.scoring(node):
-                    scores = self._learner.whole.evaluate(model) if self._tests_clients else {}
-                local, validation = self._scorer.with_validation(model, node)
+            nodes = np.intersect1d(link.nodes, self._scorer.nodes)
+            score = partial(_client_scores, self._scorer, self._learner.whole if self._tests_clients else None)
+            results = self._scorer.each(score, (model for _, model in self._models(theta, nodes, states)), nodes)
+            for node, (scores, local, validation) in zip(nodes.tolist(), results, strict=True):
                 scores |= {name: value for name, value in validation.items() if name in columns}
                 for name, value in (scores | {_LOCAL: local}).items():
                     columns[name][np.searchsorted(link.nodes, node)] = value
@@ -172,3 +175,14 @@ class ClientScoring:
     ) -> Iterator[tuple[int, torch.Tensor]]:
         for node in nodes.tolist():
             yield node, self._model_of(theta, {name: each[0] for name, each in states.of(np.array([node])).items()})
+
+
+def _client_scores(
+    scorer: NodeScorer, tested: Learner | None, model: torch.Tensor, node: int
+) -> tuple[dict[str, Any], float, dict[str, Any]]:
+    """Return the scores of a client's model on the test set of `tested`, if any, and those of `with_validation`."""
+    scores = {}
+    if tested is not None:
+        with tested.model.messages.scoring(node):
+            scores = tested.evaluate(model)
+    return scores, *scorer.with_validation(model, node)

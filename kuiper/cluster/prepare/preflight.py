@@ -18,6 +18,7 @@ from kuiper.agent.protocol import StartError
 from kuiper.agent.survey import has_driver
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.torch_builds import pip_arguments
+from kuiper.compat.keys import fixed_pool
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import ConflictError, SpecError
@@ -69,7 +70,7 @@ def oversubscription(config: Mapping[str, Any]) -> list[str]:
     if config["job"].get("launcher"):
         return advice(config)
     conf, cores = config["conf"], len(usable_cores())
-    threads, pool = conf["threads"], conf.get("pool")
+    threads, pool = conf["threads"], fixed_pool(conf)
     if threads > cores:
         return [f"threads is {threads}, and this machine has {cores} cores: fewer threads are faster"]
     if config["job"]["mode"] == "simulate":

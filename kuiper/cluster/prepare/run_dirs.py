@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import shutil
+import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import timeouts
 from kuiper.agent.processes import usable_cores
+from kuiper.agent.survey import cpu_limit
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
@@ -28,6 +30,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import NOT_SUBMITTED
 from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.compat.keys import fixed_pool
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import recorded
@@ -88,7 +91,9 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prep
     if len(config["processes"]) > 1:
         return 1
     conf = config["conf"]
-    by_cores = max(1, len(usable_cores()) // (conf["threads"] * (conf["pool"] or 1)))
+    by_cores = max(
+        1, min(len(usable_cores()), cpu_limit() or sys.maxsize) // (conf["threads"] * (fixed_pool(conf) or 1))
+    )
     return min(by_cores, jobs_that_fit(spec, config, hosts) or by_cores)
 
 

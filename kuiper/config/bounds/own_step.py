@@ -51,8 +51,6 @@ def either(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
         report("local_update", "names no _target_", "write `local_update: {_target_: mine.update}`")
     if conf["engine"] == "batched":
         report("engine", f"is batched, and {given[0]} runs for one node at a time", "leave it out")
-    if conf["pool"]:
-        report("pool", f"is {conf['pool']}, and {given[0]} runs in one process", "leave it out, or use worker_ips")
     if conf["train_step"] and conf["loss"]:
         report("loss", "is set, and train_step computes the loss itself", "leave it out (-o loss=null)")
 
@@ -113,6 +111,6 @@ def subclass(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
 
 CHECKS = (
     ({"algorithm", "local_update", "server_update", "server_message"}, subclass),
-    ({*_KEYS, "engine", "pool", "loss"}, either),
+    ({*_KEYS, "engine", "loss"}, either),
     ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, local_update),
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.keys import fixed_pool
 from kuiper.spec.job import Spec
 from kuiper.spec.launcher_block import gpu_key
 from kuiper.spec.problems import Report
@@ -16,19 +17,19 @@ def default_device(conf: dict[str, Any]) -> str:
     Runs of older versions, whose configuration has no `device`, used the CPU.
     """
     device = conf.get("device", "cpu")
-    return "cpu" if device == "auto" and conf.get("pool") is not None else device
+    return "cpu" if device == "auto" and fixed_pool(conf) else device
 
 
 def pool(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that only a simulation on CPU cores has a pool."""
-    if conf["pool"] is not None and not simulate:
+    if fixed_pool(conf) and not simulate:
         report(
             "pool",
             f"is {conf['pool']}, and only a simulation has one: processes are what worker_ips says",
             "leave it out, or run it with --simulate",
         )
 
-    if conf["pool"] is not None and conf["device"] == "cuda":
+    if fixed_pool(conf) and conf["device"] == "cuda":
         report(
             "pool",
             f"is {conf['pool']}, which shares out a simulation's computing to CPU cores, and device is cuda",

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kuiper._base.roles import WORKER
+from kuiper.compat.keys import fixed_pool
 from kuiper.config.memory.copies import OWN, Copies, CopyCounter
 from kuiper.config.memory.sizes import FLOAT, SMALL_BYTES, Sizes
 
@@ -49,7 +50,7 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         gpu_hosts: those on which `device: auto` chooses a GPU.
     """
     conf, counter, found = config["conf"], CopyCounter(config, sizes.parameters, sizes.private), []
-    pool = conf["pool"] or 0 if counter.simulated else 0
+    pool = fixed_pool(conf) or 0 if counter.simulated else 0
     for process in config["processes"]:
         device, role = process["device"], process["role"]
         on_gpu = device.startswith("cuda") or (device == "auto" and process["host"] in gpu_hosts)

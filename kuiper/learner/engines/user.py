@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from functools import cached_property
 from itertools import starmap
 from typing import Any
 
@@ -90,11 +89,6 @@ class UpdateEngine(StepEngine):
 
     _step: UserUpdate
 
-    @cached_property
-    def _changed_rate(self) -> set[int]:
-        """The nodes whose last call has left their optimizer with another learning rate."""
-        return set()
-
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
             "the algorithm asks for a gradient, and this function gives a change of the weights",
@@ -154,7 +148,7 @@ class UpdateEngine(StepEngine):
         def before_step(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
             rates.read_factors()
-            if not steps and node in self._changed_rate and not rates.are_changed:
+            if not steps and own.changed_rate.get(node) and not rates.are_changed:
                 warn_once(self, "lr", _RATE_IS_RESET)
             if len(scales) > 1:
                 rates.set(scales[min(steps, len(scales) - 1)])
@@ -172,7 +166,7 @@ class UpdateEngine(StepEngine):
         if own.keeps_optimizer:
             rates.read_factors()
             kept["optimizer"] = snapshot(optimizer)
-            (self._changed_rate.add if rates.are_changed else self._changed_rate.discard)(node)
+            own.changed_rate[node] = rates.are_changed
         return loss
 
     def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:

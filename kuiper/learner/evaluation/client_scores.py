@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -13,7 +14,9 @@ from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
 from kuiper.learner.evaluation.local_samples import local_samples, warn_of_unscored
+from kuiper.learner.pool.tasks import Runner, Task
 
+NODE_SCORES = "scores of nodes"
 Scores = dict[str, Any]
 
 
@@ -25,7 +28,11 @@ def scored_set(data: ClientData, client: int) -> Dataset:
 
 
 def mean_over_clients(
-    evaluate: Callable[[torch.Tensor, int], Scores], theta: torch.Tensor, data: ClientData, batches: Batches
+    evaluate: Callable[[torch.Tensor, int], Scores],
+    theta: torch.Tensor,
+    data: ClientData,
+    batches: Batches,
+    pool: Runner,
 ) -> Scores:
     """Return the unweighted mean of each score of theta (d,) over the honest clients; confusion matrices are added.
 
@@ -36,7 +43,7 @@ def mean_over_clients(
     clients = list(local_samples(data, batches, honest, len(honest)).indices)
     warn_of_unscored(batches, honest)
     if data.silos.ask is None:
-        each = [evaluate(theta, client) for client in clients]
+        each = list(pool.map(NODE_SCORES, [Task(partial(evaluate, theta, client), [client]) for client in clients]))
     else:
         each = list(data.silos.ask(theta, clients, False).values())
     mean = {name: np.array(one) if isinstance(one, list) else one for name, one in mean_of_defined(each).items()}

@@ -6,6 +6,7 @@ import logging
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -22,10 +23,11 @@ from kuiper.boundary.seeding import seeded
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
-from kuiper.data.source import Batch, TensorSource, cloned, tensors_in, to_device
-from kuiper.data.targets import class_of, kind_of
+from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
+from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
-from kuiper.learner.evaluation.score_threads import forward_all, operator_threads
+from kuiper.learner.evaluation.batch_pass import batch_size, batches_of, reduced_batches
+from kuiper.learner.evaluation.score_threads import operator_threads
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.module.batch_norm import reestimate
@@ -35,8 +37,6 @@ from kuiper.tasks.calling import predictions, select
 
 log = logging.getLogger(__name__)
 
-_CHUNK = 1000  # outputs of a forward pass
-_CHUNK_VALUES = 1 << 22  # input values of a forward pass, for data that is read from disk
 _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estimated
 _BATCH = 250  # of them a forward pass
 EVALUATION_KEY = int(random.keys(0, "evaluation"))
@@ -157,14 +157,19 @@ def _scores_of_nodes(
         places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
         return [_scores(model, data, source.subset(each), only=name)[name] for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
-    for outputs, held in forward_all(model, _batches(model, data, source)):
-        count = len(tensors_in(held)[0])
-        nodes, sizes = owners[:count].unique_consecutive(return_counts=True)
-        owners = owners[count:]
-        for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True):
-            own = select((outputs, held), slice(end - size, end), count)
-            totals[node] = _added(totals[node], model.task.sums(*own))
+    for node, sums in chain.from_iterable(reduced_batches(model, data, source, partial(_node_sums, model, owners))):
+        totals[node] = _added(totals[node], sums)
     return [model.task.scores(total)[name] for total in totals]
+
+
+def _node_sums(model: FlatModel, owners: torch.Tensor, outputs: Any, held: Any, start: int) -> list[tuple[int, Any]]:
+    """Return each node that has samples in a batch, with the task's sums over these."""
+    count = len(tensors_in(held)[0])
+    nodes, sizes = owners[start : start + count].unique_consecutive(return_counts=True)
+    return [
+        (node, model.task.sums(*select((outputs, held), slice(end - size, end), count)))
+        for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True)
+    ]
 
 
 def _scores(
@@ -179,25 +184,27 @@ def _scores(
     Raises:
         SpecError: the primary metric is not among the scores.
     """
-    task, batches = model.task, partial(_batches, model, data, source)
+    task, batches = model.task, partial(batches_of, model, data, source)
     own: UserMetrics = getattr(task, "_user_metrics", _NO_METRICS)
     own = own if only is None else own.only(only)
     task_scores = not (isinstance(task, StepTask) and task.scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
     needs_outputs = task_scores or own.metrics or confusion is not None
+    reduce = partial(_batch_results, model, task_scores, bool(own.metrics), 0 if confusion is None else len(confusion))
+    keeps_much = bool(own.metrics) and source.labels is None  # predictions for each token or pixel
     with sandbox(model.module if model.step.facts.key == TRAIN_STEP and task_scores else None):
-        for outputs, held in forward_all(model, batches() if needs_outputs else ()):
-            if task_scores:
-                total = _added(total, task.sums(outputs, held))
+        results = reduced_batches(model, data, source, reduce, keeps_much=keeps_much) if needs_outputs else ()
+        for sums, for_metrics, pairs in results:
+            total = _added(total, sums)
             if own.metrics:
-                own.update(predictions(outputs), task.scored_targets(held) if isinstance(task, StepTask) else held)
+                own.update(*for_metrics)
             if confusion is not None:
-                _count(confusion, _by_class(model, outputs), class_of(held))
+                confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
     scores = task.scores(total) if task_scores else {}
     if own.evaluate or own.metrics:
         with sandbox(model.module if own.evaluate else None, EVALUATION_KEY):
-            evaluated = own.evaluated(model.module, EvaluationBatches(batches, source, _batch_size(model, data)))
+            evaluated = own.evaluated(model.module, EvaluationBatches(batches, source, batch_size(model, data)))
             scores = scores | evaluated | own.compute()
     if task.leading.name not in scores:
         raise SpecError(
@@ -208,6 +215,17 @@ def _scores(
     return scores
 
 
+def _batch_results(
+    model: FlatModel, task_scores: bool, has_metrics: bool, classes: int, outputs: Any, held: Any, start: int
+) -> tuple[Mapping[str, Any], Any, Any]:
+    """Return the task's sums, the arguments of the user's metrics, and each sample's cell of a confusion matrix."""
+    task, for_metrics = model.task, None
+    sums = task.sums(outputs, held) if task_scores else {}
+    if has_metrics:
+        for_metrics = predictions(outputs), task.scored_targets(held) if isinstance(task, StepTask) else held
+    return sums, for_metrics, _cells(classes, _by_class(model, outputs), class_of(held)) if classes else None
+
+
 def _by_class(model: FlatModel, outputs: Any) -> torch.Tensor:
     """Return values (B, C) whose largest is the predicted class, also for the single logit of a binary task."""
     values = predictions(outputs)
@@ -216,45 +234,33 @@ def _by_class(model: FlatModel, outputs: Any) -> torch.Tensor:
     return torch.stack([1 - values, values], 1) if values.dim() == 1 else values
 
 
-def _count(confusion: torch.Tensor, logits: torch.Tensor, labels: torch.Tensor) -> None:
-    if logits.shape[1] != len(confusion):
+def _cells(classes: int, logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    if logits.shape[1] != classes:
         raise SpecError(
-            f"the model has {logits.shape[1]} outputs, and the data has {len(confusion)} classes",
+            f"the model has {logits.shape[1]} outputs, and the data has {classes} classes",
             "give the model one output per class, or leave out per_class and confusion",
             key="scores",
         )
-    pairs = labels * len(confusion) + logits.argmax(1)
-    confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
+    return labels * classes + logits.argmax(1)
 
 
 def _attack_scores(model: FlatModel, data: Dataset, source: Source, poisoning: Poisoning | None) -> dict[str, float]:
     """Return the percentage of triggered samples that are classified as the target, among those of other classes."""
     if poisoning is None:
         return {}
-    hits = others = 0
-    triggered = ((poisoning.trigger(inputs, len(labels)), labels) for inputs, labels in _batches(model, data, source))
-    for outputs, labels in forward_all(model, triggered):
-        largest = _by_class(model, outputs).max(1)
-        other = class_of(labels) != poisoning.target
-        hits += int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum())
-        others += int(other.sum())
+    reduce, prepare = partial(_hits, model, poisoning), partial(_triggered, poisoning)
+    hits, others = map(sum, zip(*reduced_batches(model, data, source, reduce, prepare), strict=True))
     return {ATTACK_SUCCESS.name: 100.0 * hits / others if others else math.nan}
 
 
-def _batches(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batch]:
-    """Iterate over a set in order, on the model's device. Random transforms draw the same at every evaluation."""
-    for batch in source.batches(_batch_size(model, data)):
-        if model.behaviour.writes_inputs:
-            batch = cloned(batch)
-        yield to_device(batch, model.theta.device)
+def _triggered(poisoning: Poisoning, inputs: Any, labels: torch.Tensor) -> Batch:
+    return poisoning.trigger(inputs, len(labels)), labels
 
 
-def _batch_size(model: FlatModel, data: Dataset) -> int:
-    targets = data.targets
-    size = max(1, _CHUNK // targets.shape[1]) if kind_of(targets) == "tokens" else _CHUNK  # one output a token
-    if not data.in_memory:
-        size = min(size, max(1, _CHUNK_VALUES // data.sample_values))
-    return model.eval_batch_size or size
+def _hits(model: FlatModel, poisoning: Poisoning, outputs: Any, labels: Any, start: int) -> tuple[int, int]:
+    """Return how many samples of other classes are classified as the target, and how many there are."""
+    largest, other = _by_class(model, outputs).max(1), class_of(labels) != poisoning.target
+    return int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum()), int(other.sum())
 
 
 def _added(total: Mapping[str, Any], sums: Mapping[str, Any]) -> dict[str, Any]:

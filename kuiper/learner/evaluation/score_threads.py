@@ -13,6 +13,7 @@ import torch
 
 from kuiper.errors import SpecError
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.pool.tasks import Runner
 from kuiper.tasks._own_step import StepTask
 
 VARIABLE = "KUIPER_SCORE_THREADS"
@@ -39,6 +40,11 @@ def forward_all(model: FlatModel, batches: Iterable[tuple[Any, Any]]) -> Iterato
                 outputs, targets = pending.popleft()
                 yield outputs.result(), targets
         yield from ((outputs.result(), targets) for outputs, targets in pending)
+
+
+def scoring_pool(model: FlatModel) -> Runner:
+    """Return the model's pool, unless evaluations use the cores through threads."""
+    return Runner() if _cores(model) > torch.get_num_threads() else model.pool
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -74,6 +74,26 @@ class NodeMessages:
             self._uploads[node] = pack({"upload": upload}, "local_update")
         elif self.trial_upload is None:
             self.trial_upload = len(pack({"upload": upload}, "local_update"))
+
+    def lend(self, nodes: Sequence[int]) -> tuple[Any, ...]:
+        """Return what a forked copy needs to train or score some nodes."""
+        arrived = {node: self._arrived[node] for node in nodes if node in self._arrived}
+        if self.from_server is not None and self.read_in_scoring:
+            arrived |= {node: self.from_server(node) for node in nodes if node not in arrived}
+        uploads = {node: self._uploads[node] for node in nodes if node in self._uploads}
+        return arrived, uploads, self.is_first, self.scored, self.from_server is not None
+
+    def borrow(self, lent: tuple[Any, ...]) -> None:
+        """In such a copy, continue from the result of `lend`. Asking for any other message raises KeyError."""
+        self._arrived, self._uploads, self.is_first, self.scored, has_server = lent
+        self.from_server = self._arrived.__getitem__ if has_server else None
+
+    def give_back(self) -> dict[int, np.ndarray]:
+        """In such a copy, return the uploads."""
+        return self._uploads
+
+    def take_back(self, uploads: dict[int, np.ndarray]) -> None:
+        self._uploads |= uploads
 
     @contextmanager
     def training(self, nodes: np.ndarray, arrived: Mapping[int, np.ndarray] | None) -> Iterator[dict[int, np.ndarray]]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain, islice, repeat
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -25,7 +25,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import SpecError
 from kuiper.learner.module.batch_norm import EvalModeWatch
 from kuiper.learner.module.tensors import batch_norm_layers, fixed_modes
-from kuiper.learner.node_states import NodeStates
+from kuiper.learner.node_states import BorrowedStates, NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.global_model import GlobalModel
 from kuiper.learner.user_code.messages import NodeMessages
@@ -53,11 +53,17 @@ class RoundBatches:
 
 @dataclass
 class _Kept:
-    """The nodes' states, and the sum and count of each number that they have returned."""
+    """What nodes keep between calls.
+
+    Attributes:
+        numbers: the sum and count of each number that a node has returned.
+        changed_rate: True for a node whose last call has left its optimizer with another learning rate.
+    """
 
     states: NodeStates
     is_trial: bool = False
     numbers: dict[int, dict[str, tuple[Any, int]]] = field(default_factory=dict)
+    changed_rate: dict[int, bool] = field(default_factory=dict)
 
 
 class UserStep(Step):
@@ -133,6 +139,27 @@ class UserStep(Step):
         with sandbox(state=vars(self._kept)):
             vars(self._kept).update(vars(_Kept(NodeStates(key=self.facts.key), is_trial)))
             yield
+
+    def user_objects(self) -> dict[str, Any]:
+        return {self.facts.key: self.function}
+
+    def lend(self, nodes: Sequence[int]) -> Any:
+        kept = self._kept
+        numbers = {node: kept.numbers[node] for node in nodes if node in kept.numbers}
+        changed_rate = {node: kept.changed_rate[node] for node in nodes if node in kept.changed_rate}
+        return self.inner, _Kept(kept.states.lend(nodes), kept.is_trial, numbers, changed_rate)
+
+    def borrow(self, lent: Any) -> None:
+        self.inner, self._kept = lent
+
+    def give_back(self) -> Any:
+        return cast(BorrowedStates, self._kept.states).written, self._kept.numbers, self._kept.changed_rate
+
+    def take_back(self, changes: Any) -> None:
+        states, numbers, changed_rate = changes
+        self._kept.states.take_back(states)
+        self._kept.numbers |= numbers
+        self._kept.changed_rate |= changed_rate
 
     def freeze_global_model(self) -> None:
         """Copy the module's current weights to `global_model`, for the remaining calls of this node."""
@@ -308,6 +335,11 @@ class UserUpdate(UserStep):
     def expect(self, batches: int, fine_tune_batches: int) -> None:
         """Before the trial, take the number of batches in a round, and in a call that fine-tunes."""
         self._counts = batches, fine_tune_batches
+
+    @property
+    def changed_rate(self) -> dict[int, bool]:
+        """True for each node whose last call has left its optimizer with another learning rate."""
+        return self._kept.changed_rate
 
     def keep_optimizer(self, keeps: bool) -> None:
         self.keeps_optimizer = keeps and "optimizer" in self.facts.takes

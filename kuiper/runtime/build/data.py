@@ -18,7 +18,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.seeding import seed_globals
-from kuiper.compat.keys import as_stored, with_defaults
+from kuiper.compat.keys import as_stored, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.data import Dataset, hold_out
@@ -97,7 +97,7 @@ class DataBuilder:
     def _batches(self, adversary: Adversary, device: str, data: Dataset) -> Batches:
         """Return the batches of all nodes on `device`."""
         # The processes of a pool use all cores already.
-        data = with_prefetch(data, 0 if self.values.pool else self.values.loader_workers)
+        data = with_prefetch(data, 0 if fixed_pool(self.conf) else self.values.loader_workers)
         resident = self.conf["dataset"].get("storage") == "memory"
         if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
             data = data.to(device)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from kuiper.compat.keys import fixed_pool
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.data.torch_source import TorchSource
@@ -25,7 +26,7 @@ def reading_advice(data: Dataset, conf: Mapping[str, Any]) -> str:
     sources = [source for _, source in _torch_sources(data)]
     if data.in_memory or (sources and all(source.is_fast for source in sources)):
         return ""
-    remedies = [] if conf["pool"] else ["raise `loader_workers`"]
+    remedies = [] if fixed_pool(conf) else ["raise `loader_workers`"]
     if sources:
         remedies += [
             "return the names of sets without random transforms as `cache`",

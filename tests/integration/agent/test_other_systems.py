@@ -120,7 +120,7 @@ def test_a_local_job_on_macos_equals_one_on_linux(python: str, tmp_path: Path) -
     assert not list(tmp_path.glob("logs/local/*")) and not list(tmp_path.glob("logs/.code/*"))
 
 
-@pytest.mark.parametrize("helpers", [{"pool": 1}, {"loader_workers": 1}], ids=["pool", "loader"])
+@pytest.mark.parametrize("helpers", [{"pool": 2}, {"loader_workers": 1}], ids=["pool", "loader"])
 def test_helper_processes_on_macos(helpers: dict[str, int], python: str, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(OWN_DATA)
     conf = {**CONF, "aggregator": "average", "dataset": {"_target_": "mine.load"}, "batch_size": 4}

@@ -14,7 +14,8 @@ from kuiper.agent import processes
 from kuiper.data.make import make
 from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
-from tests.support.faults import at_step, await_failure, start, status, wait_for
+from tests.support.faults import start, status, wait_for
+from tests.support.fork_server import real_pid
 from tests.support.jobs import events, manager, only, trajectory, write_spec
 
 LONG = {"dataset": "digits", "model": "mlp", "algorithm": "parameter_server", "num_workers": 6, "steps": 100_000,
@@ -29,8 +30,7 @@ def test_a_pool_changes_no_bit(family: str, tmp_path: Path) -> None:
 
 
 def test_nor_does_it_with_the_batched_engine(tmp_path: Path) -> None:
-    """Not promised on every processor, and so on those where this was run."""
-    conf = {**COMMON, **FAMILIES["fedavg"], "model": "mlp", "engine": "batched"}
+    conf = {**COMMON, **FAMILIES["fedavg"], "model": {"mlp": {"hidden": [4000]}}, "engine": "batched"}
     spec = write_spec(tmp_path, "a", conf, 0)
     alone, pooled = (forked.follow(spec, f"pool={count}", simulate=True) for count in ("null", 3))
     assert trajectory(pooled) == trajectory(alone)
@@ -46,36 +46,45 @@ def test_nor_where_nodes_are_clients_of_texts_with_hidden_tokens(tmp_path: Path)
     assert last["perplexity"] < first["perplexity"]
 
 
+def state_and_parent(pid: int) -> tuple[str, int]:
+    try:
+        state, parent, *_ = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except (OSError, ValueError):
+        return "X", 0
+    return state, int(parent)
+
+
+def have_ended(pids: list[int]) -> bool:
+    return all(state_and_parent(pid)[0] in "XZ" for pid in pids)
+
+
 def members(job: dict[str, Any]) -> list[int]:
-    """Pids of a job's pool processes."""
-    found = [who["pid"] for who in processes.marked(KUIPER_RUN=job["run_id"])]
-    return [pid for pid in found if b"kuiper.runtime.pool" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    """Wait until a job has two workers, and return their pids."""
+    parent = real_pid(json.loads((Path(job["run_dir"]) / "ps" / "proc.json").read_text())["pid"])
 
+    def children() -> list[int]:
+        return [int(name) for name in os.listdir("/proc") if name.isdigit() and state_and_parent(int(name))[1] == parent]
 
-def test_a_pool_process_that_dies_fails_the_job(tmp_path: Path) -> None:
-    job = start(write_spec(tmp_path, "dies", LONG, 0, mode="simulate"))
-    assert len(members(job)) == 2
-    os.kill(members(job)[1], signal.SIGKILL)
-    wait_for(lambda: (Path(job["run_dir"]) / "ps" / "error.json").exists())
-    assert "has died" in json.loads((Path(job["run_dir"]) / "ps" / "error.json").read_text())["message"]
-    await_failure(job)
-    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: len(children()) == 2)
+    return children()
 
 
 def test_a_pool_dies_with_its_parent(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "orphans", LONG, 0, mode="simulate"))
+    workers = members(job)
     proc = json.loads((Path(job["run_dir"]) / "ps" / "proc.json").read_text())
     os.kill(proc["pid"], signal.SIGKILL)
-    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]) and have_ended(workers))
     assert status(job)["state"] == "FAILED"
 
 
 def test_stop_leaves_nothing_of_a_pool(tmp_path: Path) -> None:
     job = start(write_spec(tmp_path, "stopped", LONG, 0, mode="simulate"))
-    assert at_step(job) and len(members(job)) == 2
+    workers = members(job)
     stopped = manager("stop", "stopped", "--json")
     assert only(stopped)["state"] == "STOPPED"
     assert not processes.marked(KUIPER_RUN=job["run_id"])
+    wait_for(lambda: have_ended(workers))
     assert not events(job["run_dir"], "end")
 
 

@@ -113,7 +113,6 @@ def test_a_train_step_supports_what_local_update_cannot(conf, tmp_path):
     (job("fedavg") | UPDATE | STEP, "and so is train_step"),
     (STEP | {"loss": "nll"}, "train_step computes the loss itself"),
     (STEP | {"engine": "batched"}, "one node at a time"),
-    (STEP | {"pool": 2}, "runs in one process"),
     ({"train_step": own("update")}, "(?s)needs a parameter 'optimizer'.*under `local_update`"),
     ({"train_step": "lighting"}, "lightning"),
     (job("fedavg") | {"local_update": {"epochs": 2}}, "names no _target_"),

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -29,6 +28,7 @@ from kuiper.algorithms.synchronous import AllReduce, ParameterServer
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
 from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner.evaluation import batch_pass
 from kuiper.learner.evaluation.evaluate import evaluate
 from kuiper.link import Gathered, Received
 from kuiper.optim import SGD
@@ -258,7 +258,7 @@ class Says(nn.Module):
 
 def test_scores_are_percent_of_samples_and_a_mean_over_them(monkeypatch: pytest.MonkeyPatch) -> None:
     """Five test samples in chunks of two, the last smaller; losses are log 2 (twice), log 4, log 64 and log 64 / 3."""
-    monkeypatch.setattr(sys.modules[evaluate.__module__], "_CHUNK", 2)
+    monkeypatch.setattr(batch_pass, "_CHUNK", 2)
     test, validation = torch.tensor([0, 0, 4, 5, 1]), torch.tensor([0, 0, 0, 2])
     data = Dataset(torch.zeros(6, 3), torch.arange(6), torch.zeros(5, 3), test, 6,
                    validation_x=torch.zeros(4, 3), validation_y=validation)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import random
-import socket
 from typing import Any
 
 import numpy as np
@@ -20,8 +18,8 @@ from kuiper.data import Dataset, hold_out
 from kuiper.data.digest import digests
 from kuiper.data.from_torch import as_dataset, from_torch
 from kuiper.data.prefetch import with_prefetch
-from kuiper.errors import JobFailed, SpecError
-from kuiper.learner import Batches, pool
+from kuiper.errors import SpecError
+from kuiper.learner import Batches
 from tests.support.datasets import Made, wrapped
 
 
@@ -134,13 +132,6 @@ def test_clients_and_labels_follow_their_samples_through_a_validation_split() ->
     assert torch.equal(data.train_clients, 1 - kept % 2) and torch.equal(data.labels, kept % 3)
     assert data.test_clients.tolist() == [1, -1]
     assert from_torch([Made(plain, 2), Made(plain, 3)], named).train_clients.tolist() == [0, 0, 1, 1, 1]
-
-
-def test_a_pool_process_refuses_another_split() -> None:
-    parent, child = socket.socketpair()
-    with parent, child, pytest.raises(JobFailed, match="different training samples"):
-        parent.send(json.dumps({"digest": wrapped(plain).train.digest()}).encode() + b"\n")
-        pool.samples(child, [], lambda: wrapped(lambda i: plain(i + 3)))
 
 
 def test_an_attack_on_inputs_changes_the_attackers_floats() -> None:

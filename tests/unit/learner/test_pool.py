@@ -1,109 +1,176 @@
-"""A pooled learner computes what a plain one does, whoever takes which chunk and whatever is still held."""
+"""The parts of the pool: a learner in workers, shared memory, the decision to use workers, and the share of the cores."""
 
-from __future__ import annotations
-
-import json
+import logging
 import os
-import socket
+import sys
 import threading
-from collections.abc import Iterator
+import time
+from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 
+from kuiper.agent.survey import cpu_limit
 from kuiper.aggregation.sums import partial_sum
-from kuiper.errors import JobFailed
-from kuiper.learner import Learner, pool
+from kuiper.learner import learner as learner_module
+from kuiper.learner.pool import pace, workers
+from kuiper.learner.pool.codec import Codec
+from kuiper.learner.pool.memory import SharedMemory
+from kuiper.learner.pool.pool import Pool
+from kuiper.learner.pool.tasks import Task
+from kuiper.learner.task_context import TaskContext
 from kuiper.optim import SGD
-from kuiper.runtime.pool import anonymous_file
+from kuiper.runtime import cores
+from kuiper.runtime.pool import advise_on_gpus
 from tests.support.learners import NODES, N, dense, learner, points
 
 SGD_ = SGD(0.2, momentum=0.9)
 
 
-def fresh() -> Learner:
-    return learner(dense())
-
-
 @pytest.fixture
-def pooled() -> Iterator[tuple[pool.PooledLearner, list[socket.socket]]]:
-    """A pool of two that are threads, and their ends of the sockets."""
-    memories = [anonymous_file() for _ in range(5)]
-    take, deal = os.pipe()
-    pairs = [socket.socketpair() for _ in range(2)]
-    ours = pool.PooledLearner(fresh(), SGD_, memories, deal, [here for here, _ in pairs])
-    threads = []
-    for _, there in pairs:
-        theirs = fresh()
-        theirs.batches.data = pool.samples(there, memories, lambda: theirs.data)
-        threads.append(threading.Thread(target=pool.serve, args=(theirs, SGD_, memories, take, there)))
-        threads[-1].start()
-    yield ours, [there for _, there in pairs]
-    os.close(deal)
-    for thread in threads:
-        thread.join()
-    for descriptor in (*memories, take):
-        os.close(descriptor)
-    for pair in pairs:
-        for end in pair:
-            end.close()
+def pooled():
+    """A learner with two workers, and what its pool announces."""
+    ours, said = learner(dense(0.2), eval_batch_size=16), []
+    pool = ours.model.pool = Pool(TaskContext(ours, SGD_, (), set(sys.modules), None), lambda _: 2, True, said.append)
+    yield ours, said
+    pool.close()
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 10, 57, 1000])
 @pytest.mark.parametrize("processes", [1, 2, 7])
-def test_chunks_cover_every_place_once_and_shrink(nodes: int, processes: int) -> None:
-    dealt = list(pool.chunks(nodes, processes))
+def test_chunks_cover_every_place_once_and_shrink(nodes, processes):
+    dealt = list(pace.chunks(nodes, processes))
     assert [place for start, end in dealt for place in range(start, end)] == list(range(nodes))
     sizes = [end - start for start, end in dealt]
     assert sizes == sorted(sizes, reverse=True) and len(sizes) >= min(nodes, 2 * processes)
 
 
-def test_rows_are_those_of_a_plain_learner_and_stay_while_held(pooled: tuple) -> None:
-    ours, _ = pooled
-    plain = fresh()
-    held = []
-    for batch in range(1, 8):  # more calls than there are matrices to share
-        thetas = points(plain.size, N + 1)
-        for theta in (thetas[0], thetas[1:]):
-            held.append((ours.gradients(theta, NODES, batch), plain.gradients(theta, NODES, batch)))
-        few = NODES[batch % 4 :]
-        held.append(tuple(one.updates(thetas[0], few, batch, 3, SGD_, 0.5) for one in (ours, plain)))
+def test_results_and_generators_are_those_of_a_plain_learner_and_stay_while_held(pooled):
+    (ours, said), plain, held = pooled, learner(dense(0.2), eval_batch_size=16), []
+    for batch in range(1, 5):
+        thetas, few = points(plain.size, N + 1), NODES[batch % 4 :]
         how = {"mu": 0.1, "offsets": thetas[1 : 1 + len(few)], "utility": True}
-        held.append(tuple(one.updates(thetas[0], few, batch, 3, SGD_, 0.5, **how) for one in (ours, plain)))
-        other = SGD(0.1)
-        held.append(tuple(one.updates(thetas[0], few, batch, 2, other, 1.0) for one in (ours, plain)))
-    for (rows, values), (expected, expected_values) in held:
-        assert torch.equal(rows, expected)
+        calls = [lambda one: one.gradients(thetas[0], NODES, batch), lambda one: one.gradients(thetas[1:], NODES, batch),
+                 lambda one: one.updates(thetas[0], few, batch, 3, SGD_, 0.5, **how), lambda one: one.updates(thetas[0], few, batch, 2, SGD(0.1), 1.0)]
+        held += [[(*call(one), torch.rand(3), torch.manual_seed(0))[:3] for one in (ours, plain)] for call in calls]
+    for (rows, values, drawn), (expected, expected_values, expected_draw) in held:
+        assert torch.equal(rows, expected) and torch.equal(drawn, expected_draw)
         np.testing.assert_equal(values, expected_values)
-    assert ours.evaluate(thetas[0]) == plain.evaluate(thetas[0])
+    assert ours.evaluate(thetas[0]) == plain.evaluate(thetas[0]) and ours.evaluate_all(thetas) == list(map(plain.evaluate, thetas))
+    assert len(said) == 1 and "2 processes" in said[0] and ours.model.pool.shares(held[-1][0][0])
 
 
-def test_sums_of_shared_rows_are_handed_out(pooled: tuple, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the same bits; rows that have changed on the way are summed here."""
-    monkeypatch.setattr(pool, "_POOLED_SUM", 1)
-    ours, _ = pooled
-    weights = np.linspace(0.1, 0.7, N)
-    handed: list[object] = []
-    monkeypatch.setattr(pool, "partial_sum", lambda *given: handed.append(given) or partial_sum(*given))
-    for batch in (1, 2):
-        rows, _ = ours.gradients(points(ours.size, 1)[0], NODES, batch)
-        for some, helpers in ((rows, 2), (rows[:3], 2), (rows[1:], 0), (rows.clone(), 0)):
-            expected = partial_sum(some, weights[: len(some)].tolist())
-            assert torch.equal(ours.weighted_sum(some, weights[: len(some)]), expected)
-            assert len(handed) == helpers
-            handed.clear()
+def test_workers_add_up_shared_rows_with_the_same_bits(pooled, monkeypatch):
+    monkeypatch.setattr(learner_module, "_POOLED_SUM", 1)
+    (ours, _), weights = pooled, np.linspace(0.1, 0.7, N)
+    rows, _ = [ours.gradients(points(ours.size, 1)[0], NODES, 1) for _ in range(2)][-1]  # The first call starts the workers.
+    for some in (rows, rows[1:], rows.clone()):
+        assert torch.equal(ours.weighted_sum(some, weights[: len(some)]), partial_sum(some, weights[: len(some)].tolist()))
+    assert ours.model.pool.shares(ours.weighted_sum(rows, weights))
 
 
-def test_one_that_fails_is_named(pooled: tuple) -> None:
-    ours, theirs = pooled
-    theirs[1].send(bytes(8) + json.dumps({"message": "ValueError: no luck", "remedy": "try again"}).encode() + b"\n")
-    with pytest.raises(JobFailed, match="pool process 2: ValueError: no luck"):
-        ours.gradients(points(ours.size)[0], NODES, 1)
+def test_the_largest_tasks_begin_first_and_results_keep_their_order(pooled):
+    pool, sizes = pooled[0].model.pool, [1, 5, 2, 4, 3]
+    found = list(pool.map("test", [Task(partial(begun, size), size=size) for size in sizes]))
+    assert [size for size, _, _ in found] == sizes and os.getpid() not in {pid for _, pid, _ in found}
+    for worker in {pid for _, pid, _ in found}:
+        own = [size for size, pid, _ in sorted(found, key=lambda each: each[2]) if pid == worker]
+        assert own == sorted(own, reverse=True) and own[0] >= 4
 
 
-def test_one_that_dies_is_named(pooled: tuple) -> None:
-    ours, theirs = pooled
-    theirs[0].shutdown(socket.SHUT_RDWR)
-    with pytest.raises(JobFailed, match="pool process 1 of 2 has died"):
-        ours.gradients(points(ours.size)[0], NODES, 1)
+def begun(size):
+    return size, os.getpid(), time.monotonic_ns()
+
+
+def stuck(parent):
+    return os.getpid() == parent or threading.Event().wait()
+
+
+def test_workers_that_wait_for_ever_are_replaced_by_this_process(pooled, monkeypatch):
+    monkeypatch.setattr(workers, "STALL_SECONDS", 0.02)
+    pool = pooled[0].model.pool
+    assert list(pool.map("test", [Task(partial(stuck, os.getpid()))] * 2)) == [True, True] and not pool._workers
+
+
+@pytest.mark.parametrize("size", [6, 6000])
+@pytest.mark.parametrize("shared", [None, {}])
+def test_a_tensor_keeps_its_values_strides_and_alignment(size, shared):
+    codec, whole = Codec(memory := SharedMemory(), (), ()), torch.randn(4, size)
+    for tensor in (whole, whole.T, whole[1:, 3:], whole[0].expand(2, -1), whole[:0], whole[1, 1], whole.bfloat16()[:, 1:], whole > 0):
+        copy = codec.loads(codec.dumps(tensor, shared))
+        assert torch.equal(copy, tensor) and copy.dtype == tensor.dtype
+        assert not tensor.numel() or (copy.stride(), copy.data_ptr() % 64) == (tensor.stride(), tensor.data_ptr() % 64)
+    memory.close()
+
+
+def test_a_block_is_lent_again_only_when_its_last_view_is_gone():
+    memory = SharedMemory()
+    view = memory.empty((3, 500), torch.float32)[0]
+    offset = memory.offset_of(view)
+    assert memory.offset_of(other := memory.empty((3, 500), torch.float32)) != offset
+    del view
+    assert memory.offset_of(memory.empty((1500,), torch.float32)) == offset != memory.offset_of(other)
+    memory.close()
+
+
+def test_workers_get_no_short_call_and_fewer_chances_after_each_loss():
+    short, losing, attempts = pace.Pace(), pace.Pace(), []
+    short.note_alone(10, pace.SHORTEST_CALL / 2)
+    assert not short.is_due(10, False) and short.is_due(30, False) and short.is_due(10, True)
+    for _ in range(1000):
+        attempts.append(losing.is_due(10, False))
+        losing.note_pooled(10, 1.1, 1.0, False) if attempts[-1] else losing.note_alone(10, 1.0)
+    assert 0 < sum(attempts[200:]) < sum(attempts[:200]) < 20
+
+
+@pytest.fixture
+def eight_cores(monkeypatch, tmp_path):
+    monkeypatch.setattr(cores, "usable_cores", lambda: list(range(8)))
+    monkeypatch.setattr(cores, "cpu_limit", lambda: None)
+    monkeypatch.setattr(cores, "_available_memory", lambda: 1 << 50)
+    monkeypatch.setattr(cores, "LOOK_SECONDS", 0)
+    monkeypatch.setenv("SLURM_JOB_ID", str(tmp_path))
+    for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.mark.parametrize("threads", [1, 2])
+def test_jobs_share_the_cores_and_the_last_ones_take_over(eight_cores, threads):
+    jobs = [cores.Cores(threads) for _ in range(8 // threads)]
+    while jobs:
+        shares = [[job.processes(0) for _ in range(2)][-1] for job in jobs]
+        assert shares == [8 // threads // len(jobs)] * len(jobs)
+        for held in jobs.pop()._held:
+            held.close()
+        assert [job.processes(0) for job in jobs] == shares[:-1]  # The next job of a study may be starting.
+
+
+def test_slurm_and_memory_limit_the_processes(eight_cores, monkeypatch):
+    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "3")
+    job = cores.Cores(1)
+    assert job.processes(0) == 3
+    job._memory = 100 << 20
+    assert job.processes(0) == 1 and "memory" in job.limit
+
+
+@pytest.mark.parametrize(("line", "files", "limit"), [
+    ("0::/job", {"job/cpu.max": "max 100000", "cpu.max": "250000 100000"}, 2),
+    ("0::/job", {"job/cpu.max": "max 100000"}, None),
+    ("3:cpu,cpuacct:/", {"cpu,cpuacct/cpu.cfs_quota_us": "50000", "cpu,cpuacct/cpu.cfs_period_us": "100000"}, 1),
+    ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, None),
+])
+def test_the_quota_of_a_cgroup(line, files, limit, tmp_path):
+    for name, text in {"self/cgroup": line, **files}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert cpu_limit(str(tmp_path), str(tmp_path)) == limit
+
+
+@pytest.mark.parametrize(("gpus", "job", "advised"), [(4, {}, True), (1, {}, False), (4, {"series": "study"}, False), (4, {"mode": "cluster"}, False)])
+def test_a_simulation_with_several_gpus_says_how_to_use_all(gpus, job, advised, monkeypatch, caplog):
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
+    with caplog.at_level(logging.INFO):
+        advise_on_gpus(SimpleNamespace(n=3, config={"job": {"mode": "simulate"} | job}))
+    assert ("worker_ips: [localhost:3]" in caplog.text and "clock: virtual" in caplog.text) == advised

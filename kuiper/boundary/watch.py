@@ -1,0 +1,309 @@
+"""Detects changes to the Python objects that the user's code can reach.
+
+A forked worker has its own copy of these objects. Its results equal those of one process only as long as neither the
+worker nor its parent changes them.
+"""
+
+from __future__ import annotations
+
+import gc
+import io
+import logging
+import mmap
+import operator
+import re
+import sys
+import threading
+import zlib
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+from pathlib import Path, PurePath
+from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from kuiper._base.tensors import same_values
+from kuiper._base.user_code import is_own
+from kuiper.boundary.attributes import GENERATORS, generator_state
+
+_VALUES = (int, float, complex, str, bytes, type(None), np.generic)
+_CONSTANT = (*_VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType, logging.Filterer)
+_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+_PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
+_OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")
+_LIBRARIES = frozenset({
+    "kuiper", "torch", "torchvision", "torchmetrics", "numpy", "scipy", "sklearn", "transformers", "timm", "peft",
+    "datasets", "lightning", "pytorch_lightning", *sys.stdlib_module_names,
+})  # fmt: skip
+"""Packages whose global variables are not watched, even if the spec allows them."""
+_MOST_OBJECTS = 500_000
+_SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
+"""Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""
+_SAMPLED_ARRAYS, _SAMPLED_BYTES = 16, 2048
+"""Of a dataset's largest arrays, so many are compared, each in so many bytes."""
+_SMALL_BYTES = 1 << 16
+
+
+class _Found(NamedTuple):
+    """An object, and the path by which it was reached. Containers that belong to kuiper are searched, not watched."""
+
+    value: Any
+    name: str
+    is_data: bool
+    is_watched: bool
+
+
+class Watch:
+    """A snapshot of all objects that can be reached from some roots, and from the user's modules.
+
+    Args:
+        roots: by the names under which changes are reported.
+        data: one more root, which may be too large to read at every check. Its long lists are compared item by item,
+            but only some of the items are searched. Its arrays are watched by `sample`.
+        managed: objects that kuiper itself restores or loads before each use. They are not searched.
+        ignored: dicts, each with such a key.
+        allow: the spec's `allow`, which adds installed packages to the user's modules.
+
+    Attributes:
+        obstacle: why no check can tell whether the objects have changed; "" if one can.
+        data_bytes: the size of the arrays that were given to `sample`.
+    """
+
+    def __init__(
+        self,
+        roots: Mapping[str, Any],
+        data: Any,
+        managed: Iterable[Any] = (),
+        ignored: Iterable[tuple[dict[str, Any], str]] = (),
+        allow: Collection[str] = (),
+    ) -> None:
+        self.obstacle, self.data_bytes = "", 0
+        self._allowed = {name.partition(".")[0] for name in allow}
+        self._names: list[str] = []
+        self._live: list[Any] = []
+        self._copies: list[Any] = []
+        self._marks: list[tuple[str, Callable[[], Any], Any]] = []
+        self._ignored_keys: dict[int, set[str]] = {}
+        self._ignored: list[tuple[dict[str, Any], dict[str, Any], str]] = []
+        for table, key in ignored:
+            self._ignored_keys.setdefault(id(table), set()).add(key)
+        seeded = torch.default_generator, np.random.mtrand._rand, vars(sys.modules["random"])["_inst"]
+        self._seen = {id(each): each for each in (*managed, *seeded, sys.stdin, sys.stdout, sys.stderr, sys.modules)}
+        self._unwatched: set[int] = set()
+        self._data_arrays: list[Any] = []
+        try:
+            self._search([_Found(data, "the dataset", True, False)])
+            self.sample("an array of the dataset", self._data_arrays)
+            self._search(_Found(each, name, False, False) for name, each in roots.items())
+        except Exception as error:  # The user's classes decide which.
+            self.obstacle = f"your objects cannot be inspected ({type(error).__name__}: {error})"
+        for thread in threading.enumerate():
+            started = getattr(thread, "_target", None) or getattr(thread, "function", type(thread))
+            if (id(thread) in self._seen and id(thread) not in self._unwatched) or self._is_users(getattr(started, "__module__", None)):
+                self.obstacle = f"your code uses the thread {thread.name}"
+
+    def mark(self, name: str, read: Callable[[], Any]) -> None:
+        """Also watch the result of a function."""
+        self._marks.append((name, read, read()))
+
+    def sample(self, name: str, arrays: Iterable[Tensor | np.ndarray]) -> None:
+        """Also watch the version counters of tensors, and a few values of the largest tensors and arrays."""
+        dense = [each for each in arrays if not isinstance(each, Tensor) or each.layout is torch.strided]
+        tensors = [each for each in dense if isinstance(each, Tensor) and not each.is_inference()]
+        largest = sorted(dense, key=lambda each: -each.nbytes)[:_SAMPLED_ARRAYS]
+        self.data_bytes += sum(each.nbytes for each in dense)
+        self.mark(name, lambda: list(map(operator.attrgetter("_version"), tensors)))
+        self.mark(name, lambda: [_checksum(each, is_sampled=True) for each in largest])
+
+    def changed(self) -> str:
+        """Return the name of an object that has changed since the snapshot, or ""."""
+        for live, copy, key in self._ignored:
+            copy[key] = live.get(key)
+        if not _equal(self._live, self._copies):  # one comparison, which skips identical items
+            for name, live, copy in zip(self._names, self._live, self._copies, strict=True):
+                if not (_equal(live, copy) or _same(live, copy)):
+                    keys = [*live, *copy] if isinstance(copy, dict) and name.endswith(".") else []
+                    differing = (key for key in keys if not _same(live.get(key, self), copy.get(key, self)))
+                    return f"{name}{next(differing, '')}".removesuffix(".")
+        return next((name for name, read, first in self._marks if not _same(read(), first)), "")
+
+    def _is_users(self, module: str | None) -> bool:
+        package, file = str(module).partition(".")[0], getattr(sys.modules.get(module or ""), "__file__", None)
+        if package in self._allowed and package not in _LIBRARIES:
+            return True
+        return package != "__main__" and isinstance(file, str) and is_own(Path(file))
+
+    def _search(self, roots: Iterable[_Found]) -> None:
+        waiting = deque(roots)
+        while waiting and not self.obstacle:
+            found = waiting.popleft()
+            key = id(found.value)
+            is_known = key in self._seen and not (found.is_watched and key in self._unwatched)
+            if is_known or issubclass(type(found.value), _CONSTANT):
+                continue
+            self._seen[key] = found.value
+            (self._unwatched.discard if found.is_watched else self._unwatched.add)(key)
+            waiting.extend(self._visit(found))
+            if len(self._seen) > _MOST_OBJECTS:
+                self.obstacle = f"{found.name} holds too many objects to watch"
+
+    def _visit(self, found: _Found) -> Iterator[_Found]:
+        """Watch one object, and iterate over those that it refers to."""
+        value, name, is_data, is_watched = found
+        kind = type(value)
+        if issubclass(kind, ModuleType | type | FunctionType):
+            self._unwatched.discard(id(value))
+        if issubclass(kind, ModuleType | type | FunctionType | MethodType | BuiltinFunctionType | partial):
+            yield from self._visit_code(found)
+        elif issubclass(kind, Tensor | np.ndarray):
+            yield from self._visit_array(found)
+        elif kind in _CONTAINERS:
+            yield from self._items(found)
+        elif kind.__module__.partition(".")[0] == "kuiper" and not issubclass(kind, nn.Module):
+            yield from (_Found(each, name, is_data, False) for each in getattr(value, "__dict__", {}).values())
+        elif is_watched or kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
+            self._unwatched.discard(id(value))
+            yield from self._visit_instance(found._replace(is_watched=True))
+
+    def _visit_code(self, found: _Found) -> Iterator[_Found]:
+        value, name, _, is_watched = found
+        if isinstance(value, ModuleType):
+            if self._is_users(value.__name__):
+                yield from self._items(_Found(vars(value), f"{value.__name__}.", False, True))
+        elif isinstance(value, partial):
+            is_watched = is_watched or self._is_users(getattr(value.func, "__module__", None))
+            yield from (found._replace(value=each, is_watched=is_watched) for each in (value.func, *value.args))
+            yield from self._items(found._replace(value=value.keywords, name=f"{name}.", is_watched=is_watched))
+        elif isinstance(value, MethodType | BuiltinFunctionType):
+            yield from (found._replace(value=each) for each in (value.__self__, getattr(value, "__func__", None)))
+        elif not self._is_users(value.__module__):  # A decorator may hold a function of the user's.
+            yield from (found._replace(value=each, is_watched=False) for each in _closure(value).values())
+        else:
+            name = f"{value.__module__}.{value.__qualname__}"
+            yield _Found(sys.modules.get(value.__module__), name, False, True)
+            yield from self._items(_Found(vars(value), f"{name}.", found.is_data, True))
+            if isinstance(value, type):
+                parts: Iterable[Any] = value.__bases__
+            else:
+                self.mark(f"a variable in the closure of {name}", partial(_closure, value))
+                parts = (*_closure(value).values(), value.__defaults__, value.__kwdefaults__)
+            yield from (_Found(each, f"a variable of {name}", found.is_data, True) for each in parts)
+
+    def _visit_array(self, found: _Found) -> Iterator[_Found]:
+        value, name, is_data, is_watched = found
+        if isinstance(value, np.ndarray) and value.dtype.hasobject:
+            if is_watched and not is_data:
+                self.mark(name, value.tolist)
+            yield found._replace(value=tuple(value.ravel()))
+        elif isinstance(value, np.memmap) and value.mode != "c":
+            yield found._replace(value=value.base)
+        elif is_data:
+            self._unwatched.discard(id(value))
+            self._data_arrays.append(value)
+        elif is_watched:
+            self.mark(name, partial(_checksum, value))
+            if isinstance(value, Tensor) and value.is_leaf:
+                self.mark(name, lambda: (value.requires_grad, id(value.grad), value.is_inference() or value._version))
+                self.obstacle = f"{name} is in shared memory" if value.is_shared() else ""
+                yield found._replace(value=value.grad)
+
+    def _visit_instance(self, found: _Found) -> Iterator[_Found]:
+        value, name = found.value, found.name.removesuffix(".")
+        kind = type(value)
+        if issubclass(kind, GENERATORS):
+            self.mark(name, partial(generator_state, value))
+        elif issubclass(kind, io.IOBase):
+            self.mark(name, partial(_position, value))
+        elif issubclass(kind, Iterator):
+            self.obstacle = f"{name} is an iterator, whose position each process would advance on its own"
+        elif issubclass(kind, mmap.mmap):
+            self.obstacle = "" if memoryview(value).readonly else f"{name} is a writable memory map"
+        else:
+            attributes = None
+            with suppress(AttributeError):
+                attributes = object.__getattribute__(value, "__dict__")
+                yield found._replace(value=attributes, name=f"{name}.")
+            if issubclass(kind, _CONTAINERS):
+                yield from self._items(found)
+            elif kind is bytearray or kind.__module__ == "array":
+                self.mark(name, partial(zlib.crc32, value))
+            elif attributes is None or hasattr(kind, "__slots__") or kind.__module__ == "functools":
+                self.mark(name, partial(gc.get_referents, value))
+                yield from (found._replace(value=each) for each in gc.get_referents(value))
+            yield found._replace(value=kind)
+
+    def _items(self, found: _Found) -> Iterator[_Found]:
+        """Watch a container, and iterate over its items. A name that ends in a dot is that of attributes."""
+        value, name, is_data, is_watched = found
+        is_mapping, ignored = isinstance(value, dict | MappingProxyType), self._ignored_keys.get(id(value), ())
+        copy: Any = dict(value) if is_mapping else next(kind(value) for kind in _CONTAINERS if isinstance(value, kind))
+        if is_watched and not isinstance(value, tuple | frozenset):
+            self._names.append(name)
+            self._live.append(value)
+            self._copies.append(copy)
+            self._ignored += [(value, copy, key) for key in ignored]
+        if is_mapping and name.endswith("."):
+            for key in [key for key in copy if key not in ignored and key not in _OF_PYTHON]:
+                inner = name if key in ("_modules", "_parameters", "_buffers") else f"{name}{key}"
+                yield _Found(copy[key], inner, is_data, is_watched)
+            return
+        items = list(copy.values() if is_mapping else copy)
+        if is_data and items:
+            most = _SAMPLED_ITEMS if isinstance(items[0], _PLAIN_SAMPLES) else _SAMPLED_INSTANCES
+            items = items[:: len(items) // most + 1]
+        yield from (_Found(each, name, is_data, is_watched) for each in items)
+
+
+def _closure(function: Any) -> dict[int, Any]:
+    cells = enumerate(function.__closure__ or ()) if isinstance(function, FunctionType) else ()
+    return {index: each for index, cell in cells for each in gc.get_referents(cell)}  # A cell may be empty.
+
+
+def _position(file: io.IOBase) -> int | None:
+    with suppress(OSError, ValueError):
+        return file.tell()
+    return None
+
+
+def _checksum(array: Any, is_sampled: bool = False) -> tuple[Any, ...]:
+    """Return the CRC of a small array. Of a large one, return that of a sample and the sum of all its bits."""
+    if isinstance(array, Tensor):
+        try:
+            array = array.detach().view(getattr(torch, f"int{8 * min(8, array.element_size())}")).numpy()
+        except (RuntimeError, TypeError):  # It is sparse or quantized, or was made under vmap.
+            return ()
+    if array.nbytes <= (_SAMPLED_BYTES if is_sampled else _SMALL_BYTES):
+        return array.shape, zlib.crc32(array.tobytes())
+    sampled = array.shape, zlib.crc32(array.flat[:: array.nbytes // _SAMPLED_BYTES | 1].tobytes())
+    if is_sampled:
+        return sampled
+    raw = array.ravel("K").view(np.uint8)
+    whole = len(raw) // 8 * 8
+    return *sampled, int(raw[:whole].view(np.uint64).sum()), raw[whole:].tobytes()
+
+
+def _equal(first: Any, second: Any) -> bool:
+    with suppress(Exception):  # Tensors and arrays have no single truth value.
+        return bool(first == second)
+    return False
+
+
+def _same(now: Any, before: Any) -> bool:
+    """Return True if an object is the earlier one, or a container or tensor with the same values."""
+    if now is before:
+        return True
+    if isinstance(now, Tensor) and isinstance(before, Tensor):
+        return not now.requires_grad and same_values(now, before)
+    if isinstance(now, np.ndarray) and isinstance(before, np.ndarray):
+        return now.dtype == before.dtype and np.array_equal(now, before)
+    if isinstance(now, Mapping) and isinstance(before, Mapping):
+        return now.keys() == before.keys() and all(_same(now[key], before[key]) for key in before)
+    if isinstance(now, list | tuple | deque) and isinstance(before, list | tuple | deque):
+        return len(now) == len(before) and (all(map(operator.is_, now, before)) or all(map(_same, now, before)))
+    return type(now) is type(before) and _equal(now, before)

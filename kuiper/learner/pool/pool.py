@@ -1,0 +1,205 @@
+"""A runner that gives tasks to forked workers whenever that is safe and faster."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from time import perf_counter
+from typing import Any, Protocol
+
+from torch import Tensor
+
+from kuiper.boundary.watch import Watch
+from kuiper.learner.pool.codec import Codec
+from kuiper.learner.pool.memory import SharedMemory
+from kuiper.learner.pool.pace import SHORTEST_CALL, SHORTEST_TASK, Pace, chunks
+from kuiper.learner.pool.tasks import Runner, Task
+from kuiper.learner.pool.workers import NeedsOneProcess, Workers
+
+log = logging.getLogger(__name__)
+
+WARM_UP_SECONDS = 0.5
+"""Work that could be shared, after which an automatic pool starts its workers."""
+_TASKS_AHEAD = 8
+"""Tasks per process that are taken from an iterator at once."""
+
+
+class Context(Protocol):
+    """Everything that tasks use besides their arguments.
+
+    Attributes:
+        inherited, inherited_types: see `Codec`.
+    """
+
+    inherited: Sequence[Any]
+    inherited_types: tuple[type, ...]
+
+    def watch(self) -> Watch:
+        """Take a snapshot of the objects that neither tasks nor the parent may change unnoticed."""
+
+    def pack(self, task: Task) -> Any:
+        """Return the current values of all else that a task reads."""
+
+    def run(self, task: Task, packed: Any) -> tuple[Any, Any]:
+        """In a worker, compute a task with these values. Return its result, and the values that it has changed."""
+
+    def commit(self, changes: Any) -> None:
+        """In the parent, take over such changes."""
+
+
+class Pool(Runner):
+    """Computes tasks with the results, effects and errors that they have in one process.
+
+    Nothing that workers have done takes effect until all tasks of a call have succeeded. If a task raises, changes one
+    of the user's objects or would act on the outside, the workers are ended, and this process computes the call.
+    Workers are forked again after that, and whenever this process has changed such an object itself.
+
+    Args:
+        processes: returns how many workers may be busy now, given the bytes of data that they would share.
+        is_forced: True to use workers whether or not that is faster.
+        announce: tells the user how many processes compute, or why only one does.
+    """
+
+    def __init__(
+        self, context: Context, processes: Callable[[int], int], is_forced: bool, announce: Callable[[str], None]
+    ) -> None:
+        self._context, self._processes, self._is_forced, self._announce = context, processes, is_forced, announce
+        self._memory, self._pid = SharedMemory(), os.getpid()
+        self._codec = Codec(self._memory, context.inherited, context.inherited_types)
+        self._workers = Workers(self._compute, [self._memory.descriptor])
+        self._paces: defaultdict[str, Pace] = defaultdict(Pace)
+        self._watch, self._inherited = context.watch(), len(self._codec.inherited)
+        self._most, self._warm_up = sys.maxsize, 0.0 if is_forced else WARM_UP_SECONDS
+        self._obstacle, self._said = "", set[str]()
+
+    def width(self) -> int:
+        return min(self._most, self._processes(self._watch.data_bytes)) if os.getpid() == self._pid else 1
+
+    def split(self, kind: str, count: int, size: float = 1.0, unit: int = 1) -> list[slice]:
+        pace = self._paces[kind]
+        if count <= unit or not pace.is_due(count * size, self._is_forced) or (width := self.width()) < 2:
+            return [slice(0, count)]
+        smallest = math.ceil(SHORTEST_TASK / (pace.seconds * size * unit)) if pace.seconds else 1
+        parts = chunks(-(-count // unit), width, smallest)
+        return [slice(start * unit, min(end * unit, count)) for start, end in parts]
+
+    def map(self, kind: str, tasks: Iterable[Task]) -> Iterator[Any]:
+        if isinstance(tasks, list):
+            yield from self._call(kind, tasks)
+            return
+        tasks = iter(tasks)
+        while some := list(islice(tasks, _TASKS_AHEAD * width if (width := self.width()) > 1 else 1)):
+            yield from self._call(kind, some)
+
+    @contextmanager
+    def timing(self, kind: str, size: float) -> Iterator[None]:
+        began = perf_counter()
+        yield
+        self._paces[kind].note_alone(max(size, 1), perf_counter() - began)
+
+    def empty(self, shape: Sequence[int], like: Tensor) -> Tensor:
+        return self._memory.empty(shape, like.dtype) if self._is_running else super().empty(shape, like)
+
+    def writable(self, like: Tensor) -> Tensor:
+        return like if self._memory.offset_of(like) is not None else self._memory.empty(like.shape, like.dtype)
+
+    def shares(self, tensor: Tensor) -> bool:
+        return self._is_running and self._memory.offset_of(tensor) is not None
+
+    def close(self) -> str:
+        """End the workers. If the user has been told nothing yet, return what kept them from helping, or ""."""
+        self._workers.close()
+        self._memory.close()
+        return "" if self._said else self._obstacle or "the steps are too short to gain from more"
+
+    @property
+    def _is_running(self) -> bool:
+        return bool(self._workers) and os.getpid() == self._pid
+
+    def _call(self, kind: str, tasks: list[Task]) -> list[Any]:
+        pace, size, results = self._paces[kind], sum(task.size for task in tasks), []
+        if len(tasks) > 1 and pace.is_due(size, self._is_forced) and self.width() > 1:
+            while tasks and not self._is_forced and (pace.seconds is None or self._warm_up > 0):
+                with self.timing(kind, tasks[0].size):
+                    results.append(tasks[0].call())
+                if pace.seconds and pace.seconds * size >= SHORTEST_CALL:
+                    self._warm_up -= pace.seconds * tasks[0].size
+                tasks = tasks[1:]
+            if len(tasks) > 1 and pace.is_due(size, self._is_forced):
+                try:
+                    return results + self._in_workers(pace, tasks)
+                except NeedsOneProcess as reason:
+                    pace.note_failure()
+                    self._obstacle = str(reason)
+                    if pace.failures > 2:
+                        self._say(kind, f"one process computes the {kind}, because {reason}")
+        if tasks:
+            with self.timing(kind, sum(task.size for task in tasks)):
+                results += [task.call() for task in tasks]
+        return results
+
+    def _in_workers(self, pace: Pace, tasks: list[Task]) -> list[Any]:
+        began, lost, shared = perf_counter(), self._workers.lost, dict[Any, Tensor]()
+        order = sorted(range(len(tasks)), key=lambda index: -tasks[index].size)
+        packed = [(tasks[index], self._context.pack(tasks[index])) for index in order]
+        try:
+            encoded = [self._codec.dumps(each, shared) for each in packed]
+        except Exception as error:
+            raise NeedsOneProcess(str(error)) from error
+        try:
+            self._fork(min(len(tasks), self.width()))
+            answers = dict(zip(order, self._workers.run(encoded, self.width), strict=True))
+        except BaseException:
+            self._workers.close()
+            raise
+        finally:
+            if self._workers.lost > lost:
+                self._most = max(1, self.width() - self._workers.lost + lost)
+                log.warning("pool: a process was killed, perhaps for lack of memory; continuing with %d", self._most)
+        results = []
+        for _, answer in sorted(answers.items()):
+            result, changes = self._codec.loads(answer.result)
+            self._context.commit(changes)
+            results.append(result)
+            _print(answer.printed)
+        size, computing = sum(task.size for task in tasks), sum(answer.seconds for answer in answers.values())
+        pace.note_pooled(size, perf_counter() - began, computing, self._is_forced)
+        self._say("", f"up to {self.width()} processes compute; `pool: null` uses one")
+        return results
+
+    def _fork(self, count: int) -> None:
+        """Make sure that so many workers have the objects that this process has now."""
+        if not self._workers or self._watch.changed() or self._inherited != len(self._codec.inherited):
+            self._workers.close()
+            self._watch, self._inherited = self._context.watch(), len(self._codec.inherited)
+        if self._watch.obstacle:
+            raise NeedsOneProcess(self._watch.obstacle)
+        try:
+            self._workers.grow(count)
+        except OSError as error:
+            raise NeedsOneProcess(f"the system refuses more ({error.strerror})") from error
+
+    def _compute(self, encoded: bytes) -> bytes:
+        computed = self._context.run(*self._codec.loads(encoded))
+        if name := self._watch.changed():
+            raise NeedsOneProcess(f"your code changes {name}")
+        return self._codec.dumps(computed)
+
+    def _say(self, subject: str, text: str) -> None:
+        if subject not in self._said:
+            self._said.add(subject)
+            self._announce(text)
+
+
+def _print(printed: list[tuple[int, bytes]]) -> None:
+    for number, text in printed:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        with open(number, "wb", closefd=False) as stream:
+            stream.write(text)

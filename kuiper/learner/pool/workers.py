@@ -1,0 +1,142 @@
+"""Forked processes that each compute one task at a time."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import pickle
+import signal
+import sys
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from multiprocessing.connection import Connection, Pipe, wait
+from pathlib import Path
+from time import perf_counter
+from typing import NamedTuple, NoReturn
+
+from kuiper.learner.pool.isolation import Isolation
+
+STALL_SECONDS = 30.0
+"""Workers that use no CPU for so long are taken to wait for a thread or a lock that the fork has left behind."""
+_OMP_PAUSE_HARD = 2
+
+
+class NeedsOneProcess(Exception):
+    """Tasks may give another result in workers. The message is the reason, and continues the word "because"."""
+
+
+class Answer(NamedTuple):
+    """A task's encoded result, what it has printed by file descriptor, and its time."""
+
+    result: bytes
+    printed: list[tuple[int, bytes]]
+    seconds: float
+
+
+class Workers:
+    """Copies of this process as it is when they are added.
+
+    Args:
+        compute: turns an encoded task into an encoded result, in a worker.
+        kept: the file descriptors that workers use.
+
+    Attributes:
+        lost: the number of workers that have died.
+    """
+
+    def __init__(self, compute: Callable[[bytes], bytes], kept: Sequence[int]) -> None:
+        self._compute, self._kept = compute, kept
+        self._pids: dict[Connection, int] = {}
+        self.lost = 0
+
+    def __len__(self) -> int:
+        return len(self._pids)
+
+    def grow(self, count: int) -> None:
+        """Fork workers until there are `count`.
+
+        Raises:
+            OSError: the system refuses another process.
+        """
+        while len(self._pids) < count:
+            sys.stdout.flush()
+            sys.stderr.flush()
+            with suppress(AttributeError):  # A fork would wait for the OpenMP threads of its parent.
+                ctypes.CDLL(None).omp_pause_resource_all(_OMP_PAUSE_HARD)
+            (here, there), parent = Pipe(), os.getpid()
+            with there:
+                if not (pid := os.fork()):
+                    self._serve(there, parent)
+            self._pids[here] = pid
+
+    def run(self, tasks: Sequence[bytes], at_once: Callable[[], int]) -> list[Answer]:
+        """Give each task to the next free worker. The task of a worker that dies goes to another.
+
+        Args:
+            at_once: returns how many workers may be busy now.
+
+        Raises:
+            NeedsOneProcess: a worker has refused a task, or none is left.
+        """
+        waiting, answers, busy = deque(range(len(tasks))), dict[int, Answer](), dict[Connection, int]()
+        used = None
+        while waiting or busy:
+            idle = [link for link in self._pids if link not in busy]
+            for link in idle[: min(len(waiting), max(0, at_once() - len(busy)))]:
+                busy[link] = waiting.popleft()
+                with suppress(OSError):  # Its death is noticed below.
+                    link.send_bytes(tasks[busy[link]])
+            if not busy:
+                raise NeedsOneProcess("the other processes have died")
+            ready = wait(list(busy), STALL_SECONDS)
+            before, used = used, None if ready else self._cpu_times()
+            if not ready and used == before:
+                raise NeedsOneProcess("the other processes have stopped making progress")
+            for link in [link for link in busy if link in ready]:
+                try:
+                    answer = pickle.loads(link.recv_bytes())
+                except (EOFError, OSError):
+                    waiting.appendleft(busy.pop(link))
+                    self._end(link)
+                    self.lost += 1
+                    continue
+                if isinstance(answer, str):
+                    raise NeedsOneProcess(answer)
+                answers[busy.pop(link)] = answer
+        return [answers[index] for index in range(len(tasks))]
+
+    def close(self) -> None:
+        """End all workers, and wait until they are gone."""
+        for pid in self._pids.values():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        for link in list(self._pids):
+            self._end(link)
+
+    def _end(self, link: Connection) -> None:
+        link.close()
+        with suppress(ChildProcessError):
+            os.waitpid(self._pids.pop(link), 0)
+
+    def _cpu_times(self) -> list[list[str]]:
+        return [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13] for pid in self._pids.values()]
+
+    def _serve(self, link: Connection, parent: int) -> NoReturn:
+        def refuse(reason: str) -> NoReturn:  # It raises nothing, since the user's code could catch that.
+            with suppress(OSError):
+                link.send_bytes(pickle.dumps(reason))
+            os._exit(0)
+
+        try:
+            isolation = Isolation(parent, [*self._kept, link.fileno()], refuse)
+            while True:
+                task, began = link.recv_bytes(), perf_counter()
+                result = self._compute(task)
+                link.send_bytes(pickle.dumps(Answer(result, isolation.printed(), perf_counter() - began)))
+        except NeedsOneProcess as reason:
+            refuse(str(reason))
+        except BaseException as error:  # The parent repeats the task, and so raises it with the user's own frames.
+            refuse(f"another process got {type(error).__name__}: {error!s:.200}")
+        finally:
+            os._exit(0)

@@ -1,0 +1,118 @@
+"""The state of a learner that a pool's tasks read and change, besides their arguments."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Collection
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.batchnorm import _BatchNorm
+
+from kuiper._base.tensors import owner, same_values
+from kuiper.boundary.seeding import global_states, set_global_states
+from kuiper.boundary.watch import Watch
+from kuiper.learner.engines.builtin import Batched, Sequential
+from kuiper.learner.engines.poisoned import Poisoned
+from kuiper.learner.learner import Learner
+from kuiper.learner.pool.tasks import Task
+from kuiper.learner.pool.workers import NeedsOneProcess
+from kuiper.optim import Optimizer
+
+_IN_TASKS = ("labels", "inputs", "samples")
+"""What the attacks act on that run while a node trains."""
+
+
+class TaskContext:
+    """The `Context` of a pool for one job.
+
+    Args:
+        allow: the spec's `allow`.
+        earlier_modules: the names of the modules that were imported before any of the user's.
+        builder: of the job. Some parts refer to it, but tasks use none of the other objects that it has built.
+    """
+
+    inherited_types: tuple[type, ...] = (Learner, Sequential, Batched, Poisoned)
+
+    def __init__(
+        self, learner: Learner, optimizer: Optimizer, allow: Collection[str], earlier_modules: Collection[str], builder: object
+    ) -> None:
+        self._learner, self._optimizer, self._allow, self._earlier = learner, optimizer, allow, earlier_modules
+        self._builder = builder
+        self._model, self._adversary, data = learner.model, learner.batches.adversary, learner.data
+        samples = data.train_x, data.train_y, data.test_x, data.test_y, data.validation_x, data.validation_y
+        parts = self._model, optimizer, data, learner.batches.poisoning, *samples
+        self.inherited = [each for each in parts if each is not None]
+
+    def watch(self) -> Watch:
+        model, batches, step = self._model, self._learner.batches, self._model.step
+        roots = {"model": model.module, **step.user_objects(), "a metric or loss": model.task}
+        if self._adversary.acts_on in _IN_TASKS:
+            roots["attack"] = [self._adversary.attack, batches.poisoning]
+        roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}
+        frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter)]
+        loaded: list[Any] = [*model.trainable.values(), *model.statistics.values()]
+        ignored = [(vars(layer), "training") for layer in model.module.modules()]
+        for layer, name in (owner(model.module, name) for name in model.statistics):  # `forward` may assign them
+            ignored += [(table, name) for table in (vars(layer), layer._buffers) if name in table]
+            loaded += [layer.num_batches_tracked] if isinstance(layer, _BatchNorm) else []
+        watch = Watch(
+            roots,
+            self._learner.data,
+            [model, step, model.messages, self._adversary, self._builder, *loaded, *frozen],
+            ignored,
+            self._allow,
+        )
+        watch.sample("a frozen parameter", frozen)
+        watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
+        watch.mark("the set of imported modules", lambda: len(sys.modules))
+        watch.mark("a setting of PyTorch or of the process", _process_settings)
+        for each in (model, batches, self._optimizer):  # A subclass of an algorithm may assign these.
+            names = [name for name in getattr(each, "__dict__", ()) if not name.startswith("_") and name != "seeds"]
+            watch.mark("a setting of the job", lambda each=each, names=names: [vars(each)[name] for name in names])  # type: ignore[misc]
+        return watch
+
+    def pack(self, task: Task) -> tuple[Any, ...]:
+        model = self._model
+        tensors = [model.theta, *model.statistics.values()] if task.reads_module else []
+        return model.step.lend(task.nodes), model.messages.lend(task.nodes), tensors, torch.is_grad_enabled()
+
+    def run(self, task: Task, packed: tuple[Any, ...]) -> tuple[Any, tuple[Any, ...]]:
+        model, (step, messages, tensors, needs_gradients) = self._model, packed
+        model.step.borrow(step)
+        model.messages.borrow(messages)
+        if tensors:
+            self._load(tensors)
+        before, seeds = global_states(), model.seeds
+        with torch.set_grad_enabled(needs_gradients):
+            result = task.call()
+        after, keyed = global_states(), 0 if model.seeds == seeds else len(before) if model.seeds_all else 1
+        if after[keyed:] != before[keyed:]:
+            raise NeedsOneProcess("your code draws random numbers that depend on earlier batches")
+        if tensors and not all(map(same_values, [model.theta, *model.statistics.values()], tensors)):
+            raise NeedsOneProcess("your code changes the model while it is evaluated")
+        return result, (model.step.give_back(), model.messages.give_back(), after[:keyed], self._adversary.has_changed)
+
+    def commit(self, changes: tuple[Any, ...]) -> None:
+        step, uploads, generators, attack_has_changed = changes
+        self._model.step.take_back(step)
+        self._model.messages.take_back(uploads)
+        set_global_states(generators)  # The user's optimizer or algorithm may draw from them next.
+        if attack_has_changed is not None:
+            self._adversary.has_changed = self._adversary.has_changed or attack_has_changed
+
+    @torch.no_grad()
+    def _load(self, tensors: list[Tensor]) -> None:
+        model = self._model
+        model.theta.copy_(tensors[0])
+        model.refresh()
+        for statistic, values in zip(model.statistics.values(), tensors[1:], strict=True):
+            statistic.copy_(values)
+        model.module.eval()
+
+
+def _process_settings() -> list[Any]:
+    kernels = torch.backends.mkldnn.enabled, torch.are_deterministic_algorithms_enabled(), torch.get_num_threads()
+    return [torch.get_default_dtype(), *kernels, os.getcwd(), dict(vars(os.environ).get("_data", ()))]

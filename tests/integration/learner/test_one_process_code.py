@@ -1,0 +1,178 @@
+"""Code that works only in one process gives the result, output and files of one process, whatever `pool` is."""
+
+import json
+import textwrap
+from typing import NamedTuple
+
+import pytest
+
+from tests.support import forked
+from tests.support.jobs import trajectory, write_spec
+
+MINE = """
+import itertools, logging, os, queue, random, threading, warnings
+from pathlib import Path
+import numpy as np
+import torch
+from torch.nn import functional as F
+
+HERE = Path(__file__).parent
+X, Y = torch.randn(96, 4, generator=torch.Generator().manual_seed(0)), torch.arange(96) % 3
+
+
+class Net(torch.nn.Linear):
+    def __init__(self):
+        super().__init__(4, 3)
+
+
+def data():
+    return torch.utils.data.TensorDataset(X, Y), torch.utils.data.TensorDataset(X[:48], Y[:48])
+
+
+def server(model, clients, step):
+    pass
+
+
+def update(model, batches, optimizer, node, step):
+    scale = 1 + float(factor(model, node, step)) % 1 if step > 2 else 1  # Workers are running by then.
+    for x, y in batches:
+        optimizer.zero_grad()
+        (loss := scale * F.cross_entropy(model(x), y)).backward()
+        optimizer.step()
+    return loss.detach()
+
+
+def factor(model, node, step):
+    return 0
+
+"""
+
+
+class Way(NamedTuple):
+    """Code that replaces a part of `MINE`, and a word of the reason for one process; None if workers keep computing."""
+
+    code: str
+    reason: str | None
+    conf: dict = {}
+
+
+def factor(body, before=""):
+    return f"{before}\ndef factor(model, node, step):\n" + textwrap.indent(textwrap.dedent(body).strip(), "    ") + "\n"
+
+
+SERVER = {"server_update": {"_target_": "mine.server"}}
+DATASET = """
+class Samples(torch.utils.data.Dataset):
+    def __init__(self, name):
+        {init}
+    def __len__(self):
+        return 96
+    def __getitem__(self, index):
+        {item}
+def data():
+    return Samples("train"), Samples("test")
+"""
+WAYS = {
+    "global dict by client": Way(factor("SEEN[node] = SEEN.get(node, 0) + 0.3\nreturn SEEN[node]", "SEEN = {}"), "mine.SEEN"),
+    "global number": Way(factor("global CALLS\nCALLS += 1\nreturn CALLS / 7", "CALLS = 0"), "mine.CALLS"),
+    "global array": Way(factor("TABLE[node, 5] += 0.3\nreturn TABLE[:, 5].sum()", "TABLE = np.zeros((6, 50_000))"), "mine.TABLE"),
+    "tensor through .data": Way(factor("SUM.data[node] += 0.3\nreturn SUM.sum()", "SUM = torch.zeros(6)"), "mine.SUM"),
+    "module imported late": Way(factor("import helper\nhelper.calls += 1\nreturn helper.calls / 7"), "helper.calls"),
+    "attribute of a class": Way(factor("Net.calls = getattr(Net, 'calls', 0) + 1\nreturn Net.calls / 7"), "Net.calls"),
+    "default argument": Way("def factor(model, node, step, seen=[]):\n    seen.append(node)\n    return len(seen) / 7", "mine.factor"),
+    "counter on the model": Way(factor("model.calls = getattr(model, 'calls', 0) + 1\nreturn model.calls / 7"), "model.calls"),
+    "closure": Way("def make():\n    calls = 0\n    def factor(*_):\n        nonlocal calls\n        calls += 1\n        return calls / 7\n    return factor\nfactor = make()", "closure"),
+    "callable class": Way("class Factor:\n    __slots__ = ('calls',)\n    def __call__(self, *_):\n        self.calls = getattr(self, 'calls', 0) + 1\n        return self.calls / 7\nfactor = Factor()", "mine.factor"),
+    "cache of a function": Way(factor("return drawn(node)", "import functools\n@functools.cache\ndef drawn(node):\n    return random.random()"), None),
+    "NumPy generator": Way(factor("return RNG.random()", "RNG = np.random.default_rng(0)"), "mine.RNG"),
+    "torch generator": Way(factor("return torch.rand((), generator=RNG)", "RNG = torch.Generator().manual_seed(0)"), "mine.RNG"),
+    "Python generator": Way(factor("return next(COUNT) / 7", "COUNT = (each for each in itertools.count())"), "mine.COUNT"),
+    "environment": Way(factor("os.environ['SEEN'] = os.environ.get('SEEN', '') + 'x'\nreturn len(os.environ['SEEN']) / 7"), "setting"),
+    "global of the server": Way(factor("return SHARED['step'] / 7", "SHARED = {'step': 0}\ndef server(model, clients, step):\n    SHARED['step'] = step"), None, SERVER),
+    "array of the server": Way(factor("return SHARED[7]", "SHARED = np.zeros(50_000)\ndef server(model, clients, step):\n    SHARED[7] += 0.3"), None, SERVER),
+    "data that the server changes": Way("def server(model, clients, step):\n    X.mul_(0.9)", None, SERVER),
+    "print": Way(factor("print('said', node, step)\nos.write(2, b'said again\\n')\nreturn 0"), None),
+    "logging": Way(factor("LOG.info('said %d %d', node, step)\nreturn 0", "LOG = logging.getLogger('mine')\nLOG.setLevel('INFO')\nLOG.addHandler(logging.StreamHandler())"), None),
+    "warning": Way(factor("warnings.warn('said once')\nreturn 0"), None),
+    "open log file": Way(factor("print(node, step, file=FILE, flush=True)\nreturn 0", "FILE = open(HERE / 'written', 'a')"), "mine.FILE"),
+    "appended file": Way(factor("with open(HERE / 'written', 'a') as file:\n    print(node, step, file=file)\nreturn 0"), "writes a file"),
+    "torch.save": Way(factor("""
+        total = (torch.load(HERE / "saved") if (HERE / "saved").exists() else 0) + 0.3
+        torch.save(total, HERE / "saved")
+        return total"""), "writes a file"),
+    "file as a stream": Way(factor("return FILE.read(1)[0] / 7", "FILE = open(__file__, 'rb', buffering=0)"), "mine.FILE"),
+    "thread": Way(factor("ASKED.put(node)\nreturn ANSWERS.get()", """
+ASKED, ANSWERS = queue.SimpleQueue(), queue.SimpleQueue()
+def answer():
+    for count in itertools.count():
+        ANSWERS.put(ASKED.get() + count / 7)
+threading.Thread(target=answer, daemon=True).start()"""), "thread"),
+    "executor": Way(factor("return THREADS.submit(lambda: node / 7).result()", "from concurrent.futures import ThreadPoolExecutor\nTHREADS = ThreadPoolExecutor(1)\nTHREADS.submit(int).result()"), "thread"),
+    "wandb.log": Way(factor("wandb.log({'node': node})\nreturn wandb.run.step / 7", "import wandb\nif 'KUIPER_RUN' in os.environ:\n    wandb.init(mode='offline', dir=HERE, settings={'console': 'off'})"), "wandb"),
+    "HDF5 file": Way("import h5py\n" + DATASET.format(
+        init="with h5py.File(HERE / f'{name}.h5', 'w') as file:\n            file['x'] = X.numpy()\n        self.file = h5py.File(HERE / f'{name}.h5', 'r')",
+        item="return torch.from_numpy(self.file['x'][index]), index % 3"), None),
+    "loader_workers": Way(DATASET.format(init="pass", item="return X[index] + torch.rand(4), index % 3"), None, {"loader_workers": 1}),
+    "counter in a Dataset": Way(DATASET.format(init="self.reads = [0] * 96", item="self.reads[index] += 1\n        return X[index] * (self.reads[index] > 2), index % 3"), "dataset"),
+    "draws in evaluation": Way("class Net(Net):\n    def forward(self, x):\n        return F.dropout(super().forward(x), 0.5, True)", "random numbers"),
+    "threads of torch": Way(factor("return (torch.ones(300, 300) @ torch.ones(300, 300)).exp2().isinf().sum() / 7"), None, {"threads": 2}),
+}
+CONF = {"algorithm": {"fedavg": {"clients_per_round": 5, "overcommit": 1, "local_steps": 2}}, "num_workers": 6, "rounds": 9, "batch_size": 4,
+        "model": {"_target_": "mine.Net"}, "dataset": {"_target_": "mine.data"}, "local_update": {"_target_": "mine.update"},
+        "task": "classification", "eval_interval": 2, "eval_batch_size": 16, "self_check": False,
+        "schedule": {"_target_": "tests.support.eager_pool.constant"}}
+
+
+def outcome(folder, way, pool):
+    """Return all that a run has left, and what it has said about its pool."""
+    folder.mkdir()
+    (folder / "mine.py").write_text(MINE + way.code)
+    (folder / "helper.py").write_text("calls = 0\n")
+    spec = write_spec(folder, "job", CONF | way.conf | {"pool": pool}, 0, allow=["mine", "tests.support"])
+    run_dir = forked.follow(spec, simulate=True)
+    lines = (run_dir / "ps" / "log").read_text().splitlines()
+    said = [line.replace(str(folder), "") for line in lines if "said" in line]
+    logged = [json.loads(line)["msg"] for line in lines if line.startswith("{")]
+    files = [path.read_text() for path in folder.glob("written")]
+    return (trajectory(run_dir), said, files), " ".join(each for each in logged if each.startswith("pool: "))
+
+
+@pytest.mark.parametrize("pool", ["auto", 3])
+@pytest.mark.parametrize("name", WAYS)
+def test_a_way_of_writing_gives_the_result_of_one_process(name, pool, tmp_path):
+    way = WAYS[name]
+    if "threads" in way.conf and pool == "auto":
+        way = way._replace(reason="threads")
+    (alone, _), (pooled, said) = outcome(tmp_path / "alone", way, None), outcome(tmp_path / "pooled", way, pool)
+    assert pooled == alone
+    assert ("up to" in said and "because" not in said) if way.reason is None else way.reason in said, said
+
+
+def test_an_exception_in_a_worker_shows_the_users_line(tmp_path):
+    (tmp_path / "mine.py").write_text(MINE + factor("return 1 / (node - 4)"))
+    job = forked.Forked(write_spec(tmp_path, "job", CONF | {"pool": 2}, 0, allow=["mine", "tests.support"]), simulate=True)
+    error = json.loads((job.run_dir / "ps" / "error.json").read_text())
+    assert error["type"] == "ZeroDivisionError" and "in factor: return 1 / (node - 4)" in error["message"]
+    assert "up to 2" in (job.run_dir / "ps" / "log").read_text()
+
+
+@pytest.mark.parametrize("left", [2, 1])
+def test_the_task_of_a_killed_worker_is_computed_again_with_fewer_workers(left, tmp_path):
+    code = factor(f"""
+        workers = [pid for pid in os.listdir("/proc") if pid.isdigit() and parent_of(pid) == PARENT]
+        if os.getpid() != PARENT and (node, step) == (4, 3) and len(workers) > {2 if left == 2 else 0}:
+            os.kill(os.getpid(), 9)
+        return node / 7""", PARENT_OF)
+    conf = {"algorithm": {"fedavg": {"clients_per_round": 6, "overcommit": 1, "local_steps": 2}}, "rounds": 4}
+    (alone, _), (pooled, said) = (outcome(tmp_path / str(pool), Way(code, None, conf), pool) for pool in (None, 3))
+    assert pooled == alone and "killed" in said and f"with {left}" in said
+
+
+PARENT_OF = """
+PARENT = os.getpid()
+def parent_of(pid):
+    try:
+        return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+    except OSError:
+        return 0
+"""
