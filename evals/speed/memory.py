@@ -86,7 +86,7 @@ def write_spec(case: Case, folder: Path) -> Path:
     (folder / "noise.py").symlink_to(HERE / "large" / "noise.py")
     (folder / "groups" / "dataset").mkdir(parents=True)
     (folder / "groups" / "dataset" / "noise.yaml").write_text(yaml.safe_dump(NOISE))
-    conf = {**COMMON, **MODELS[case.model], **case.conf, "num_workers": case.nodes}
+    conf = {"pool": None, **COMMON, **MODELS[case.model], **case.conf, "num_workers": case.nodes}
     conf["rounds" if isinstance(conf["algorithm"], dict) else "steps"] = 3
     hosts = {"ps_ip": "localhost", "worker_ips": [f"localhost:{case.processes}"]}
     spec = {"job_name": folder.name, "log_path": str(folder / "logs"), "allow": ["noise"], "job_conf": conf}

@@ -45,8 +45,8 @@ _LIBRARIES = frozenset({
 _MOST_OBJECTS = 500_000
 _SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
 """Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""
-_SAMPLED_ARRAYS, _SAMPLED_BYTES = 16, 2048
-"""Of a dataset's largest arrays, so many are compared, each in so many bytes."""
+_SAMPLED_ARRAYS, _SAMPLED_VALUES = 16, 256
+"""Of a dataset's largest arrays, so many are compared, each in so many values."""
 _SMALL_BYTES = 1 << 16
 
 
@@ -105,7 +105,9 @@ class Watch:
             self.obstacle = f"your objects cannot be inspected ({type(error).__name__}: {error})"
         for thread in threading.enumerate():
             started = getattr(thread, "_target", None) or getattr(thread, "function", type(thread))
-            if (id(thread) in self._seen and id(thread) not in self._unwatched) or self._is_users(getattr(started, "__module__", None)):
+            if (id(thread) in self._seen and id(thread) not in self._unwatched) or self._is_users(
+                getattr(started, "__module__", None)
+            ):
                 self.obstacle = f"your code uses the thread {thread.name}"
 
     def mark(self, name: str, read: Callable[[], Any]) -> None:
@@ -116,10 +118,10 @@ class Watch:
         """Also watch the version counters of tensors, and a few values of the largest tensors and arrays."""
         dense = [each for each in arrays if not isinstance(each, Tensor) or each.layout is torch.strided]
         tensors = [each for each in dense if isinstance(each, Tensor) and not each.is_inference()]
-        largest = sorted(dense, key=lambda each: -each.nbytes)[:_SAMPLED_ARRAYS]
+        largest = list(map(_bits, sorted(dense, key=lambda each: -each.nbytes)[:_SAMPLED_ARRAYS]))
         self.data_bytes += sum(each.nbytes for each in dense)
         self.mark(name, lambda: list(map(operator.attrgetter("_version"), tensors)))
-        self.mark(name, lambda: [_checksum(each, is_sampled=True) for each in largest])
+        self.mark(name, lambda: list(map(_sample, largest)))
 
     def changed(self) -> str:
         """Return the name of an object that has changed since the snapshot, or ""."""
@@ -131,7 +133,10 @@ class Watch:
                     keys = [*live, *copy] if isinstance(copy, dict) and name.endswith(".") else []
                     differing = (key for key in keys if not _same(live.get(key, self), copy.get(key, self)))
                     return f"{name}{next(differing, '')}".removesuffix(".")
-        return next((name for name, read, first in self._marks if not _same(read(), first)), "")
+        for name, read, first in self._marks:
+            if not (_equal(now := read(), first) or _same(now, first)):
+                return name
+        return ""
 
     def _is_users(self, module: str | None) -> bool:
         package, file = str(module).partition(".")[0], getattr(sys.modules.get(module or ""), "__file__", None)
@@ -271,21 +276,26 @@ def _position(file: io.IOBase) -> int | None:
     return None
 
 
-def _checksum(array: Any, is_sampled: bool = False) -> tuple[Any, ...]:
-    """Return the CRC of a small array. Of a large one, return that of a sample and the sum of all its bits."""
-    if isinstance(array, Tensor):
-        try:
-            array = array.detach().view(getattr(torch, f"int{8 * min(8, array.element_size())}")).numpy()
-        except (RuntimeError, TypeError):  # It is sparse or quantized, or was made under vmap.
-            return ()
-    if array.nbytes <= (_SAMPLED_BYTES if is_sampled else _SMALL_BYTES):
+def _bits(array: Tensor | np.ndarray) -> np.ndarray:
+    """Return an array on the same memory; an empty one for a tensor that is sparse, quantized or made under vmap."""
+    if not isinstance(array, Tensor):
+        return array
+    with suppress(RuntimeError, TypeError):
+        return array.detach().view(getattr(torch, f"int{8 * min(8, array.element_size())}")).numpy()
+    return np.empty(0)
+
+
+def _sample(array: np.ndarray) -> bytes:
+    return array.flat[:: array.size // _SAMPLED_VALUES | 1].tobytes()
+
+
+def _checksum(value: Tensor | np.ndarray) -> tuple[Any, ...]:
+    """Return the CRC of a small array. Of a large one, return the sum of its bits, and a sample for permutations."""
+    if (array := _bits(value)).nbytes <= _SMALL_BYTES:
         return array.shape, zlib.crc32(array.tobytes())
-    sampled = array.shape, zlib.crc32(array.flat[:: array.nbytes // _SAMPLED_BYTES | 1].tobytes())
-    if is_sampled:
-        return sampled
     raw = array.ravel("K").view(np.uint8)
     whole = len(raw) // 8 * 8
-    return *sampled, int(raw[:whole].view(np.uint64).sum()), raw[whole:].tobytes()
+    return array.shape, _sample(array), int(raw[:whole].view(np.uint64).sum()), raw[whole:].tobytes()
 
 
 def _equal(first: Any, second: Any) -> bool:

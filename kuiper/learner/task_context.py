@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import pickle
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import torch
@@ -37,14 +38,20 @@ class TaskContext:
     inherited_types: tuple[type, ...] = (Learner, Sequential, Batched, Poisoned)
 
     def __init__(
-        self, learner: Learner, optimizer: Optimizer, allow: Collection[str], earlier_modules: Collection[str], builder: object
+        self,
+        learner: Learner,
+        optimizer: Optimizer,
+        allow: Collection[str],
+        earlier_modules: Collection[str],
+        builder: object,
     ) -> None:
         self._learner, self._optimizer, self._allow, self._earlier = learner, optimizer, allow, earlier_modules
         self._builder = builder
+        self._generators: tuple[object, ...] = ()  # in a worker, as its last task has left them
         self._model, self._adversary, data = learner.model, learner.batches.adversary, learner.data
         samples = data.train_x, data.train_y, data.test_x, data.test_y, data.validation_x, data.validation_y
         parts = self._model, optimizer, data, learner.batches.poisoning, *samples
-        self.inherited = [each for each in parts if each is not None]
+        self.inherited: Sequence[Any] = [each for each in parts if each is not None]
 
     def watch(self) -> Watch:
         model, batches, step = self._model, self._learner.batches, self._model.step
@@ -85,21 +92,23 @@ class TaskContext:
         model.messages.borrow(messages)
         if tensors:
             self._load(tensors)
-        before, seeds = global_states(), model.seeds
+        before, seeds = self._generators or global_states(), model.seeds
         with torch.set_grad_enabled(needs_gradients):
             result = task.call()
-        after, keyed = global_states(), 0 if model.seeds == seeds else len(before) if model.seeds_all else 1
+        after = self._generators = global_states()
+        keyed = 0 if model.seeds == seeds else len(before) if model.seeds_all else 1
         if after[keyed:] != before[keyed:]:
             raise NeedsOneProcess("your code draws random numbers that depend on earlier batches")
         if tensors and not all(map(same_values, [model.theta, *model.statistics.values()], tensors)):
             raise NeedsOneProcess("your code changes the model while it is evaluated")
-        return result, (model.step.give_back(), model.messages.give_back(), after[:keyed], self._adversary.has_changed)
+        generators = pickle.dumps(after[:keyed])  # The pool's pickler would look at each of their 625 numbers.
+        return result, (model.step.give_back(), model.messages.give_back(), generators, self._adversary.has_changed)
 
     def commit(self, changes: tuple[Any, ...]) -> None:
         step, uploads, generators, attack_has_changed = changes
         self._model.step.take_back(step)
         self._model.messages.take_back(uploads)
-        set_global_states(generators)  # The user's optimizer or algorithm may draw from them next.
+        set_global_states(pickle.loads(generators))  # The user's optimizer or algorithm may draw from them next.
         if attack_has_changed is not None:
             self._adversary.has_changed = self._adversary.has_changed or attack_has_changed
 

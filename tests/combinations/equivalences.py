@@ -111,6 +111,7 @@ EXACT = {
     "checkpoints": _with_checkpoints,
     "more evaluations": lambda job: job.changed(eval_interval=1 if "eval_interval" in job.conf else 2),
     "idle server_update": lambda job: _with_server_update(job, "idle"),
+    "pool": lambda job: job.changed(pool=2),
     "self-check": lambda job: job.changed(self_check=not job.conf["self_check"]),
 }
 """The changes after which a run is bitwise identical."""
@@ -133,7 +134,6 @@ OBJECTS = {
 }
 PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),
-    "pool": lambda job: job.changed(pool=2),
 }
 CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS | {"mean in server_update": _mean_at_the_server, "inline parts": _inline_parts}
 
@@ -207,8 +207,8 @@ def _sets_of_changes(job: Job) -> list[list[str]]:
     steps = ["train_step", "global_model", "model_loss", "lightning"]
     steps += [] if "local_update" in job.declared("algorithm").get("_refuses_", ()) else ["local_update"] * 4
     return [
-        [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update"],
-        [rng.choice(steps), "self-check", *objects[:2]],
+        [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update", "pool"],
+        [rng.choice(steps), "self-check", *objects[:2], *["pool"] * (rng.random() < 0.3)],
         ["built-in step", "own loss", "engine", *objects[2:], "mean in server_update", "inline parts"],
     ]
 
@@ -266,7 +266,7 @@ class _Comparison:
 
     def _run(self, job: Job, applied: list[str]) -> Outcome:
         if applied[0] in PLACEMENTS:
-            return as_processes(job, self.root, 0 if "pool" in applied else 2)
+            return as_processes(job, self.root, 2)
         return simulate(job, self.root, tuple(name for name in applied if name in STOPS))
 
     def _beyond_rounding(self, found: dict[Any, float]) -> dict[Any, float]:

@@ -17,6 +17,7 @@ from safetensors.torch import load_file, save_file
 
 from kuiper.cluster.restart.fork import parent_record
 from kuiper.cluster.runs.run_state import RunState
+from kuiper.compat.keys import fixed_pool
 from kuiper.config.compose import compose, dump
 from kuiper.errors import JobFailed
 from kuiper.files.phases import PHASES
@@ -25,6 +26,7 @@ from kuiper.record.perf import load_perf
 from kuiper.runtime import timed_checkpoints
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
+from kuiper.runtime.cores import Cores
 from kuiper.runtime.process import Process
 from tests.combinations.jobs import Job, loaded
 from tests.support import forked
@@ -79,13 +81,13 @@ def simulate(job: Job, root: Path, continued: tuple[str, ...] = (), nudge: int =
 
 
 def as_processes(job: Job, root: Path, workers: int) -> Outcome:
-    """Run a job with so many worker processes, or as a simulation in a process of its own if there are none."""
+    """Run a job with so many worker processes."""
     with tempfile.TemporaryDirectory(dir=root) as folder:
         job = _with_initial_weights(job, root, Path(folder))
         hosts = {"ps_ip": f"localhost:{min(2, job.conf.get('num_servers', 1))}", "worker_ips": [f"localhost:{workers}"]}
         path = Path(folder, "job.yml")
-        path.write_text(yaml.safe_dump(job.spec(root, log_path=f"{folder}/logs", **(hosts if workers else {}))))
-        return _read(forked.follow(path, simulate=not workers))
+        path.write_text(yaml.safe_dump(job.spec(root, log_path=f"{folder}/logs", **hosts)))
+        return _read(forked.follow(path))
 
 
 def _configure(job: Job, root: Path) -> dict[str, Any]:
@@ -106,7 +108,7 @@ def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
 def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, nudge: int) -> None:
     (run_dir / "ps").mkdir(parents=True, exist_ok=True)
     (run_dir / "config.yaml").write_text(dump(config))
-    process = Process(config, run_dir, 0, resume=resume)
+    process = Process(config, run_dir, 0, resume=resume, pool=Cores(1) if fixed_pool(config["conf"]) else None)
     record, build = process.recorder.step, process.builder.module
 
     def leave():

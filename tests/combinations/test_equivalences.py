@@ -16,7 +16,6 @@ SEEDS, JOBS_PER_SEED = 40, 4
 PLACED = [
     *(("processes", f"algorithm={name}") for name in ("parameter_server", "all_reduce", "byzsgd", "diloco", "fedavg", "fedper", "fedbuff", "d_psgd")),
     *(("processes", each) for each in ("local_update=own", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
-    ("pool", "model=batch_norm"),
 ]
 """Real processes take seconds, so they run one job with each of these choices."""
 

@@ -55,6 +55,9 @@ class Toy:
     def weighted_sum(self, rows: Tensor, weights: np.ndarray) -> Tensor:
         return ordered_sum(rows, weights.tolist())
 
+    def evaluate_all(self, models: list[Tensor]) -> list[dict[str, float]]:
+        return list(map(self.evaluate, models))
+
     def evaluate(self, theta: Tensor) -> dict[str, float]:
         """Of the first value x: top_1 is 10 |x|, top_5 is 10 |x| + 5, the loss x * x."""
         x = abs(float(theta[0]))

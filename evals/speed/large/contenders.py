@@ -18,7 +18,7 @@ import yaml
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 HERE = Path(__file__).parent
-MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps", "fedkd", "clusters")]
+MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps", "fedkd", "clusters", "without")]
 MODULES += [HERE.parents[2] / "examples" / name / f"{name}.py" for name in ("fedproto", "fedamp")]
 """The modules that a job may name targets in."""
 PATIENCE = 300.0
@@ -87,7 +87,7 @@ def _gate(folder: Path, name: str) -> Iterator[tuple[str, socket.socket]]:
 
 @contextmanager
 def job(folder: Path, name: str, conf: Mapping[str, Any], processes: int, checkout: Path) -> Iterator[Contender]:
-    """Submit a job with the kuiper of a checkout; a simulation if `processes` is 1."""
+    """Submit a job with the kuiper of a checkout; a simulation in one process if `processes` is 1."""
     with _gate(folder, name) as (path, listener):
         hosts = {"ps_ip": "localhost", "worker_ips": [f"localhost:{processes}"]}
         spec = {"job_name": name, "log_path": str(folder / "logs"), "allow": [each.stem for each in MODULES]}
@@ -96,7 +96,9 @@ def job(folder: Path, name: str, conf: Mapping[str, Any], processes: int, checko
             with suppress(FileExistsError):
                 (folder / each.name).symlink_to(each)
         file = folder / f"{name}.yml"
-        file.write_text(yaml.safe_dump(spec | {"job_conf": {**conf, "schedule": {"gate": {"path": path}}}}))
+        file.write_text(
+            yaml.safe_dump(spec | {"job_conf": {"pool": None, **conf, "schedule": {"gate": {"path": path}}}})
+        )
         manager = [sys.executable, str(checkout / "manager.py")]
         [submitted] = json.loads(subprocess.check_output([*manager, "submit", str(file), "--json", "-q"]))
         try:

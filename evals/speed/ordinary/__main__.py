@@ -2,7 +2,7 @@
 
     python -m evals.speed.ordinary [--only TEXT]
 
-A full run writes results.json, the table in docs/speed.md and the first line of the README's table.
+A full run writes results.json and the table in docs/speed.md.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from evals.speed.ordinary.jobs import JOBS, measure
 
 ROOT, RESULTS = Path(__file__).parents[3], Path(__file__).with_name("results.json")
 TABLE = re.compile(r"(?<=<!-- table ordinary -->\n).*?(?=<!-- end -->)", re.DOTALL)
-README_CELL = re.compile(r"(#an-ordinary-project\)[^|\n]*\|[^|\n]*\| )[^|\n]*(?= \|)")
 HEADINGS = "Job", "Rounds", "Plain loop", "Tuned loop", "kuiper", "Ratio to plain loop", "To tuned loop (quartiles)"
 Seconds = Mapping[str, list[float]]
 
@@ -44,14 +43,11 @@ def line(name: str, seconds: Seconds) -> str:
 
 
 def publish(results: Mapping[str, Any]) -> None:
-    """Write the table in docs/speed.md and the time ratios in the README."""
+    """Write the table in docs/speed.md."""
     lines = [line(name, seconds) for name, seconds in results["jobs"].items()]
     table = [results["measured_with"], "", f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|", *lines, ""]
-    page, readme = ROOT / "docs" / "speed.md", ROOT / "README.md"
+    page = ROOT / "docs" / "speed.md"
     page.write_text(TABLE.sub(lambda _: "\n".join(table), page.read_text(), count=1))
-    mlp, *cnns = (ratios(seconds, "plain")[1] for seconds in results["jobs"].values())
-    cell = f"{mlp:.2f} with an MLP, {min(cnns):.2f}-{max(cnns):.2f} with CNNs"
-    readme.write_text(README_CELL.sub(lambda found: found[1] + cell, readme.read_text()))
 
 
 def main() -> None:

@@ -15,6 +15,7 @@ from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper.learner.pool.memory import SharedMemory
 
 _INLINE_BYTES = 1 << 12
+_PLAIN = frozenset({int, float, bool, str, bytes, tuple, list, dict, type(None)})
 _COPIED = frozenset({"builtins", "collections", "functools", "kuiper", "numpy", "pickle", "torch"})
 """The packages whose objects may be copied. A copy of the user's object would hide changes to it."""
 
@@ -48,6 +49,8 @@ class Codec:
         """
 
         def reference(each: Any) -> Any:
+            if type(each) in _PLAIN:
+                return None
             if isinstance(each, self._types):
                 self.inherited[id(each)] = each
             if id(each) in self.inherited:
@@ -59,13 +62,13 @@ class Codec:
             return None
 
         pickler = pickle.Pickler(stream := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
-        pickler.persistent_id = reference  # type: ignore[method-assign,assignment]
+        pickler.persistent_id = reference  # type: ignore[method-assign]
         pickler.dump(value)
         return stream.getvalue()
 
     def loads(self, data: bytes) -> Any:
         unpickler = pickle.Unpickler(io.BytesIO(data))
-        unpickler.persistent_load = self._resolved  # type: ignore[method-assign,assignment]
+        unpickler.persistent_load = self._resolved  # type: ignore[method-assign]
         return unpickler.load()
 
     def _described(self, tensor: Tensor, shared: dict[Any, Tensor] | None) -> tuple[Any, ...]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 SHORTEST_CALL = 0.01
 """Seconds. Handing out less work costs about as much as it saves."""
-SHORTEST_TASK = 0.002
+SHORTEST_TASK = 0.005
 _GAIN = 0.9
 _LOSSES, _LONG_REST = 3, 32
 
