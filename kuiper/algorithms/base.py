@@ -32,6 +32,7 @@ from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
 from kuiper.algorithms.parts import AttackState, JobParts, Nodes, Recording
 from kuiper.algorithms.rejection import rejection
 from kuiper.algorithms.root import ROOT, Root, root_learner
+from kuiper.algorithms.subclass_state import ATTRIBUTES, SubclassState
 from kuiper.compat.names import moved_names
 from kuiper.compression import ERROR
 from kuiper.errors import JobFailed, QuorumLost, SpecError
@@ -70,6 +71,7 @@ class Algorithm(ABC):
     several_quorums = False
     trains_ahead = False
     """True if workers train for later steps while the server evaluates or writes a checkpoint."""
+    _subclass: SubclassState | None = None
     keeps_poison = False
     """True if nodes train their own models, so that a poisoned step also alters all their later messages."""
 
@@ -245,10 +247,18 @@ class Algorithm(ABC):
         """Return how the length of the run has entered its steps; '' if a longer run takes the same ones."""
         return ""
 
+    def _watch_subclass(self) -> None:
+        """Once it is built, let checkpoints hold what the user's subclass keeps on `self` or adds to its state."""
+        if not type(self).__module__.startswith("kuiper."):
+            self._subclass, self._checkpointer.keeps_undeclared = SubclassState(self), True
+
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)
+        if self._subclass is not None:
+            self._subclass.nodes, parts = nodes, {**parts, ATTRIBUTES: self._subclass}
         if role != "serve":
-            return parts if (states := self._training_step.states) is None else {**parts, NODES: states}
+            states = self._training_step.states or (self.job.peer_code and self.job.peer_code.states)
+            return parts if states is None else {**parts, NODES: states}
         return {**parts, BUDGETS: self.budgets, **({} if self._root is None else {ROOT: self._root})}
 
     def steps(self) -> Iterator[int]:

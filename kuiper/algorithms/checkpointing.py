@@ -11,6 +11,7 @@ import torch
 from kuiper.algorithms.inheritance import Inheritance
 from kuiper.algorithms.parts import AttackState, Nodes, Recording
 from kuiper.boundary import calling
+from kuiper.boundary.state import decode, encode
 from kuiper.compat.configs import NEW_STATE
 from kuiper.errors import RecordError
 from kuiper.learner.node_states import NodeStates
@@ -20,6 +21,8 @@ from kuiper.record.checkpoint import TensorRows
 
 RULE, ATTACK, SELECTOR, BUDGETS, NODES = "rule ", "attack ", "selector ", "budgets ", "state of node "
 """Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
+_VALUES = "(values)"
+"""The name under which a checkpoint holds the entries of a role's state that are not tensors."""
 
 
 class Stateful(Protocol):
@@ -47,7 +50,13 @@ OptimizerOf = Callable[[str], tuple[str, Collection[str]]]
 
 
 class Checkpointer:
-    """Saves and restores a role, see `Algorithm.begin` and `Algorithm.keep`."""
+    """Saves and restores a role, see `Algorithm.begin` and `Algorithm.keep`.
+
+    Attributes:
+        keeps_undeclared: True if a role's state may gain entries that it began without, and these need not be tensors.
+    """
+
+    keeps_undeclared = False
 
     def __init__(
         self, nodes: Nodes, recording: Recording, attacks: AttackState, device: torch.device, optimizer_of: OptimizerOf
@@ -78,11 +87,18 @@ class Checkpointer:
                 attack_state.update(self._with_prefix(state, prefix))
         state = {name: each for name, each in state.items() if name not in kept}
         state |= {name: fresh[name] for name in NEW_STATE if name in fresh and name not in state}
+        undeclared = self._take_undeclared(state, fresh) if self.keeps_undeclared else {}
         shapes = [{name: each.shape for name, each in one.items()} for one in (state, fresh)]
         if shapes[0] != shapes[1] or values["nodes"] != link.nodes.tolist():
             raise self._mismatch(role)
         link.set_times(np.array(values["times"]))
-        return {name: each.to(fresh[name].device) for name, each in state.items()}
+        return {name: each.to(fresh[name].device) for name, each in state.items()} | undeclared
+
+    def _take_undeclared(self, state: dict[str, torch.Tensor], fresh: State) -> dict[str, Any]:
+        """Remove the entries that `fresh` lacks from the state of a checkpoint, and return them."""
+        found: dict[str, Any] = {name: state.pop(name).to(self._device) for name in state.keys() - fresh.keys()}
+        values = found.pop(_VALUES, None)
+        return found | ({} if values is None else decode(bytearray(values.cpu().numpy().data), self._device))
 
     def restore_sparse(self, link: Link, states: SparseState, parts_of: PartsOf) -> None:
         """Restore the parts of the role `work`, and its state node by node.
@@ -181,6 +197,10 @@ class Checkpointer:
         if due is None:
             return False
         with self._recording.recorder.phase("checkpoint"):
+            others = {name: each for name, each in state.items() if not isinstance(each, torch.Tensor | TensorRows)}
+            if others and self.keeps_undeclared:
+                encoded = torch.frombuffer(encode(others, key="algorithm", strict=True), dtype=torch.uint8)
+                state = {name: each for name, each in state.items() if name not in others} | {_VALUES: encoded}
             for prefix, part in parts_of(role, link.nodes).items():
                 copies = part.state if prefix == NODES else _copied(part.state)
                 state = state | {f"{prefix}{name}": each for name, each in copies.items()}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -51,6 +52,7 @@ class Evaluator:
         nodes: np.ndarray | None = None,
         peers: Mapping[str, Sequence[float]] | None = None,
         owners: Any = None,
+        reported: Sequence[Mapping[str, Any]] = (),
     ) -> None:
         """Record the mean scores of honest models (m, d), the best and the worst leading one, and their spread.
 
@@ -58,20 +60,33 @@ class Evaluator:
             nodes: (m,) ids of the servers that hold them, whose scores are recorded each; None for peers.
             peers: what is recorded of each peer beside its score and its distance from the mean model.
             owners: (m,) ids of the peers, if `peers` does not give them.
+            reported: the results of `PeerCode.scores`, if the peers have scored their models themselves.
         """
         learner, recorder = self.training.learner, self.recording.recorder
         with recorder.phase("evaluate"):
             buffers.release()
             mean = ordered_mean(models) if len(models) > 1 else models[0]
-            each = learner.evaluate_all([*models, mean] if len(models) > 1 else models)
+            each = [scores["test"] for scores in reported if "test" in scores]
+            each += learner.evaluate_all([*models[len(each) :], mean] if len(models) > 1 else models[len(each) :])
             each, average = each[: len(models)], each[-1]
             parameters = models[:, : learner.parameters]
             self.compare_with_start(step, parameters)
             squares = squared_distances_from_mean(parameters)
             leading = learner.model.task.leading
             values = [score[leading.name] for score in each]
-            of_nodes = self._scores_of_peers(models, peers.get("nodes") if peers else owners)
-            of_nodes = of_nodes or self.scores_of_nodes(models[0], values)
+            worst, of_mean, owners = (
+                leading.worst(values),
+                average[leading.name],
+                peers.get("nodes") if peers else owners,
+            )
+            if (scorer := self.scorer_of_peers(owners)) is None:
+                of_nodes = self.scores_of_nodes(models[0], values)
+            else:
+                own = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
+                of_nodes = scorer.summary([own[node] for node in scorer.nodes.tolist()])
+                if self.recording.node_scoring.held_out:  # The primary metric is that on the peers' own samples.
+                    values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
+                    worst, of_mean = of_nodes["nodes_worst"], scorer.of_shared(mean)["nodes_mean"]
         scores = mean_of_defined(each)
         servers: dict[str, Any] = (
             {}
@@ -85,8 +100,8 @@ class Evaluator:
             clock=clock,
             **scores,
             **of_nodes,
-            worst=leading.worst(values),
-            average_model=average[leading.name],
+            worst=worst,
+            average_model=of_mean,
             consensus_distance=float(squares.mean()),
             **servers,
             digest=digest(models),
@@ -112,17 +127,31 @@ class Evaluator:
         """
         if not self.recording.scores_nodes:
             return {}
-        if not self.training.own_models or self.recording.node_scoring.held_out:
+        if not self.training.own_models or self._scores_own_samples:
             return self.node_scorer().of_shared(theta)
         return {**self.training.learner.model.task.leading.spread(values), "nodes_set": "test"}
 
-    def _scores_of_peers(self, models: torch.Tensor, owners: Any) -> dict[str, Any]:
-        """Return the spread of each peer's own model on its held-out samples; {} if the job has none."""
-        if not (self.training.own_models and self.recording.node_scoring.held_out):
-            return {}
-        model_of = dict(zip(map(int, owners), models, strict=True))
-        scorer = self.node_scorer(np.array(list(model_of)))
-        return scorer.summary(scorer.each(scorer.of_own, map(model_of.__getitem__, scorer.nodes.tolist())))
+    @cached_property
+    def _scores_own_samples(self) -> bool:
+        """True if a peer is scored on its held-out samples or on its own test set, and not on the common one."""
+        if not self.recording.scores_nodes:
+            return False
+        return self.recording.node_scoring.held_out or self.node_scorer().part == "test"
+
+    def scorer_of_peers(self, owners: Any) -> NodeScorer | None:
+        """Return the scorer of the peers with these ids; None unless they are scored on samples of their own."""
+        is_wanted = owners is not None and self.training.own_models and self._scores_own_samples
+        return self.node_scorer(np.array(list(map(int, owners)))) if is_wanted else None
+
+    def _scores_of_peers(
+        self, scorer: NodeScorer, owners: list[int], models: torch.Tensor, reported: Sequence[Mapping[str, Any]]
+    ) -> dict[int, float]:
+        """Return the primary metric of each scored peer's own model on its own samples."""
+        scored = scorer.nodes.tolist()
+        if reported:
+            return {node: reported[owners.index(node)].get("own", np.nan) for node in scored}
+        scores = scorer.each(scorer.of_own, (models[owners.index(node)] for node in scored))
+        return dict(zip(scored, scores, strict=True))
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""

@@ -34,7 +34,14 @@ _PARTS = {
     "selector": ("selector*",),
     "budgets": ("eval_at_*",),
     "server_update": ("server_update*",),
-    "node": ("train_step", "train_step._target_", "local_update", "local_update._target_"),
+    "node": (
+        "train_step",
+        "train_step._target_",
+        "local_update",
+        "local_update._target_",
+        "peer_update",
+        "peer_update._target_",
+    ),
 }
 """A word in the prefix of a part's state, and patterns of the settings whose change invalidates that state."""
 _OTHER_PARTS = ("algorithm.*", "clock", "devices*", "availability*")

@@ -77,7 +77,9 @@ class NonFinitePolicy:
         if self.policy is None or not asked.any():
             return received
         theirs, kept = rows.only(asked), asked.copy()
-        kept[asked] = self.passed(step, theirs.nodes, theirs.rows, np.zeros(len(theirs.nodes)))
+        kept[asked] = self.passed(
+            step, theirs.nodes, theirs.rows, theirs.columns.get(UPLOAD, np.zeros(len(theirs.nodes)))
+        )
         return received if (kept == asked).all() else replace(received, gathered=rows.only(kept))
 
     def nothing_left(self, step: int, nodes: int) -> JobFailed:

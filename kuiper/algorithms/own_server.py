@@ -20,10 +20,9 @@ from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
 from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
-from kuiper.attacks.uploads import UploadAttack, floating
+from kuiper.attacks.uploads import UploadAttack, is_finite
 from kuiper.boundary.calling import stored
 from kuiper.boundary.messages import MAX_BYTES, check
-from kuiper.boundary.state import leaves_by_path
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.learner.user_code.messages import NodeMessages, packed_message
@@ -132,8 +131,7 @@ class OwnServer:
             self._uploads = dict(zip(answers.nodes.tolist(), uploads, strict=True))
         if not checked:
             return answers
-        values = ([floating(leaf) for _, leaf in leaves_by_path(upload)] for upload in uploads)
-        finite = [all(each is None or each.isfinite().all() for each in own) for own in values]
+        finite = list(map(is_finite, uploads))
         return replace(answers, columns=answers.columns | {UPLOAD: np.where(finite, 0.0, np.nan)})
 
     def _report_unused(self, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]]) -> None:
@@ -142,19 +140,7 @@ class OwnServer:
             self._warn_once(
                 "unread", "local_update: its `upload` only adds bytes, because the job has no server_update"
             )
-        if "spared" in self._reported or not (self._attack.forges or self._scales_weights):
-            return
-        spared = {
-            "/".join(map(str, path)): None
-            for index in np.flatnonzero(np.isin(nodes, self._byzantine)).tolist()
-            for path, leaf in leaves_by_path(uploads[index])
-            if isinstance(leaf, Tensor | np.ndarray) and 0 not in leaf.shape
-            if self._scales_weights or floating(leaf) is None
-        }
-        if spared:
-            reason = "attack.boost scales only the weights" if self._scales_weights else "they are not floating-point"
-            names = f"{str(list(spared))[1:-1]:.200}"
-            self._warn_once("spared", f"attack: it does not alter the uploads {names}, because {reason}")
+        self._attack.report_spared(nodes, uploads, self._scales_weights)
 
     def _warn_once(self, subject: str, text: str) -> None:
         if subject not in self._reported:

@@ -17,6 +17,7 @@ from kuiper.compat.names import JOB_PARTS_ORDER
 from kuiper.compression import Compressor
 from kuiper.learner import Learner
 from kuiper.learner.node_scores import NodeScoring
+from kuiper.learner.peer_code import PeerCode
 from kuiper.learner.saved import ModelWriter
 from kuiper.optim import Optimizer, State
 from kuiper.privacy.gaussian import Gaussian
@@ -95,6 +96,7 @@ class Messaging(_Part):
         in_process: True in a simulation, where rows are passed by reference.
         central_dp: the mechanism with which a federated server samples clients and releases their mean update.
         own_server: the user's server step and messages.
+        peer_code: the user's `peer_update`, and an `evaluate` that runs on the peers.
     """
 
     quorum: int | None
@@ -105,6 +107,7 @@ class Messaging(_Part):
     in_process: bool = False
     central_dp: Gaussian | None = None
     own_server: OwnServer | None = field(default=None, kw_only=True)
+    peer_code: PeerCode | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)

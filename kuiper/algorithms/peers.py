@@ -9,7 +9,8 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import cached_property
+from dataclasses import replace
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -18,11 +19,18 @@ import torch
 from kuiper._base.node_sets import among
 from kuiper._base.roles import OBSERVER, WORKER
 from kuiper._base.score import REJECTED
+from kuiper.algorithms.attachments import attached, opened
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.rejection import mean_rejection
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
+from kuiper.boundary.messages import EMPTY, MAX_BYTES, check, pack, unpack
 from kuiper.errors import JobFailed
+from kuiper.learner.evaluation.client_scores import NODE_SCORES
+from kuiper.learner.evaluation.score_threads import scoring_pool
+from kuiper.learner.pool.tasks import Task
 from kuiper.link import Channel, Gathered, Link
+from kuiper.link.channel import ATTACHED
+from kuiper.link.gathered import attached_column
 from kuiper.optim import State
 from kuiper.topology import Exchange
 
@@ -47,7 +55,13 @@ class PeerAlgorithm(Algorithm):
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs), *self._number_columns)
         columns = (*columns, "trained", *self._rejection_columns, *self._attack_columns)
-        return Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
+        channel = Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
+        has_late_numbers = self.job.peer_code is not None and self.job.peer_code.function is not None
+        return replace(channel, attached=MAX_BYTES, check_attached=check) if has_late_numbers else channel
+
+    def _late_numbers(self, nodes: np.ndarray) -> dict[str, np.ndarray]:
+        """Return the numbers (k,) of a step whose names no trial call has shown; NaN where a node has none."""
+        return {}
 
     @property
     def _attack_columns(self) -> tuple[str, ...]:
@@ -66,7 +80,9 @@ class PeerAlgorithm(Algorithm):
 
     @cached_property
     def snapshot(self) -> Channel:
-        return Channel("snapshot", 101, self.job.learner.size, WORKER, OBSERVER, charged=False, _acknowledged=True)
+        channel = Channel("snapshot", 101, self.job.learner.size, WORKER, OBSERVER, charged=False, _acknowledged=True)
+        has_scores = self.job.peer_code is not None and self.job.peer_code.scores_at_peers
+        return replace(channel, attached=MAX_BYTES, check_attached=check) if has_scores else channel
 
     @cached_property
     def reports(self) -> Exchange:
@@ -107,14 +123,15 @@ class PeerAlgorithm(Algorithm):
         for step in self.steps():
             with job.recorder.phase("wait"):
                 received = await link.gather(self.report, step, self.reports, minimum=self.fewest)
-            reports = received.gathered
-            columns = reports.columns
+            reports = opened(received.gathered, job.theta.device)[0] if self.report.attached else received.gathered
+            columns, late = reports.columns, [name for name in reports.columns if name not in self.report.columns]
             clock = max(clock, float(columns["clock"].max()))  # the peer that was latest may be gone
             spent = {name: each.clone() for name, each in spent.items()}  # a checkpoint may hold the old ones
             for name, each in spent.items():
                 each.numpy()[reports.nodes] += columns[f"own {name}"]
             if self.records:
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
+                values |= self._honest_numbers(reports, sorted(late))
                 values |= mean_rejection(columns, self.honest(reports.nodes))
                 trained = float(columns["trained"].max())
                 self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
@@ -127,7 +144,9 @@ class PeerAlgorithm(Algorithm):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
                 if self.evaluates(step):
                     peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
-                    self._evaluator.evaluate_models(clock, step, models.gathered.rows, peers=peers)
+                    attachments = models.gathered.columns.get(ATTACHED, ())
+                    scores = [unpack(each, torch.device("cpu")).get("scores", {}) for each in attachments]
+                    self._evaluator.evaluate_models(clock, step, models.gathered.rows, peers=peers, reported=scores)
                 if self._holds(step):
                     self.budgets.hold(models.gathered.rows, models.gathered.nodes)
                 del models
@@ -178,7 +197,20 @@ class PeerAlgorithm(Algorithm):
         if seen.any():
             shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
             rows = thetas if shared else thetas[torch.from_numpy(np.flatnonzero(seen))]
-            await link.send(self.snapshot, step, link.nodes[seen], rows, along=self.snapshots(step))
+            scores = {ATTACHED: self._own_scores(step, link.nodes[seen], rows)} if self.snapshot.attached else None
+            await link.send(self.snapshot, step, link.nodes[seen], rows, self.snapshots(step), scores)
+
+    def _own_scores(self, step: int, nodes: np.ndarray, thetas: torch.Tensor) -> np.ndarray:
+        """Return the column ATTACHED with the scores of peers (k,), whose `evaluate` needs what only they have."""
+        code, scorer = self.job.peer_code, self._evaluator.scorer_of_peers(self.observed(step))
+        assert code is not None
+        tasks = (
+            Task(partial(code.scores, scorer, node, theta, code.states and code.states.lend([node])), [node])
+            for node, theta in zip(nodes.tolist(), thetas, strict=True)
+        )
+        with self.job.recorder.phase("evaluate"):
+            each = scoring_pool(self.job.learner.model).map(NODE_SCORES, tasks)
+            return attached_column([pack({"scores": scores}, "evaluate") for scores in each])
 
     @cached_property
     def _unacknowledged(self) -> deque[int]:
@@ -209,6 +241,8 @@ class PeerAlgorithm(Algorithm):
         for name in self._rejection_columns:
             columns[name] = np.array([self._rejections.get(node, {}).get(name, np.nan) for node in link.nodes.tolist()])
         self._rejections.clear()
+        if self.report.attached:
+            columns[ATTACHED] = attached([EMPTY] * len(link.nodes), self._late_numbers(link.nodes))
         if self.records:
             self.job.recorder.step(step, clock=link.now(), loss=self._known_loss(float(losses.mean())), **moved)
         await link.send(self.report, step, link.nodes, torch.empty(len(thetas), 0), along=self.reports, columns=columns)

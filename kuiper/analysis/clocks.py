@@ -12,7 +12,7 @@ from kuiper.files.disturbances import MOVE, STALL, affecting, disturbances_text
 TIMES = (X.TIME, X.TRAIN, X.WALL)
 MARKS = {STALL: "stalled", MOVE: "moved"}
 MOST_RUNS = 3  # that a note names
-_AGGREGATION = {"aggregator", "pre_aggregator", "server_update"}
+_AGGREGATION = {"aggregator", "pre_aggregator", "server_update", "peer_update"}
 
 
 def time_axis(runs: Iterable[Run]) -> X:

@@ -37,7 +37,9 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
     nodes, byzantine = (conf.get(key) for key in ("num_workers", "num_byzantine"))
     facts = [shared("algorithm"), shared("model")]
     facts += [
-        shared(key) for key in ("train_step", "local_update", "server_update") if isinstance(conf.get(key), Mapping)
+        shared(key)
+        for key in ("train_step", "local_update", "server_update", "peer_update")
+        if isinstance(conf.get(key), Mapping)
     ]
     if len(curves) == 1:
         facts.append(shared("aggregator"))

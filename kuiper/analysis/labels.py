@@ -11,7 +11,7 @@ from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
-_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message")  # named only by the runs that have one
+_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update")  # named only if set
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import logging
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -16,6 +17,8 @@ from kuiper.boundary.state import leaves_by_path
 
 if TYPE_CHECKING:
     from kuiper.aggregation import Rule
+
+log = logging.getLogger(__name__)
 
 Path = tuple[Any, ...]
 
@@ -37,15 +40,16 @@ class UploadAttack:
 
     Args:
         rule: the aggregator that an attack may search against.
+        among_peers: True if each receiver is a peer, at which an attack keeps no state.
 
     Attributes:
         forges: True if the job's attack acts on uploads.
     """
 
-    def __init__(self, adversary: Adversary, rule: Rule | None) -> None:
+    def __init__(self, adversary: Adversary, rule: Rule | None, among_peers: bool = False) -> None:
         self._adversary, self._rule = adversary, rule
-        self.forges = adversary.acts_on in ("rows", "gather")
-        self.state = {}
+        self.forges = adversary.acts_on in ("rows", "gather") or (among_peers and adversary.acts_on == "neighbours")
+        self.state, self._has_reported = {}, False
 
     @property
     def state(self) -> dict[str, Any]:
@@ -58,8 +62,26 @@ class UploadAttack:
     def state(self, stored: dict[str, Any]) -> None:
         self._restored, self._states = dict(stored), dict[str, dict[str, Any]]()
 
-    def apply(self, step: int, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]]) -> Misses:
-        """Replace the values of attackers among the uploads of some nodes (m,)."""
+    def report_spared(self, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]], scales_weights: bool = False) -> None:
+        """Warn once of the attackers' uploaded tensors that the attack does not reach."""
+        if self._has_reported or not (self.forges or scales_weights):
+            return
+        spared = {
+            "/".join(map(str, path)): None
+            for index in np.flatnonzero(np.isin(nodes, self._adversary.byzantine)).tolist()
+            for path, leaf in leaves_by_path(uploads[index])
+            if isinstance(leaf, torch.Tensor | np.ndarray) and 0 not in leaf.shape
+            if scales_weights or floating(leaf) is None
+        }
+        if spared:
+            self._has_reported = True
+            reason = "attack.boost scales only the weights" if scales_weights else "they are not floating-point"
+            log.warning("attack: it does not alter the uploads %.200s, because %s", str(list(spared))[1:-1], reason)
+
+    def apply(
+        self, step: int, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]], receiver: int | None = None
+    ) -> Misses:
+        """Replace the values of attackers among the uploads of some nodes (m,), of which a peer's own comes first."""
         is_attacker = np.isin(nodes, self._adversary.byzantine)
         if not self.forges or not is_attacker.any():
             return Misses()
@@ -68,7 +90,7 @@ class UploadAttack:
             for path, leaf in leaves_by_path(upload):
                 if (values := floating(leaf)) is not None:
                     alike[path, values.shape][index] = values
-        is_omniscient, missed, altered = self._adversary.acts_on == "gather", 0, set[int]()
+        is_omniscient, missed, altered = self._adversary.acts_on != "rows", 0, set[int]()
         for (path, shape), by_sender in alike.items():
             senders = list(by_sender)
             if is_omniscient and is_attacker[senders].all():
@@ -76,7 +98,9 @@ class UploadAttack:
             elif is_attacker[senders].any():
                 device = by_sender[senders[0]].device
                 rows = torch.stack([each.reshape(-1).to(device) for each in by_sender.values()])
-                for index, row in zip(senders, self._attacked(path, shape, step, nodes[senders], rows), strict=True):
+                for index, row in zip(
+                    senders, self._attacked(path, shape, step, nodes[senders], rows, receiver), strict=True
+                ):
                     if is_attacker[index]:
                         _with_leaf(uploads[index], path, row.view(shape))
                         altered.add(index)
@@ -85,12 +109,14 @@ class UploadAttack:
         )
 
     def _attacked(
-        self, path: Path, shape: torch.Size, step: int, nodes: np.ndarray, rows: torch.Tensor
+        self, path: Path, shape: torch.Size, step: int, nodes: np.ndarray, rows: torch.Tensor, receiver: int | None
     ) -> torch.Tensor:
         adversary, name = copy.copy(self._adversary), path[0] if len(path) == 1 else path
         adversary.seed = int(random.keys(adversary.seed, f"upload {name}")) >> 33
         if adversary.acts_on == "rows":
             return self._adversary._compared(rows, adversary.leaving(nodes, rows, step))
+        if receiver is not None:
+            return adversary.replaced(nodes, rows, {}, None, step, receiver=receiver)
         prefix = f"{list(shape)} {name!r} "
         if prefix not in self._states:
             self._states[prefix] = self._take(prefix) or self._take(f"{name!r} ")  # 0.5.0 had one shape per name.
@@ -100,6 +126,11 @@ class UploadAttack:
     def _take(self, prefix: str) -> dict[str, Any]:
         names = [name for name in self._restored if name.startswith(prefix)]
         return {name.removeprefix(prefix): self._restored.pop(name) for name in names}
+
+
+def is_finite(upload: Mapping[Any, Any]) -> bool:
+    """Return True if an upload has no NaN and no infinity."""
+    return all(each is None or each.isfinite().all() for each in (floating(leaf) for _, leaf in leaves_by_path(upload)))
 
 
 def floating(leaf: Any) -> torch.Tensor | None:

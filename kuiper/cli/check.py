@@ -52,6 +52,7 @@ def check(
     from kuiper.cluster.prepare.memory import check_memory, known_capacities
     from kuiper.cluster.prepare.preflight import check_ports, oversubscription
     from kuiper.cluster.prepare.trial_build import BuildFailed, build_once, weights_fit
+    from kuiper.config.bounds import peer_rounds
     from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
@@ -77,6 +78,7 @@ def check(
         notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         notes += [f"warning: {line}" for line in unused_optimizer(specs[0], configs[0]["conf"])]
+        notes += [f"warning: {line}" for line in peer_rounds.warnings(specs[0], configs[0]["conf"])]
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)

@@ -40,12 +40,19 @@ def as_stored(choice: Any) -> Any:
 def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
     """Return a user's group file with today's `rounding`, or without it if the user's own target only inherits it.
 
-    The same goes for `positive`, which the task binary gained after 0.4.0. A schedule's own target still gets a
+    The same goes for `positive`, which the task binary gained after 0.4.0, and for the rounds of
+    peers. A schedule's own target still gets a
     `step_every` that its group file sets.
     """
     is_own_target = not str(choice.get("_target_")).startswith("kuiper.")
     if is_own_target and choice.get("_beside_") == ["step_every"] and not choice.get("_inline_"):
         return _without(choice, "_beside_") if choice.get("step_every") else choice
+    if (
+        is_own_target
+        and choice.get("_own_models_")
+        and (choice.get("local_steps", 1), choice.get("local_epochs", 1)) == (None, None)
+    ):
+        return _without(choice, "local_steps", "local_epochs")
     inherits_positive = choice.get("_losses_") == ["bce"] and choice.get("positive", 1) is None
     if inherits_positive and choice.get("_target_") != "kuiper.tasks.binary.Binary":
         return _without(choice, "positive")
@@ -57,7 +64,11 @@ def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
 
 
 def _without(choice: dict[str, Any], *names: str) -> dict[str, Any]:
-    nested = {key: _without(choice[key], *names) for key in ("_types_", "_bounds_", "_choices_") if key in choice}
+    nested = {
+        key: _without(choice[key], *names)
+        for key in ("_types_", "_bounds_", "_choices_", "_only_with_")
+        if key in choice
+    }
     return {key: value for key, value in (choice | nested).items() if key not in names}
 
 

@@ -265,8 +265,8 @@ class _Composer:
         for function in filter(None, map(self.chosen.get, ("train_step", "local_update"))):
             if "global_model" in (own_step.offered_parameters(function.parameters, self.spec) or ()):
                 values.setdefault("buffers", "aggregate")  # Re-estimated statistics would not reach that model.
-        if (server_update := self.chosen.get("server_update")) and server_update.is_inline:
-            values.setdefault("buffers", "aggregate")  # The function may run the clients' models.
+        if any(each.is_inline for each in filter(None, map(self.chosen.get, own_server.READING_MODELS))):
+            values.setdefault("buffers", "aggregate")  # The function may read the statistics, or run the models.
         own = added_values().keys() & known.groups  # the user's groups that have the name of a newer key
         job_conf = {key: value for key, value in self.spec.job_conf.items() if key.partition(".")[0] not in own}
         if job_conf.get("train_step") == "lightning" and "optimizer" not in self.chosen:

@@ -23,6 +23,7 @@ GROUPS = (
     "local_update",
     "server_update",
     "server_message",
+    "peer_update",
     "evaluate",
     "client_dataset",
     "server_optimizer",
@@ -44,11 +45,22 @@ _OFFERED = {
     "client_dataset": ("seed", "preprocessor", "preprocess"),
     "optimizer": ("model",),
     "schedule": ("optimizer", "step", "steps"),
-    "train_step": ("node", "step", "state", "global_model", "label_counts", "received"),
-    "local_update": ("node", "step", "state", "global_model", "label_counts", "optimizer", "received", "upload"),
+    "train_step": ("node", "step", "state", "global_model", "label_counts", "received", "local_data"),
+    "local_update": (
+        "node",
+        "step",
+        "state",
+        "global_model",
+        "label_counts",
+        "optimizer",
+        "received",
+        "upload",
+        "local_data",
+    ),
     "server_update": ("step", "state", "global_model", "aggregate"),
     "server_message": ("client", "step", "state"),
-    "evaluate": ("node", "state", "received"),
+    "peer_update": ("node", "step", "state", "local_data"),
+    "evaluate": ("node", "state", "received", "local_data"),
 }
 _WITHHELD = {
     "train_step": {
@@ -63,6 +75,7 @@ _POSITIONAL = {
     "local_update": ("model", "batches"),
     "server_update": ("model", "clients"),
     "server_message": ("model",),
+    "peer_update": ("model", "neighbours"),
     "evaluate": ("model", "batches"),
     "client_dataset": ("client",),
 }

@@ -154,6 +154,14 @@ class Batches:
             for node, walk in zip(block.tolist(), read(block, numbers), strict=True):
                 yield READING.timed(walk if plain else self._transformed(walk, node, numbers))
 
+    def at(self, node: int, indices: np.ndarray, key: int) -> Batch:
+        """Return training samples (b,) as a node sees them. The key seeds transforms, augmentation and attacks."""
+        x, y = to_device(self.data.train.take(indices, key), self.device)
+        if self.adversary.acts_on == "labels":
+            y = self._attack_labels(np.array([node]), y[None])[0]
+        number = key >> 33
+        return next(self._transformed(iter([(x, y)]), node, range(number, number + 1)))
+
     def _with_labels(self, nodes: np.ndarray, numbers: range) -> tuple[torch.Tensor, torch.Tensor]:
         """Return `indices` into tensors in memory, and their labels as the nodes see them."""
         index = upload(torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))), self.data.train_x.device)

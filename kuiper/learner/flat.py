@@ -260,15 +260,15 @@ class FlatModel:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())
 
-    def read_back(self) -> None:
-        """Copy the module's tensors to theta, after the user's code has trained it."""
+    def read_back(self, key: str = "local_update") -> None:
+        """Copy the module's tensors to theta, after the user's function with this spec key has changed them."""
         tensors = named_tensors(self.module)
         for name in self.slices:
             if name in self.trainable and tensors.get(name) is not self.trainable[name]:
                 raise JobFailed(
                     f"it replaced the parameter {name}, in a module that other nodes use too",
                     "change parameters in place, for example with copy_ or load_state_dict",
-                    key="local_update",
+                    key=key,
                 )
         self.reattach()
         for name, (_, view) in self._copies.items():

@@ -31,7 +31,7 @@ from kuiper.learner.flat import FlatModel
 from kuiper.learner.pool.tasks import Task
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.state_file import is_dense
-from kuiper.optim import SGD, Optimizer
+from kuiper.optim import SGD, Optimizer, State
 
 _Values = TypeVar("_Values")
 _POOLED_ROWS, _POOLED_VALUES = 8, 1 << 26
@@ -162,6 +162,7 @@ class Learner:
         mu: float = 0.0,
         offsets: torch.Tensor | None = None,
         utility: bool = False,
+        _state: State | None = None,
     ) -> tuple[torch.Tensor, Columns]:
         """Train on each node from theta (d,) for `local_steps` steps, and return the changes.
 
@@ -173,11 +174,12 @@ class Learner:
             mu: weight of the proximal term mu/2 ||w - theta||^2 in the loss of each node.
             offsets: (k, parameters) added to each gradient of a node; None adds nothing.
             utility: True to return it too; it takes the loss of each sample.
+            _state: (k, ...) of the optimiser, with which the nodes continue instead; it is advanced in place.
         Returns:
             updates (k, d), and columns (k,): the mean `loss`; the `samples` that each node holds; and, if asked,
             `utility`, |B| sqrt(mean of squared losses) over the samples B of a node's first local pass.
         """
-        training = LocalTraining(optimizer, lr_scale, mu, offsets, utility)
+        training = LocalTraining(optimizer, lr_scale, mu, offsets, utility, _state)
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> Columns:
             own = training if len(indices) == len(nodes) else training.of(indices)

@@ -18,6 +18,7 @@ from kuiper.boundary.watch import Watch
 from kuiper.learner.engines.builtin import Batched, Sequential
 from kuiper.learner.engines.poisoned import Poisoned
 from kuiper.learner.learner import Learner
+from kuiper.learner.peer_code import PeerCode
 from kuiper.learner.pool.tasks import Task
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.optim import Optimizer
@@ -32,6 +33,7 @@ class TaskContext:
     Args:
         allow: the spec's `allow`.
         earlier_modules: the names of the modules that were imported before any of the user's.
+        peer_code: the job's, if any.
         builder: of the job. Some parts refer to it, but tasks use none of the other objects that it has built.
     """
 
@@ -44,18 +46,20 @@ class TaskContext:
         allow: Collection[str],
         earlier_modules: Collection[str],
         builder: object,
+        peer_code: PeerCode | None = None,
     ) -> None:
         self._learner, self._optimizer, self._allow, self._earlier = learner, optimizer, allow, earlier_modules
-        self._builder = builder
+        self._builder, self._peer_code = builder, peer_code
         self._generators: tuple[object, ...] = ()  # in a worker, as its last task has left them
         self._model, self._adversary, data = learner.model, learner.batches.adversary, learner.data
         samples = data.train_x, data.train_y, data.test_x, data.test_y, data.validation_x, data.validation_y
-        parts = self._model, optimizer, data, learner.batches.poisoning, *samples
+        parts = self._model, optimizer, peer_code, data, learner.batches.poisoning, *samples
         self.inherited: Sequence[Any] = [each for each in parts if each is not None]
 
     def watch(self) -> Watch:
         model, batches, step = self._model, self._learner.batches, self._model.step
         roots = {"model": model.module, **step.user_objects(), "a metric or loss": model.task}
+        roots["peer_update"] = self._peer_code and self._peer_code.function
         if self._adversary.acts_on in _IN_TASKS:
             roots["attack"] = [self._adversary.attack, batches.poisoning]
         roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}

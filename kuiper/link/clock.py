@@ -47,7 +47,7 @@ class WallClock:
     def expected(self, model: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
         return np.ones(len(nodes))
 
-    def charge(self, nodes: np.ndarray, samples: float) -> None:
+    def charge(self, nodes: np.ndarray, samples: float | np.ndarray) -> None:
         """Do nothing."""
 
     def all_reduce(self, width_bytes: int, nodes: np.ndarray) -> None:
@@ -74,6 +74,7 @@ class VirtualClock:
     Attributes:
         times: (n + others,) seconds.
         departed: by channel and step, the times at which rows left that are not gathered yet.
+        attached: by channel among peers, the bytes (n,) that travel beside each sender's current row.
     """
 
     def __init__(self, profiles: Profiles, others: int = 1, availability: Availability | None = None) -> None:
@@ -82,6 +83,7 @@ class VirtualClock:
         self.workers = len(profiles.ms_per_sample)
         self.times = np.zeros(self.workers + others)
         self.departed: dict[tuple[int, int], np.ndarray] = {}
+        self.attached: dict[int, np.ndarray] = {}
         self._busy_until = np.zeros(self.workers)
         self._encode_seconds = self._decode_seconds = np.zeros_like(self.times)
         self._charges_coding = False
@@ -197,7 +199,8 @@ class VirtualClock:
         received, sent = np.maximum(exchange.degrees(len(self.times)), 1)
         rate = np.minimum(self._kbit_per_s[to] / received[to], self._kbit_per_s[by] / sent[by])
         latency = np.where(by < self.workers, self._latency[by], self._latency[to])
-        return np.where(to == by, 0.0, latency + transfer(frame_bytes(channel, 1), rate))
+        size = frame_bytes(channel, 1) + (self.attached[channel.number][by] if channel.number in self.attached else 0)
+        return np.where(to == by, 0.0, latency + transfer(size, rate))
 
     def _one_after_the_other(self, nodes: np.ndarray, ready: np.ndarray, answer: Channel) -> np.ndarray:
         """Return when each piece of work is done (e,), if its node begins it once it is ready and idle."""
@@ -219,10 +222,11 @@ class VirtualClock:
         """Continue from times (k,) that `times_of` returned."""
         self.times[nodes] = times
 
-    def charge(self, nodes: np.ndarray, samples: float) -> None:
-        """Let nodes process so many samples; a server takes no time."""
+    def charge(self, nodes: np.ndarray, samples: float | np.ndarray) -> None:
+        """Let nodes process so many samples, or each its entry of (n,); a server takes no time."""
         workers = nodes[nodes < self.workers]
-        self.times[workers] += self.profiles.compute(workers, samples)
+        own = samples[workers] if isinstance(samples, np.ndarray) and samples.ndim else samples
+        self.times[workers] += self.profiles.compute(workers, own)
 
     def arriving(self, channel: Channel, departed: np.ndarray, exchange: Exchange) -> np.ndarray:
         """Return when the row of each edge arrives (e,).

@@ -352,9 +352,17 @@ class Link:
         self._ahead = self.transport.all_reduce(rows, overwrite=True)
         return None if self._ahead is None else self._ahead.ready
 
-    def charge(self, samples: float) -> None:
-        """Advance the clocks of this block's nodes: each has processed so many samples."""
+    def charge(self, samples: float | np.ndarray) -> None:
+        """Advance the clocks of this block's nodes: each has processed so many samples, or its entry of (n,)."""
         self.clock.charge(self._timed, samples)
+
+    def charge_attached(self, channel: Channel, along: Exchange, sizes: np.ndarray) -> None:
+        """Count the bytes (n,) that each peer attaches to its next row, on the virtual clock and as traffic."""
+        if isinstance(self.clock, VirtualClock):
+            self.clock.attached[channel.number] = sizes
+        if self._schedule.simulated:
+            moved = int(sizes[along.senders].sum())
+            self.traffic.add(bytes_in=moved, bytes_out=moved)
 
     def _charge_coding(self, width: int) -> None:
         """Advance the clocks of all workers: each has encoded and decoded a row outside of any channel."""

@@ -16,7 +16,7 @@ class WeightChanges:
     """
 
     def __init__(self, conf: Mapping[str, Any]) -> None:
-        self._functions = [key for key in ("local_update", "server_update") if conf.get(key)]
+        self._functions = [key for key in ("local_update", "server_update", "peer_update") if conf.get(key)]
         self.state: dict[str, Any] = {}
 
     def observe(self, step: int, digests: Iterable[str]) -> None:

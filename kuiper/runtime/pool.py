@@ -34,7 +34,9 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
         _announce(f"one process computes, because {reason}")
         yield
         return
-    context = TaskContext(job.learner, job.optimizer, builder.config["job"]["allow"], earlier_modules, builder)
+    context = TaskContext(
+        job.learner, job.optimizer, builder.config["job"]["allow"], earlier_modules, builder, job.peer_code
+    )
     processes = cores.processes if setting == "auto" else lambda shared_bytes: int(setting)
     pool = model.pool = Pool(context, processes, setting != "auto", _announce)
     try:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, cast
 
 import torch
@@ -24,6 +26,10 @@ from kuiper.tasks.task import Task
 
 Forward = Callable[[nn.Module, Any], Any]
 """A function of the module and a whole batch."""
+
+
+class NoTestLoss(SpecError):
+    """The user's step computes gradients itself, so it cannot run in an evaluation."""
 
 
 class _Call:
@@ -84,8 +90,24 @@ class StepTask(Task):
         if self._task is not None or has_metrics:
             calls.append(lambda module, inputs, targets: self._predictions(_Call(module, inputs), targets))
         if (test_loss := self._test_loss) is not None:
-            calls.append(lambda module, inputs, targets: test_loss(module, whole_batch(inputs, targets)))
+            calls.append(partial(self._call_step, test_loss))
         return calls
+
+    def _call_step(self, test_loss: Forward, module: nn.Module, inputs: Any, targets: Any) -> None:
+        with self._leaving_loss_to_task():
+            test_loss(module, whole_batch(inputs, targets))
+
+    @contextmanager
+    def _leaving_loss_to_task(self) -> Iterator[None]:
+        """End a `with` block if the step cannot give the test loss, and let the task give it from then on."""
+        try:
+            yield
+        except NoTestLoss:
+            if self._task is None:
+                raise
+            if self._test_loss is not None:
+                logging.getLogger("kuiper.inferred").info("the test loss is the task's, as train_step calls backward()")
+            self._test_loss = None
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         return () if self._task is None else self._task.output_shape(targets, classes)
@@ -100,13 +122,18 @@ class StepTask(Task):
         with _IgnoredTokens(self._ignored):
             self._task.check(predict(outputs.inputs), targets, classes)
             if isinstance(self._task, Language) and self._test_loss is not None:
-                self._test_loss(outputs.module, whole_batch(*cloned((outputs.inputs, targets))))
+                self._call_step(self._test_loss, outputs.module, *cloned((outputs.inputs, targets)))
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         raise SpecError("it gives the loss of a batch, not that of each sample", "use the batch loss", key="train_step")
 
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
+        with self._leaving_loss_to_task():
+            return self._sums(outputs, targets)
+        return self._sums(_Call(outputs.module, outputs.inputs), targets)
+
+    def _sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
         loss = self._loss_with_predictions(outputs, targets)
         if self._task is not None:

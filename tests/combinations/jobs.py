@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -180,6 +181,8 @@ def _with_sizes(job: Job) -> Job:
         parameters |= {cohort: n if aggregator.get("_trusts_") or job.has("deadline") else n - 1}
         parameters |= {"concurrency": n} if "concurrency" in declared else {"overcommit": 1.0}
         parameters |= {"local_steps": 2} if "local_steps" in declared else {"local_epochs": 0.03 if job.has("dataset=digits") else 0.5}
+    elif "local_epochs" in declared and not job.has("epochs", *LARGE) and zlib.crc32(" ".join(job.ids).encode()) % 3 == 0:
+        parameters["local_steps"] = 2  # a third of the gossip jobs that can have rounds
     if job.has("central_dp=gaussian") and "weighting" in declared:
         parameters["weighting"] = "uniform"
     if aggregator.get("_trusts_") and "asynchronous" in declared:
@@ -252,6 +255,8 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
             return job.changed(local_update=mine(key, name=job.loss))
         case "server_update", _:
             return job.changed(server_update=mine(key))
+        case "peer_update", _:
+            return job.changed(peer_update=mine(key))
         case "server_message", _:  # with all that makes its messages matter
             return job.changed(server_message=mine(key), server_update=mine("server_update"), local_update=mine("exchanging_update", name=job.loss))
         case "train_step", "model_loss":

@@ -199,6 +199,19 @@ def server_update(model, clients, global_model, state):
     return {"part": part, "rejected": [clients[-1].id]}
 
 
+@torch.no_grad()
+def peer_update(model, neighbours, state):
+    """Move a random part of the way to each neighbour, less so at each exchange."""
+    state["exchanges"] = state.get("exchanges", 0) + 1
+    tensors = model.state_dict()
+    for each in neighbours:
+        part = each.mixing_weight * torch.rand(()) / state["exchanges"]
+        for name, values in each.weights.items():
+            if values.is_floating_point():
+                tensors[name].lerp_(values, part.to(values.dtype))
+    return {"neighbours": len(neighbours)}
+
+
 def idle(model, clients):
     pass
 

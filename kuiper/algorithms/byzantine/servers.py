@@ -112,7 +112,7 @@ class ReplicatedServers(Algorithm):
         return self.gradient_channel(SERVER, layout, newest=newest, last=self.job.steps, columns=columns)
 
     def _own_state_refusal(self) -> str:
-        reason = "a worker computes gradients for several servers, in no fixed order"
+        reason = "a worker computes gradients for several servers, in no fixed order, except with `variant: median`"
         return super()._own_state_refusal() if self.at_median else reason
 
     @cached_property

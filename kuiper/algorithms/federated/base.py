@@ -17,9 +17,9 @@ import torch
 from kuiper import registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.roles import SERVER, WORKER
+from kuiper.algorithms.attachments import opened
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
-from kuiper.algorithms.federated.attachments import opened
 from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.federated.private_rounds import PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient

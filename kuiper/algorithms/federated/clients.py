@@ -20,26 +20,23 @@ import torch
 
 from kuiper._base.memory.buffers import empty
 from kuiper._base.roles import SERVER
-from kuiper.algorithms.federated.attachments import attached
+from kuiper.algorithms.attachments import attached
 from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.federated.scoring import ClientScoring
+from kuiper.algorithms.local_rounds import Updates as Updates
+from kuiper.algorithms.local_rounds import steps_per_round, train_round
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
-from kuiper.learner import Learner
-from kuiper.learner.engines.pooled import UPDATES
 from kuiper.learner.engines.training import LocalTraining
 from kuiper.learner.personal import PRIVATE, PersonalLearner
-from kuiper.learner.pool.tasks import Runner, Task
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
 
-Updates = tuple[torch.Tensor, dict[str, np.ndarray]]
-"""Updates (k, d) of clients, and their columns (k,)."""
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 _PUBLIC = LocalPrivacy()
 
@@ -87,13 +84,7 @@ class Clients(ServerAlgorithm):
         super().__init__(job, **base)
         self.local_dp = local_dp
         job.learner.model.step.keep_optimizer(self.keeps_optimizer_state)
-        self.steps_of = np.full(len(job.nodes), local_steps)
-        self._repeated_steps = np.zeros_like(self.steps_of)  # They only repeat samples, and take no virtual time.
-        if local_epochs is not None:
-            batches = job.learner.samples(job.nodes) * local_epochs / job.learner.batch_size
-            needed = np.maximum(np.ceil(batches.round(9)), 1).astype(np.int64)
-            self.steps_of = np.maximum(needed, math.ceil(round(local_epochs, 9)))
-            self._repeated_steps = self.steps_of - needed
+        self.steps_of, self._repeated_steps = steps_per_round(job.learner, job.nodes, local_steps, local_epochs)
         self.weighting = weighting
         samples = job.learner.samples(job.nodes).mean() if weighting == "samples" else 1.0
         self.unit_weight = 2.0 ** round(math.log2(samples))  # division by it is exact
@@ -190,30 +181,9 @@ class Clients(ServerAlgorithm):
             own: state of these clients (k, ...), to be changed in place.
             terms: of the loss, see `Learner.updates`.
         """
-        learner, steps_of = self._personal or self.job.learner, self.steps_of[nodes]
         training = LocalTraining(self.job.optimizer, self.lr_scale(step), utility=self.guided, **terms)
-        if (steps_of == steps_of[0]).all():
-            return _updates(learner, row, nodes, step, int(steps_of[0]), training, own)
-        pool, groups, tasks = learner.model.pool, [], []
-        rows, columns = pool.empty((len(nodes), learner.size), row), dict[str, np.ndarray]()
-        for steps in np.unique(steps_of).tolist():
-            alike = np.flatnonzero(steps_of == steps)
-            for part in pool.split(UPDATES, len(alike), steps, learner.pooled.unit):
-                groups.append(index := alike[part])
-                group = torch.from_numpy(index).to(rows.device)
-                state = {name: each[group] for name, each in own.items()} if self._personal else {}
-                call = partial(_updates_and_state, learner, row, nodes[index], step, steps, training.of(index), state)
-                tasks.append(Task(call, nodes[index].tolist(), steps * len(index)))
-        is_estimated = len(learner.batches.adversary.estimating(nodes))  # with the server's aggregator
-        results = (Runner() if is_estimated else pool).map(UPDATES, tasks)
-        for index, ((updates, values), state) in zip(groups, results, strict=True):
-            group = torch.from_numpy(index).to(rows.device)
-            rows[group] = updates
-            for name, tensor in state.items():
-                own[name][group] = tensor
-            for name, each in values.items():
-                columns.setdefault(name, np.empty(len(nodes)))[index] = each
-        return rows, columns
+        learner, kept = (self.job.learner, {}) if self._personal is None else (self._personal, own)
+        return train_round(learner, row, nodes, step, self.steps_of[nodes], training, kept)
 
     def learn_from(self, rows: torch.Tensor, row: torch.Tensor, step: int, own: State) -> None:
         """Change the state of clients (k, ...) in place, by the rows (k, d) that they send for the row they got."""
@@ -292,25 +262,6 @@ class Clients(ServerAlgorithm):
         for block in learner.blocks(len(request.nodes), widens=is_built_in):
             add(request.nodes[block])
         return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
-
-
-def _updates(
-    learner: Learner, row: torch.Tensor, nodes: np.ndarray, step: int, steps: int, training: LocalTraining, own: State
-) -> Updates:
-    """Train clients that take the same number of steps in a round, and advance their state `own` in place."""
-    first = (step - 1) * steps + 1
-    if isinstance(learner, PersonalLearner):
-        return learner.personal_updates(own, row, nodes, range(first, first + steps), training)
-    terms: dict[str, Any] = {"mu": training.mu, "offsets": training.offsets, "utility": training.utility}
-    return learner.updates(row, nodes, first, steps, training.optimizer, training.lr_scale, **terms)
-
-
-def _updates_and_state(
-    learner: Learner, row: torch.Tensor, nodes: np.ndarray, step: int, steps: int, training: LocalTraining, own: State
-) -> tuple[Updates, State]:
-    """Do `_updates` as a task, which must leave its arguments unchanged."""
-    own = {name: each.clone() for name, each in own.items()}
-    return _updates(learner, row, nodes, step, steps, training, own), own
 
 
 def plain_sgd(optimizer: Optimizer) -> SGD:

@@ -18,6 +18,7 @@ from kuiper.algorithms.base import Gather
 from kuiper.algorithms.gossip.block import Block, mixes_in_one_pass
 from kuiper.algorithms.gossip.costs import COSTS
 from kuiper.algorithms.gossip.differences import load_kernel
+from kuiper.algorithms.local_rounds import steps_per_round
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
 from kuiper.errors import JobFailed, QuorumLost
@@ -45,8 +46,10 @@ class GossipMethod(PeerAlgorithm):
         momentum: KEPT, MIXED as the models are, for twice the bytes, or RESET to zero after an exchange.
         evaluated_peers: honest nodes that are evaluated, drawn once by seed; None for all of them. Each costs
             a pass over the test set; their mean, worst and average model are recorded.
+        local_steps, local_epochs: make each step a round of local training, as for federated clients.
 
     Attributes:
+        rounds: the result of `steps_per_round` with either of these; else None.
         sends: names of the rows that a node sends in an exchange.
         columns: names of float64 values beside these rows.
         layout: of these rows; `EDGE` where they differ from receiver to receiver.
@@ -63,6 +66,7 @@ class GossipMethod(PeerAlgorithm):
     as_sent = False
     costs = COSTS
     keeps_poison = True
+    rounds: tuple[np.ndarray, np.ndarray] | None = None
     _block: Block
 
     def __init__(
@@ -74,6 +78,8 @@ class GossipMethod(PeerAlgorithm):
         probability: float = 1.0,
         momentum: str = KEPT,
         evaluated_peers: int | None = None,
+        local_steps: int | None = None,
+        local_epochs: float | None = None,
         **base: Any,
     ) -> None:
         super().__init__(job, **base)
@@ -81,6 +87,8 @@ class GossipMethod(PeerAlgorithm):
         self.period = period
         self.probability = probability
         self.momentum = momentum
+        if local_steps or local_epochs:
+            self.rounds = steps_per_round(job.learner, job.nodes, local_steps or 1, local_epochs)
         if self.remembers:
             self.fewest = len(job.nodes)
         honest = super().observed(0)
@@ -194,7 +202,7 @@ class GossipMethod(PeerAlgorithm):
         state = self.begin("work", link, {"thetas": thetas, **kept, **own})
         thetas = state["thetas"]
         block = self._block = Block(self, link, {name: state[name] for name in kept})
-        own = {name: state[name] for name in own}
+        own = {name: each for name, each in state.items() if name in own or name not in ("thetas", *kept)}
         del state, kept  # they would keep the initial tensors alive
         for channel in self.exchanged.values():
             link.expect(channel, self.edges)
@@ -204,6 +212,7 @@ class GossipMethod(PeerAlgorithm):
             block.begin(step)
             try:
                 after, own = await self.step(block, thetas, own)
+                block.models = after
                 await self.settle_momentum(block)
             except QuorumLost:
                 raise
@@ -219,6 +228,8 @@ class GossipMethod(PeerAlgorithm):
         if self.momentum == KEPT or not self.exchanges(block.step):
             return
         active = np.isin(block.nodes, block.mixing.exchange.receivers)
+        if self.momentum == RESET and (self.rounds is not None or self._training_step.facts.gives_update):
+            return self._begin_anew(block, np.flatnonzero(active))
         for name in sorted(self._optimizer_rows()):
             rows = block.optimizer_state[name]
             if self.momentum == MIXED:
@@ -227,3 +238,12 @@ class GossipMethod(PeerAlgorithm):
                 rows = rows.clone()
                 rows[torch.from_numpy(active).to(rows.device)] = 0
             block.optimizer_state[name] = rows
+
+    def _begin_anew(self, block: Block, indices: np.ndarray) -> None:
+        """Give some nodes of a block a new optimizer, as federated clients get in each round."""
+        states, device = self._training_step.states, self.job.theta.device
+        for node in block.nodes[indices].tolist() if self._training_step.facts.gives_update else ():
+            if states is not None and (kept := states.get(node, device)).pop("optimizer", None) is not None:
+                states.put(node, kept)
+        for name, fresh in self.job.optimizer.init(block.models[indices]).items():
+            block.optimizer_state[name][indices] = fresh

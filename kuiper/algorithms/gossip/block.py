@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Protocol
 
 import numpy as np
@@ -14,9 +15,12 @@ from kuiper._base.memory.pieces import is_large
 from kuiper._base.node_sets import among
 from kuiper.algorithms.gossip.costs import Costs
 from kuiper.algorithms.gossip.differences import add_differences, can_add_differences
+from kuiper.algorithms.local_rounds import train_round
 from kuiper.algorithms.non_finite import NonFinitePolicy
 from kuiper.algorithms.parts import JobParts
-from kuiper.link import AsReceived, Channel, Link, Received
+from kuiper.errors import SpecError
+from kuiper.learner.engines.training import LocalTraining
+from kuiper.link import AsReceived, Channel, Gathered, Link, Received
 from kuiper.optim import State
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise
 from kuiper.topology import Exchange, Mixing
@@ -34,6 +38,7 @@ class Method(Protocol):
     policy: NonFinitePolicy
     remembers: bool
     as_sent: bool
+    rounds: tuple[np.ndarray, np.ndarray] | None
 
     @property
     def exchanged(self) -> Mapping[str, Channel]: ...
@@ -59,6 +64,7 @@ class Block:
         mixing: the edges of this step, and their weights W.
         losses: (k,) of the last gradients; NaN before the first.
         optimizer_state: of the local optimiser.
+        models: (k, d) after the last step.
         costs: of each node in this step.
     """
 
@@ -72,6 +78,8 @@ class Block:
         self._job = method.job
         self._usable = np.ones(len(link.nodes), bool)
         self._sent: dict[str, AsReceived] = {}
+        self._gathered: set[tuple[str, int]] = set()
+        self.models = self._job.theta[:0]
         self.step = 0
         self.mixing = Mixing.none()
 
@@ -80,6 +88,7 @@ class Block:
         self.step = step
         self.mixing = self._method.mixing(step)
         self._sent.clear()
+        self._gathered.clear()
         self.costs.begin()
 
     def end(self) -> None:
@@ -135,8 +144,10 @@ class Block:
         return x.index_copy(0, index, moved)
 
     def descended(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the models (k, d) after one local step from x (k, d)."""
+        """Return the models (k, d) after one local step from x (k, d), or after one round of such steps."""
         job = self._job
+        if self._method.rounds is not None:
+            return self._after_round(x, *self._method.rounds)
         if not job.learner.model.step.facts.gives_update:
             return self.moved(x, self.gradients(x))
         with self.costs.phase("compute"):
@@ -148,13 +159,29 @@ class Block:
             changes[torch.from_numpy(~self._usable).to(x.device)] = 0
         return changes.add_(x)
 
+    def _after_round(self, x: torch.Tensor, steps_of: np.ndarray, repeated: np.ndarray) -> torch.Tensor:
+        """Train each node for its steps (n,). One that ends with NaN or Inf under `on_nan: drop` stays as it was."""
+        job, before = self._job, self.optimizer_state
+        with self.costs.phase("compute"):
+            state = {name: each.clone() for name, each in before.items()}
+            training = LocalTraining(job.optimizer, self._method.lr_scale(self.step))
+            changes, columns = train_round(job.learner, x, self.nodes, self.step, steps_of[self.nodes], training, state)
+            self.link.charge((steps_of - repeated) * job.learner.batch_size)
+            self.losses, self.optimizer_state = columns["loss"], state
+            self._usable = self._method.policy.passed(self.step, self.nodes, changes, self.losses)
+            for index in np.flatnonzero(~self._usable).tolist():
+                changes[index] = 0
+                for name, each in before.items():
+                    state[name][index] = each[index]
+        return changes.add_(x)
+
     def trained(self, x: torch.Tensor) -> torch.Tensor:
         """Return what `descended` does, in less memory: it may overwrite the tensors of `optimizer_state`.
 
         The result need not be contiguous.
         """
         job = self._job
-        streams = is_large(x.shape[1]) and job.learner.model.streams
+        streams = is_large(x.shape[1]) and job.learner.model.streams and self._method.rounds is None
         if not (streams and is_elementwise(job.optimizer) and job.on_nan is None):
             return self.descended(x)
         moved, lr_scale = aligned_like(x), self._method.lr_scale(self.step)
@@ -177,12 +204,14 @@ class Block:
         name: str = "parameters",
         step: int | None = None,
         columns: dict[str, np.ndarray] | None = None,
+        attached: np.ndarray | None = None,
     ) -> AsReceived:
         """Send the row of each node to its neighbours, which travels while the node computes.
 
         Args:
             rows: (k, d), or one of each edge (e, d) where the method sends other rows to each neighbour.
             step: whose exchange it is; None for this step.
+            attached: (n,) the bytes in the column ATTACHED of each peer, also of those in other processes.
 
         Returns:
             A function that returns the rows as the neighbours get them; columns that are not sent are as they were.
@@ -190,7 +219,9 @@ class Block:
         channel, step = self._method.exchanged[name], self.step if step is None else step
         keep = None if self._job.deadline is None else KEPT_STEPS
         edges = self._method.edges(step)
-        with self.costs.sending(channel, step, edges):
+        if attached is not None:
+            self.link.charge_attached(channel, edges, attached)
+        with self.costs.sending(channel, step, edges, 0 if attached is None else attached[self.nodes]):
             sent = await self.link.send(
                 channel, step, self.nodes, rows[:, : channel.width], along=edges, columns=columns, keep=keep
             )
@@ -205,13 +236,31 @@ class Block:
         lies = torch.from_numpy(among(self.nodes, self._job.byzantine)).to(x.device)
         return torch.where(lies[:, None], x, self._sent[name]())
 
-    async def gather(self, name: str = "parameters", step: int | None = None) -> Received:
-        """Wait for the rows of the neighbours, in this step's exchange or an earlier one."""
+    async def gather(
+        self, name: str = "parameters", step: int | None = None, checked: Callable[[Gathered], Gathered] | None = None
+    ) -> Received:
+        """Wait for the rows of the neighbours, in this step's exchange or an earlier one.
+
+        Args:
+            checked: adds columns by which `on_nan` judges the rows.
+
+        Raises:
+            SpecError: these rows have been gathered already.
+        """
         channel, step = self._method.exchanged[name], self.step if step is None else step
+        if (name, step) in self._gathered:
+            raise SpecError(
+                f"it exchanges {name!r} twice in step {step}, and each name travels once per step",
+                f'give the class `sends = ("{name}", "second")`, and call `block.pull(x, "second")`',
+                key="algorithm",
+            )
+        self._gathered.add((name, step))
         minimum = 0 if not self._method.remembers else 1
         edges = self._method.edges(step)
         with self.costs.gathering(channel, step, edges):
             received = await self.link.gather(channel, step, edges, deadline=self._job.deadline, minimum=minimum)
+        if checked is not None:
+            received = replace(received, gathered=checked(received.gathered))
         return self._method.policy.received(self.step, received, self.nodes)
 
     async def pull(self, x: torch.Tensor, name: str = "parameters") -> torch.Tensor:

@@ -41,9 +41,9 @@ class Costs:
         self.spent[name] += self._clock.times_of(self._nodes) - begun
 
     @contextmanager
-    def sending(self, channel: Channel, step: int, edges: Exchange) -> Iterator[None]:
-        """Count a `with` block that sends rows along edges."""
-        self.spent["bytes_out"] += edges.degrees(1 + self._nodes[-1])[1][self._nodes] * node_bytes(channel)
+    def sending(self, channel: Channel, step: int, edges: Exchange, attached: np.ndarray | int = 0) -> Iterator[None]:
+        """Count a `with` block that sends rows along edges, with so many bytes (k,) beside each."""
+        self.spent["bytes_out"] += edges.degrees(1 + self._nodes[-1])[1][self._nodes] * (node_bytes(channel) + attached)
         if isinstance(self._clock, VirtualClock):
             self._departed[channel.number, step] = self._clock.times.copy()
         with self.phase("communicate"):

@@ -109,7 +109,8 @@ class RobustGossip(GossipMethod):
         rows = torch.cat([got.rows[:place], own[None], got.rows[place:]])
         weights = block.mixing.of(np.full(len(got.nodes), node), got.nodes)
         weights = np.insert(weights, place, 1 - weights.sum())
-        result = rule(rows, self.job.f, block.step, own=place, weights=weights)
+        senders = {"nodes": np.insert(got.nodes, place, node)} if "nodes" in first.takes else {}
+        result = rule(rows, self.job.f, block.step, own=place, weights=weights, **senders)
         if self._rejection_columns:
             honest = self.honest(np.insert(got.nodes, place, node))
             self._rejections[node] = rejection(first, honest, place, weights if first._takes_weights else None)

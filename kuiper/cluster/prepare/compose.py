@@ -30,6 +30,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
     Raises:
         SpecError: the spec is wrong.
     """
+    from kuiper.config.bounds import peer_rounds
     from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
     from kuiper.config.warnings import warnings
@@ -41,7 +42,8 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
         raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error
     follow_copies(spec, config)
     preflight(spec, config)
-    for line in [*warnings(config["conf"]), *unused_optimizer(spec, config["conf"]), *weights_fit(spec, config)]:
+    of_own_code = [*unused_optimizer(spec, config["conf"]), *peer_rounds.warnings(spec, config["conf"])]
+    for line in [*warnings(config["conf"]), *of_own_code, *weights_fit(spec, config)]:
         progress(f"warning: {line}")
     return config
 

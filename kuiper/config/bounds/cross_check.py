@@ -16,6 +16,7 @@ from kuiper.config.bounds import (
     metrics,
     own_server,
     own_step,
+    peer_rounds,
     personal,
     poisoning,
     privacy,
@@ -86,6 +87,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         *client_data.CHECKS,
         *own_step.CHECKS,
         *own_server.CHECKS,
+        *peer_rounds.CHECKS,
         *metrics.CHECKS,
         *ending.CHECKS,
     ):

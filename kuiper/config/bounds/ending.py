@@ -134,7 +134,7 @@ def _unrecorded(conf: Mapping[str, Any], name: str) -> str:
         return "write `scores: [nodes]` in job_conf"
     if name == "epsilon" and not mechanism(conf) and conf.get("local_dp", {}).get("_name_", "none") == "none":
         return "it needs central_dp or local_dp"
-    is_own = name.startswith(TRAINING) and (conf["train_step"] or conf["local_update"])
+    is_own = name.startswith(TRAINING) and (conf["train_step"] or conf["local_update"] or conf["peer_update"])
     is_own = is_own or (name.startswith(SERVER_NUMBERS) and conf["server_update"])
     if name in _BESIDE_SCORES or plain in ("", ATTACK_SUCCESS.name) or is_own:
         return ""

@@ -15,6 +15,8 @@ from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
 KEYS = ("server_update", "server_message")
+READING_MODELS = (*KEYS, "peer_update")
+"""The functions that get a model outside training and evaluation, where re-estimated statistics are blank."""
 ARGUMENTS = {
     "local_update": ("received", "upload"),
     "train_step": ("received",),
@@ -29,6 +31,11 @@ _LOCAL_ONLY = "kuiper.algorithms.federated.private_layers.LocalOnly"
 def shares_no_weights(algorithm: Conf) -> bool:
     """Return True for `local_only`."""
     return algorithm.get("_target_") == _LOCAL_ONLY
+
+
+def has_peers(algorithm: Conf) -> bool:
+    """Return True if nodes keep models of their own without a server."""
+    return bool(algorithm.get("_own_models_")) and not registry.has_server(algorithm)
 
 
 def allow_for_uploads(algorithm: dict[str, Any], update: Conf, spec: Spec) -> None:
@@ -51,6 +58,11 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     algorithm, reads = conf["algorithm"], scoring_reads(conf, takes)
     used = [(key, "is set") for key in KEYS if conf[key]]
     used += [(key, f"takes `{name}`") for key, names in takes.items() for name in sorted(names)]
+    if has_peers(algorithm):
+        used = [each for each in used if each not in _accepted_from_peers(conf)]
+        if ("local_update", "takes `upload`") in used and not any(conf[key] for key in KEYS):
+            yield "local_update", "takes `upload`, which only a peer_update reads", "add one, with `algorithm: d_psgd`"
+            return
     if used and (reason := _unsupported(algorithm)):
         remedy = "choose a federated algorithm with rounds, such as fedavg, fedper or local_only"
         for key, said in dict(used).items():
@@ -65,13 +77,18 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     ):
         message = f"is {_aggregator(conf)['_name_']}, and the server gets no `received` to train on root data with"
         yield "aggregator", message, "choose another aggregator"
-    on_own_data = "nodes" in conf["scores"] or scores_held_out(conf) or conf["client_dataset"]
-    if (names := sorted(reads - {"received"})) and not on_own_data:
+    on_own_data = "nodes" in conf["scores"] or scores_held_out(conf, reads) or conf["client_dataset"]
+    if (names := sorted(reads - {"received"})) and not (on_own_data or has_peers(algorithm)):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
         yield "evaluate", message, "write `client_holdout: 0.25`, or remove that argument"
-    for key in ("eval_at_time", "eval_at_bytes") if reads - {"node"} else ():
+    for key in ("eval_at_time", "eval_at_bytes") if reads - (set() if has_peers(algorithm) else {"node"}) else ():
         if conf[key]:
             yield key, f"is set, and scores need `{max(reads)}`, which is not kept for earlier rounds", "leave it out"
+
+
+def _accepted_from_peers(conf: Conf) -> list[tuple[str, str]]:
+    accepted = [("evaluate", f"takes `{name}`") for name in ("node", "state", "local_data")]
+    return accepted + [("local_update", "takes `upload`")] * bool(conf["peer_update"])
 
 
 def _unsupported(algorithm: Conf) -> str:
@@ -103,11 +120,11 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
     for key in KEYS:
         if conf[key] and not inline.is_inline(conf[key]):
             report(key, "names no _target_", f"write `{key}: {{_target_: mine.function}}`")
-    if any(conf[key] for key in KEYS):
+    if any(conf[key] for key in READING_MODELS):
         named = {key: offered_parameters(conf[key], spec) for key in ARGUMENTS if inline.is_inline(conf[key])}
         takes = {key: set(ARGUMENTS[key]) & (named.get(key) or set()) for key in ARGUMENTS}
         for key, message, remedy in refusals(conf, takes):
             report(key, message, remedy, *([f"{key}=null"] if _unsupported(conf["algorithm"]) else []))
 
 
-CHECKS = (({*KEYS, *ARGUMENTS, "algorithm", "attack", "scores"}, check),)
+CHECKS = (({*READING_MODELS, *ARGUMENTS, "algorithm", "attack", "scores"}, check),)

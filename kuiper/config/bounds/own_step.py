@@ -83,7 +83,7 @@ def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for key, default in (("fragments", 1), ("delay", 0)) if "outer_lr" in algorithm else ():
         if algorithm.get(key, default) != default:
             yield f"algorithm.{key}", "streaming merges fragments between the function's steps"
-    if algorithm.get("momentum") in ("mixed", "reset"):
+    if algorithm.get("momentum") == "mixed":
         yield "algorithm.momentum", "the state of its optimizer stays with the node"
     if any("_target_" in group for group in conf["optimizer"].get("param_groups", ())):
         yield "optimizer.param_groups", "the function gets one optimizer, and a group has another"

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
+from kuiper import registry
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
 _BUDGETS = ("eval_at_time", "eval_at_bytes")
 
 
-def scores_held_out(conf: Mapping[str, Any]) -> bool:
-    """Return True if a job's primary metric is the mean over its clients' own held-out samples."""
-    return bool(conf.get("client_holdout") or conf.get("fine_tune_steps") or conf["algorithm"].get("_personal_"))
+def scores_held_out(conf: Mapping[str, Any], reads: Collection[str] = ()) -> bool:
+    """Return True if a job's primary metric is the mean over its clients' own held-out samples or test sets.
+
+    Args:
+        reads: the optional arguments that `evaluate` takes. One that belongs to a node chooses the test sets of natural
+            clients, unless a job with a server already scores its clients beside the server's model.
+    """
+    if conf.get("client_holdout") or conf.get("fine_tune_steps") or conf["algorithm"].get("_personal_"):
+        return True
+    if not (set(reads) - {"received"} and conf["partition"].get("_by_client_")):
+        return False
+    return not (registry.has_server(conf["algorithm"]) and ("nodes" in conf["scores"] or conf["client_dataset"]))
 
 
 def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

@@ -122,6 +122,9 @@ def context(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     if not _for_updates(pres, rule):
         return
     on_models, withheld = algorithm.get("_sends_models_"), algorithm.get("_no_context_") or {}
+    is_users = not any(part["_target_"].startswith("kuiper.") and _for_updates([], part) for part in (*pres, rule))
+    if is_users and takes == ["nodes"] and registry.uses(algorithm, "topology") and not rule.get("_only_changes_"):
+        return
     if on_models and not (rule.get("_gossips_") and set(takes) <= {"model", "scale"}):
         suits = [one["_name_"] for one in registry.table("aggregator").values() if one.get("_gossips_")]
         remedy = f"choose another aggregator, such as {' or '.join(suits)}, or an algorithm with a server"

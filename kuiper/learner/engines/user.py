@@ -20,6 +20,7 @@ from kuiper.learner.batches import Batches
 from kuiper.learner.engines.builtin import Sequential, first_pass, join, on_cpu
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.steps import RoundBatches, UserStep, UserUpdate, autocast
 from kuiper.optim._nested import innermost, load_snapshot, snapshot
 from kuiper.optim.layout import shaped_views
@@ -80,8 +81,9 @@ class StepEngine(Sequential):
     def _at_node(self, node: int, numbers: range) -> AbstractContextManager[dict[str, Any]]:
         step = numbers.start if self._step.inner is not None else (numbers.start - 1) // len(numbers) + 1
         counts = label_counts(self.batches, node) if "label_counts" in self._step.facts.takes else None
+        data = local_data.of_node(self.batches, node, step) if "local_data" in self._step.facts.takes else None
         self.model.reset_statistics()
-        return self._step.at_node(node, step, counts)
+        return self._step.at_node(node, step, counts, data)
 
 
 class UpdateEngine(StepEngine):

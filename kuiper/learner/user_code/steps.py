@@ -28,8 +28,10 @@ from kuiper.learner.module.tensors import batch_norm_layers, fixed_modes
 from kuiper.learner.node_states import BorrowedStates, NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.global_model import GlobalModel
+from kuiper.learner.user_code.local_data import LocalData
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.trial import first_calls
+from kuiper.tasks._own_step import NoTestLoss
 from kuiper.tasks.calling import is_number
 
 log = logging.getLogger(__name__)
@@ -116,7 +118,9 @@ class UserStep(Step):
         self._watch.found |= self._messages.read_statistics if watch else set()
 
     @contextmanager
-    def at_node(self, node: int, step: int, label_counts: Tensor | None = None) -> Iterator[dict[str, Any]]:
+    def at_node(
+        self, node: int, step: int, label_counts: Tensor | None = None, data: LocalData | None = None
+    ) -> Iterator[dict[str, Any]]:
         """Make the calls within a `with` block those of one node. Yield what it keeps, and store that afterwards."""
         is_first = self._kept.is_trial and self.first_round_only
         states = self.states
@@ -128,6 +132,7 @@ class UserStep(Step):
             "label_counts": self._equal_counts if label_counts is None else label_counts.to(self._device),
             "received": self._messages.received(node) if "received" in self.facts.takes else {},
             "upload": {},
+            "local_data": self._messages.stand_in if data is None else data,
         }
         yield kept
         self._messages.send(node, self._arguments["upload"])
@@ -273,6 +278,7 @@ class UserStep(Step):
     def test_loss(self, module: nn.Module, batch: Any) -> Tensor:
         """Return the loss on a test batch. The function is called as for a new node 0 in the last step."""
         self._arguments = {"node": 0, "step": self._last_step, "state": {}, "label_counts": self._equal_counts}
+        self._arguments["local_data"] = self._messages.stand_in
         if "received" in self.facts.takes:
             self._arguments["received"] = self._messages.received(self._messages.scored or 0)
         if self.first_round_only and self._messages.is_first:  # A later step would expect a later message.
@@ -285,9 +291,9 @@ class UserStep(Step):
         except RuntimeError as error:
             if not self._runs_with_gradients(module, batch):
                 raise
-            remedy = "add `evaluate: {_target_: ...}`, a function (model, batches) that returns a dict of numbers"
+            remedy = "name a `task` that scores the model, or add `evaluate: {_target_: ...}`"
             message = "it computes gradients itself, so it cannot give the test loss"
-            raise SpecError(message, remedy, key=self.facts.key) from error
+            raise NoTestLoss(message, remedy, key=self.facts.key) from error
         finally:
             flags.restore()
         assert loss is not None

@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 import torch
@@ -17,7 +17,8 @@ from kuiper.link.channel import ATTACHED, EDGE, STEP, Channel
 from kuiper.link.gathered import Gathered, Request
 from kuiper.link.transport.base import ANY, Message, Select, Transport
 from kuiper.link.transport.inbox import Inbox
-from kuiper.link.transport.wire import frame_bytes, senders_of, with_attachments
+from kuiper.link.transport.mailbox import StepMailbox
+from kuiper.link.transport.wire import decode_attachments, frame_bytes, senders_of, with_attachments
 from kuiper.topology import Exchange
 
 
@@ -97,6 +98,10 @@ class NetworkTransport(Transport):
             requests = self.inbox.requests[channel.number]
             requests.buffer(other).copy_(rows[0])
             requests.put(step, other, nodes)
+        elif channel.attached and columns is not None and columns.size > (values := len(nodes) * len(channel.columns)):
+            mailbox = cast(StepMailbox, self.inbox.mailbox(channel, other))
+            mailbox.put(step, nodes, rows, columns[:values].reshape(len(nodes), -1) if values else None)
+            mailbox.attach(step, nodes, decode_attachments(columns[values:].view(np.uint8), channel, len(nodes)))
         else:
             self.inbox.mailbox(channel, other).put(step, np.array([other]) if channel.shared else nodes, rows, columns)
 

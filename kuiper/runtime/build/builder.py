@@ -25,7 +25,6 @@ from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds import step_needs
 from kuiper.config.bounds.own_server import shares_no_weights
-from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.instantiate import factory
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
@@ -34,6 +33,7 @@ from kuiper.learner.node_scores import NodeScoring
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.learner.saved import ModelWriter
+from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.steps import UserStep
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.optim.layout import reorder
@@ -158,9 +158,11 @@ class Builder(ServerBuilder):
         checkpoints: CheckpointManager,
         saved: ModelWriter | None = None,
     ) -> JobParts:
-        if isinstance(step := learner.model.step, UserStep):
-            states = NodeStates(self.values.client_state_memory, recorder.metrics.path.parent, step.facts.key)
+        step = learner.model.step
+        states = NodeStates(self.values.client_state_memory, recorder.metrics.path.parent, step.facts.key)
+        if isinstance(step, UserStep):
             step.start(states, self.steps(learner))
+        learner.model.messages.local_data = partial(local_data.of_node, learner.batches, step=self.steps(learner))
         if private := self.private_tensors(learner.model):
             learner = PersonalLearner(learner, private)
             adversary.rule = self.rule(learner)
@@ -169,10 +171,12 @@ class Builder(ServerBuilder):
         training = self.training(learner)
         recorder._ending = self._ending(training)
         recording = self.recording(recorder, checkpoints, saved or ModelWriter())
+        peer_code = self.peer_code(learner, states)
+        own_server = None if peer_code else self.own_server(adversary, training, recording)
         job = JobParts.of(
             self.nodes(adversary),
             training,
-            replace(self.messaging(learner), own_server=self.own_server(adversary, training, recording)),
+            replace(self.messaging(learner), own_server=own_server, peer_code=peer_code),
             self.aggregation(adversary.rule, servers.rule),
             recording,
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
@@ -263,9 +267,9 @@ class Builder(ServerBuilder):
             checkpoints=checkpoints,
             saved=saved,
             ending=recorder._ending,
-            scores_nodes="nodes" in self.values.scores or scores_held_out(self.conf),
+            scores_nodes="nodes" in self.values.scores or self.scores_held_out,
             node_scoring=NodeScoring(
-                scores_held_out(self.conf),
+                self.scores_held_out,
                 self.values.scored_clients,
                 self.values.fine_tune_steps,
                 self.values.fine_tune_lr,
@@ -290,6 +294,7 @@ class Builder(ServerBuilder):
             if not records:
                 log.warning("%s %s; %s", *fault)
         algorithm: Algorithm = self.factory("algorithm")(job, records=records, **parts)
+        algorithm._watch_subclass()
         if self.user_step is not None and not records:
             algorithm._check_own_code()
         return algorithm

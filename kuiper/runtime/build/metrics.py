@@ -77,12 +77,15 @@ class OwnEvaluate:
         self._has_warned = False
 
     def __call__(self, module: nn.Module, batches: Any) -> Any:
-        messages, node, states = self._messages, self._messages.scored, self._step.states
+        messages, node = self._messages, self._messages.scored
+        states = messages.scored_states or self._step.states
         offered: dict[str, Any] = {"node": node or 0, "state": {}}
         if "state" in self.takes and node is not None and states is not None:
             offered["state"] = states.get(node, messages.device).get("state", {})
         if "received" in self.takes:
             offered["received"] = messages.received(node or 0)
+        if "local_data" in self.takes:
+            offered["local_data"] = messages.stand_in if node is None else messages.local_data(node)
         before = version_of(offered["state"])
         result = self._function(module, batches, **offered)
         if not self._has_warned and version_of(offered["state"]) != before:

@@ -12,20 +12,25 @@ import torch
 
 from kuiper import random, registry
 from kuiper._base.score import Score
+from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.facts import TRAIN_STEP
 from kuiper.boundary.seeding import seed_globals
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
+from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
+from kuiper.data.source import to_device
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
+from kuiper.learner.peer_code import PEER_UPDATE
 from kuiper.learner.saved import ModelWriter, source_digests
 from kuiper.learner.server_code import SERVER_MESSAGE, SERVER_UPDATE, ServerFunction
+from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.pretrained.export import Exporter
@@ -81,6 +86,18 @@ class ModelBuilder(DataBuilder):
         return OwnEvaluate(function, self._messages, self.user_step)
 
     @cached_property
+    def _peer_update(self) -> UserFunction | None:
+        if not self.conf["peer_update"]:
+            return None
+        target = torch_objects.own_function(PEER_UPDATE, self.conf, self._allow)
+        return own_step.node_function(PEER_UPDATE, target, self.conf, ("node", "step", "state"), ())
+
+    @property
+    def scores_held_out(self) -> bool:
+        """True if the primary metric is the mean over the nodes' own samples."""
+        return scores_held_out(self.conf, self._evaluate.takes if self._evaluate else ())
+
+    @cached_property
     def task(self) -> Task:
         """The task of the job, with the user's metrics."""
         return with_metrics(self._task(), self.conf, self._allow, self._evaluate)
@@ -107,7 +124,7 @@ class ModelBuilder(DataBuilder):
     @property
     def leading(self) -> Score:
         """The primary metric of the job's records."""
-        return self.task.leading.of_clients() if scores_held_out(self.conf) else self.task.leading
+        return self.task.leading.of_clients() if self.scores_held_out else self.task.leading
 
     def model(self, data: Dataset, device: str) -> FlatModel:
         precision = getattr(torch, self.values.precision)
@@ -129,6 +146,7 @@ class ModelBuilder(DataBuilder):
             own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
+        self._messages.stand_in = local_data.of_batch(to_device(example, device)) if self._reads_local_data else None
         model = FlatModel(
             module,
             self.task,
@@ -153,13 +171,18 @@ class ModelBuilder(DataBuilder):
         return model
 
     @property
+    def _reads_local_data(self) -> bool:
+        step = self.user_step.function if self.user_step else None
+        return any("local_data" in each.takes for each in (step, self._evaluate) if each)
+
+    @property
     def _channels_last(self) -> bool:
         """True if only kuiper's own code sees the model's tensors, so that their memory format is free."""
         target = self.conf["model"]["_target_"]
         return (
             target.startswith("kuiper.models.")
             and not target.startswith("kuiper.models.pretrained")
-            and not self.user_step
+            and not (self.user_step or self.conf["peer_update"])
         )
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
@@ -223,7 +246,7 @@ class ModelBuilder(DataBuilder):
         steps, per_epoch = length or self.steps(learner), len(learner.data.trainable) / learner.batch_size / self.n
         if not (group.get("_inline_") or of_lightning):
             return stretched(self.factory("schedule"), per_epoch if step_every(group) == "epoch" else step_every(group))
-        in_rounds = registry.unit(self.conf) == "round"
+        in_rounds = registry.unit(self.conf) == "round" or round_key(self.conf["algorithm"])
         inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
         updates = learner.model.step.facts.gives_update
         rates = self._learning_rates(learner) if updates else getattr(inner, "learning_rates", [inner.lr])

@@ -14,6 +14,7 @@ import torch
 from kuiper import random, registry
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.facts import LOCAL_UPDATE, TRAIN_STEP
+from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.data import Dataset
 from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
@@ -59,11 +60,14 @@ def user_step(conf: Mapping[str, Any], allow: Sequence[str], messages: NodeMessa
 def node_function(
     key: str, target: partial[Any], conf: Mapping[str, Any], offered: Sequence[str], with_server: Sequence[str]
 ) -> UserFunction:
-    """Return a function that all nodes share. Without server code, the parameters `with_server` keep their defaults."""
-    if conf["server_update"] or conf["server_message"]:
+    """Return a function that all nodes share. Parameters that are newer than its key may keep their defaults.
+
+    `local_data` always does, and those `with_server` do in a job without code for the server or the peers.
+    """
+    if conf["server_update"] or conf["server_message"] or conf["peer_update"]:
         offered = (*offered, *with_server)
     remedy = "keep a node's values in the `state` of train_step or local_update"
-    return UserFunction(key, target, offered, conf["seed"], if_required=with_server, shared=remedy)
+    return UserFunction(key, target, offered, conf["seed"], if_required=(*with_server, "local_data"), shared=remedy)
 
 
 def mixed_batch(data: Dataset, size: int) -> Batch:
@@ -89,7 +93,9 @@ def batches_per_call(conf: Mapping[str, Any], data: Dataset) -> int:
         return max(1, math.ceil(round(max(epochs, epochs * samples / conf["batch_size"]), 9)))
     if registry.unit(conf) == "round":
         return int(algorithm.get("local_steps", DEFAULT_LOCAL_STEPS))
-    return int(min(algorithm.get("local_steps", 1), conf["steps"] or math.inf))
+    if round_key(algorithm):
+        return int(algorithm["local_steps"])
+    return int(min(algorithm.get("local_steps") or 1, conf["steps"] or math.inf))
 
 
 def report_findings(model: FlatModel, values: JobConf) -> None:

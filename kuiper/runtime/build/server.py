@@ -1,4 +1,4 @@
-"""Build the part of a job that runs the user's server step and messages."""
+"""Build the part of a job that runs the user's server step and messages, or the user's code on peers."""
 
 from __future__ import annotations
 
@@ -13,9 +13,14 @@ from kuiper.algorithms.parts import Recording, Training
 from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.config.bounds import own_server as bounds
+from kuiper.config.bounds.peer_rounds import accepts_peer_update
+from kuiper.config.bounds.step_needs import lineage_of
 from kuiper.config.instantiate import factory
 from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
+from kuiper.learner import Learner
+from kuiper.learner.node_states import NodeStates
+from kuiper.learner.peer_code import PeerCode
 from kuiper.learner.server_code import ServerCode
 from kuiper.runtime.build import torch_objects
 from kuiper.runtime.build.model import ModelBuilder
@@ -80,6 +85,35 @@ class ServerBuilder(ModelBuilder):
             self._report_unused(takes, training)
         return server
 
+    def peer_code(self, learner: Learner, states: NodeStates) -> PeerCode | None:
+        """Return the user's code that needs the model of a peer; None for a job without any.
+
+        Raises:
+            SpecError: another setting cannot go with it.
+        """
+        conf, function, takes = self.conf, self._peer_update, self._takes()
+        if not (function or (bounds.has_peers(conf["algorithm"]) and any(takes.values()))):
+            return None
+        for key, text, remedy in bounds.refusals(conf, takes):
+            raise SpecError(text, remedy, key=key)
+        if function and not accepts_peer_update(lineage_of(self.factory("algorithm").func)):
+            raise SpecError("is set, and the algorithm does not call it", "write `algorithm: d_psgd`", key=function.key)
+        self._messages.read_in_scoring = bool(takes["evaluate"])
+        self._messages.scored_states = NodeStates()  # The observer has no peer's state.
+        self._report_blank_statistics(learner)
+        keeps_state = "state" in {*takes["evaluate"], *(function.takes if function else ())}
+        return PeerCode(learner, function, states if keeps_state else None, bool(takes["evaluate"]), conf["self_check"])
+
+    def _report_blank_statistics(self, learner: Learner) -> None:
+        """Warn if the spec has replaced the default that gives these functions the statistics from training."""
+        keys = [key for key in bounds.READING_MODELS if self.conf[key]]
+        if keys and learner.model.reestimated and self.loads_test_set:
+            log.warning(
+                "buffers: is reestimate, so the models that %s gets have blank BatchNorm statistics; "
+                "write `buffers: aggregate`",
+                keys[0],
+            )
+
     def _audited(self, method: type[FedAvg], adversary: Adversary, training: Training) -> AuditedJob:
         conf, learner = self.conf, training.learner
 
@@ -117,11 +151,7 @@ class ServerBuilder(ModelBuilder):
             log.warning("server_message: it only adds bytes, because no function takes `received`")
         if readers and not conf["server_message"]:
             log.warning("%s: `received` is always empty, because the job has no server_message", readers[0])
-        if conf["server_update"] and training.learner.model.reestimated:
-            log.warning(
-                "buffers: is reestimate, so the models that server_update gets have the initial BatchNorm statistics; "
-                "write `buffers: aggregate`"
-            )
+        self._report_blank_statistics(training.learner)
 
     def _server_optimizer_has_state(self, training: Training) -> bool:
         if "server_optimizer" not in self.conf:

@@ -28,6 +28,7 @@ from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
+from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.steps import RoundBatches, UserStep, autocast
 from kuiper.optim._nested import innermost
@@ -154,6 +155,8 @@ class _Loop:
             self._arguments["global_model"] = frozen_copy(self._module)
         if own and "label_counts" in own.facts.takes:
             self._arguments["label_counts"] = label_counts(self._batches, self._node).to(self._batches.device)
+        if own and "local_data" in own.facts.takes:
+            self._arguments["local_data"] = local_data.of_node(self._batches, self._node, step)
         key = int(random.keys(self._batches.seed, "dropout", self._node, first_batch))
         seed_with_gpu(key)
 

@@ -64,6 +64,7 @@ _SETTINGS = (
     "save_model",
     "evaluate",
     "server_message",
+    "peer_update",
 )
 _AGREEMENT, _REPEATABILITY = 0.02, 1e-4
 """Differences that always pass, as parts of a tensor's change: from the plain loop, and between two equal steps."""

@@ -442,7 +442,8 @@ def test_lightning_gossip(tmp_path):
     assert_classifier_scores(job.scores, torch.cat([peer.eval()(x) for peer in peers]), y.repeat(5))
 
 
-ELSEWHERE = {"silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop")}
+ELSEWHERE = {"silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop"),
+             "dispfl": ("tests/laws/algorithms/test_peer_rounds.py", "test_a_published_method_equals_a_plain_loop")}
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -464,6 +465,7 @@ LEARNED = {
     "fedproto": ("nodes_mean", 82, 100),
     "fedamp": ("nodes_mean", 88, 100),
     "heterofl": ("nodes_mean", 85, 100),
+    "dispfl": ("nodes_mean", 85, 100),
     "feddf": ("top_1", 92, 100),
     "zeno": ("top_1", 90, 100),
     "gan": ("energy_distance", -0.1, 0.8),

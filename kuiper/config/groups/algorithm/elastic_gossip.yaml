@@ -10,9 +10,10 @@ _rejoins_: true
 _sends_models_: true
 _graph_: [mutual]
 _attacks_: [rows, labels, inputs, gather, neighbours]
-_bounds_: {alpha: [0, 1], distance_penalty: [0, null], probability: [0, 1], period: [1, null], evaluated_peers: [1, null]}
+_bounds_: {alpha: [0, 1], distance_penalty: [0, null], probability: [0, 1], period: [1, null], evaluated_peers: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
 _choices_: {momentum: [kept, mixed, reset]}
-_types_: {evaluated_peers: int}
+_types_: {evaluated_peers: int, local_steps: int, local_epochs: float}
+_only_with_: {local_steps: {local_epochs: null}}
 alpha: 0.5
 scaled: false
 distance_penalty: 0.0
@@ -20,3 +21,7 @@ probability: 1.0
 period: 1
 momentum: kept
 evaluated_peers: null
+# makes each step a round of so many local steps, followed by the exchange
+local_steps: null
+# passes over a peer's own samples in such a round, instead of local_steps
+local_epochs: null

@@ -7,6 +7,11 @@ _server_: false
 _own_models_: true
 _rejoins_: true
 _attacks_: [rows, labels, inputs, gather, neighbours]
-_bounds_: {evaluated_peers: [1, null]}
-_types_: {evaluated_peers: int}
+_bounds_: {evaluated_peers: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
+_types_: {evaluated_peers: int, local_steps: int, local_epochs: float}
+_only_with_: {local_steps: {local_epochs: null}}
 evaluated_peers: null
+# makes each step a round of so many local steps, followed by the exchange
+local_steps: null
+# passes over a peer's own samples in such a round, instead of local_steps
+local_epochs: null
