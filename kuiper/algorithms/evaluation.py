@@ -74,11 +74,7 @@ class Evaluator:
             squares = squared_distances_from_mean(parameters)
             leading = learner.model.task.leading
             values = [score[leading.name] for score in each]
-            worst, of_mean, owners = (
-                leading.worst(values),
-                average[leading.name],
-                peers.get("nodes") if peers else owners,
-            )
+            worst, owners = leading.worst(values), peers.get("nodes") if peers else owners
             if (scorer := self.scorer_of_peers(owners)) is None:
                 of_nodes = self.scores_of_nodes(models[0], values)
             else:
@@ -86,7 +82,7 @@ class Evaluator:
                 of_nodes = scorer.summary([own[node] for node in scorer.nodes.tolist()])
                 if self.recording.node_scoring.held_out:  # The primary metric is that on the peers' own samples.
                     values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
-                    worst, of_mean = of_nodes["nodes_worst"], scorer.of_shared(mean)["nodes_mean"]
+                    worst = of_nodes["nodes_worst"]
         scores = mean_of_defined(each)
         servers: dict[str, Any] = (
             {}
@@ -101,7 +97,7 @@ class Evaluator:
             **scores,
             **of_nodes,
             worst=worst,
-            average_model=of_mean,
+            average_model=average[leading.name],
             consensus_distance=float(squares.mean()),
             **servers,
             digest=digest(models),

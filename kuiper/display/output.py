@@ -176,7 +176,8 @@ def _attack_text(evaluation: Mapping[str, Any]) -> str:
 def evaluation_text(evaluation: Mapping[str, Any], unit: str = "step") -> str:
     """One line about an evaluation: its primary metric, the user's metrics and its loss, and any divergence."""
     score = Score.of(evaluation)
-    names = {score.name: score.label, "worst": "worst node", "average_model": "average model"}
+    average = "average model" + " on the test set" * (score.name == "nodes_mean")
+    names = {score.name: score.label, "worst": "worst node", "average_model": average}
     parts = [
         f"{label} {score.text(evaluation[key])}" for key, label in names.items() if evaluation.get(key) is not None
     ]

@@ -28,7 +28,7 @@ from tests.support import forked
 from tests.support.jobs import ROOT, events, trajectory, write_spec
 from tests.support.simulating import simulate
 
-ALLOW = ["tests.laws.own_peers"]
+ALLOW = ["tests.laws.own_peers", "examples.dispfl"]
 N, LOCAL, STEPS = 5, 3, 4
 
 
