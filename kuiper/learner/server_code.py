@@ -25,7 +25,6 @@ from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.module.batch_norm import EvalModeWatch
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.optim.layout import shaped_views
 
@@ -132,18 +131,7 @@ class ServerCode:
         assert self.message_function is not None
         before = _fingerprint(self.values)
         for client in clients:
-            had_read = bool(self._watch.found)
-            with self._watch:
-                message = self.message_function(
-                    self._load(self._module, theta), client=client, step=step, state=self.values
-                )
-            if self._watch.found and not had_read:
-                log.warning(
-                    "buffers: is reestimate, so server_message runs the BatchNorm layer %s with its initial "
-                    "statistics; write `buffers: aggregate`",
-                    min(self._watch.found),
-                )
-            yield message
+            yield self.message_function(self._load(self._module, theta), client=client, step=step, state=self.values)
         if _fingerprint(self.values) != before:
             raise JobFailed("it changed `state`, and it is also called for evaluations", _ONLY_READ, key=SERVER_MESSAGE)
 
@@ -214,11 +202,6 @@ class ServerCode:
     @cached_property
     def _module(self) -> nn.Module:
         return self._copy()
-
-    @cached_property
-    def _watch(self) -> EvalModeWatch:
-        names = [name for name, layer in self._model.module.named_modules() if layer in self._model.reestimated]
-        return EvalModeWatch({name: self._module.get_submodule(name) for name in names})
 
     @cached_property
     def _global_model(self) -> nn.Module:

@@ -61,11 +61,14 @@ def test_an_evaluation_without_a_loss_needs_no_task(tmp_path):
     assert found["score"]["name"] == "top_1" and found["top_1"] == pytest.approx(expected["top_1"])
 
 
+REESTIMATED = {"local_update": own("receiving"), "model": own("normalized"), "buffers": "reestimate"}
+
+
 @pytest.mark.parametrize(("conf", "says"), [
     ({"local_update": own("sized")}, "local_update: kuiper passes its own `step`, so step=0.01 has no effect"),
     ({"local_update": own("teacher"), "model": own("normalized")}, "so this job aggregates them"),
-    ({"local_update": own("receiving"), "server_message": own("logits"), "model": own("normalized")}, "so this job aggregates them"),
-    ({"local_update": own("receiving"), "server_message": own("late_logits"), "model": own("normalized")}, "with its initial statistics"),
+    (REESTIMATED | {"server_message": own("logits")}, "so this job aggregates them"),
+    (REESTIMATED | {"server_message": own("late_logits")}, "server_message gets have blank BatchNorm statistics"),
     ({"local_update": own("counting"), "evaluate": own("writes_state"), "client_holdout": 0.25}, "its changes to `state` are dropped"),
     ({"server_update": own("writes_global_model")}, "global_model"),
 ], ids=["overwritten", "copy in eval mode", "message in eval mode", "later message", "state in evaluate", "global_model"])

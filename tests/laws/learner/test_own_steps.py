@@ -38,7 +38,7 @@ def job(name, **options):
     """Return the settings of a small job of any algorithm."""
     table, conf = registry.table("algorithm")[name], {"num_workers": 4, "model": own("net", norm=True), "self_check": False}
     small = {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 2, "buffer": 2, "concurrency": 3}
-    conf["algorithm"] = {name: {key: value for key, value in small.items() if key in table} | options}
+    conf["algorithm"] = {name: {key: value for key, value in small.items() if table.get(key) is not None} | options}
     conf |= {"client_holdout": 0.2} if table.get("_personal_") else {}
     conf |= {"model": own("mlp")} if name == "diloco" else {}  # Dropout is seeded per call, which has several steps here.
     conf |= {"topology": "chain"} if name == "relay_sgd" else {}
