@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
 from kuiper.cli.options import AsJson, Checkpoints, JobKey, Quiet, Verbose
+
+if TYPE_CHECKING:
+    from kuiper.artifact.archive import Artifact
 
 
 def collect(
@@ -11,11 +20,16 @@ def collect(
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
+    artifact: Annotated[
+        Path | None, typer.Option(metavar="FILE.zip", help="Also write an anonymous archive for reviewers.")
+    ] = None,
 ) -> None:
     """Copy a job's results and logs from its hosts.
 
     training_perf, logs and metrics are verified after the copy. The command is safe to repeat. If wandb logged
     offline, it prints the command that uploads the run.
+
+    --artifact packs the spec, the code and the results. With --checkpoints it also holds models and checkpoints.
     """
     from kuiper.cluster.runs.collect import collect as collect_job
     from kuiper.cluster.runs.fetch import is_remote, missing_results
@@ -29,6 +43,10 @@ def collect(
     from kuiper.errors import KuiperError, PartlyDone
     from kuiper.record.perf import load_perf
 
+    if artifact:
+        from kuiper.artifact.archive import require_writable, write_artifact
+
+        require_writable(artifact)
     jobs = find(job)
     found = [(one, each) for one in jobs for each in collect_job(one)]
     failures = list(dict.fromkeys(each.failure for _, each in found if each.failure))
@@ -53,6 +71,8 @@ def collect(
                 load_perf(perf)
         except KuiperError as error:
             failures.append(f"{perf}: {error.message}")
+    if artifact and not failures:
+        return _show_artifact(write_artifact(job, jobs, artifact, checkpoints), artifact, as_json, quiet)
     if as_json:
         print_json(
             [
@@ -83,3 +103,22 @@ def collect(
     if failures:
         remedy = "correct that, then collect again: files that are here stay"
         fail(PartlyDone("\n".join(failures), remedy), as_json)
+
+
+def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) -> None:
+    from kuiper.display.output import note, print_json
+
+    for line in written.warnings:
+        note(f"warning: {line}")
+    if written.findings:
+        note("warning: your own files and settings are copied unchanged, and these lines may identify you:")
+        note("\n".join(f"  {line}" for line in written.findings))
+    if as_json:
+        print_json(asdict(written))
+    elif quiet:
+        print(path)
+    else:
+        runs = "1 run" if written.runs == 1 else f"{written.runs} runs"
+        print(f"{path}: {runs}, {written.files} files, {written.bytes / 1e6:.2f} MB")
+        if written.left_out:
+            print(f"  not included, and needed for a replay: {', '.join(written.left_out)}")

@@ -51,6 +51,10 @@ AcceptCode = Annotated[
         "--accept-code", help="Reuse earlier runs even if the code has changed or their data cannot be checked."
     ),
 ]
+Allow = Annotated[
+    list[str],
+    typer.Option(metavar="MODULE", help="A module that an artifact or a replayed run directory may use; repeatable."),
+]
 Servers = Annotated[Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces ps_ip.")]
 Workers = Annotated[
     Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces worker_ips.")

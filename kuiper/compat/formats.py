@@ -21,6 +21,7 @@ VERSIONS = {
     "data.json": 1,
     "environment.json": 1,
     "job.json": 1,
+    "kuiper-artifact.json": 1,
     "labels.json": 1,
     "launchers.json": 1,
     "metrics.jsonl": 1,

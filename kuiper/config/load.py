@@ -11,6 +11,7 @@ from typing import Any
 from kuiper.config import advice
 from kuiper.config.choices import catalogue
 from kuiper.errors import UsageError
+from kuiper.files.artifact_manifest import REMOTE_CODE, require_consent
 from kuiper.spec import source
 from kuiper.spec.job import Spec
 from kuiper.spec.reader import read
@@ -30,6 +31,7 @@ def load(
     arguments: Sequence[str] = (),
     multirun: bool = False,
     document: source.Document | None = None,
+    allow: Sequence[str] = (),
 ) -> Spec:
     """Read a spec; compose job_conf only where there are problems, to list all of them at once.
 
@@ -41,6 +43,7 @@ def load(
         axes: "key=a,b,c", keys of job_conf to compare, in place of those in the spec's grid.
         arguments: overrides in Hydra's syntax. They may be sweeps if `multirun` is set.
         document: the content to use in place of the file's.
+        allow: the modules that the user allows if the spec belongs to an artifact.
 
     Raises:
         InvalidSpec: with all that is wrong, job_conf included.
@@ -61,6 +64,8 @@ def load(
         advise=lambda name, job_conf: advice.for_top_level(name, job_conf, catalogue(path.parent)),
         arguments=arguments, multirun=multirun,
     )  # fmt: skip
+    remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
+    require_consent(spec.path.parent, [*spec.allow, *remote], allow)
     if problems:
         from kuiper.config import compose  # imports Hydra
 

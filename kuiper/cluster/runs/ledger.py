@@ -30,6 +30,7 @@ from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob, UsageError
+from kuiper.files import artifact_manifest
 from kuiper.files.messages import FileError, warn
 from kuiper.files.text import read_text
 from kuiper.spec.address import Address
@@ -149,6 +150,11 @@ class Job:
     def stranded(self) -> bool:
         """True if one of its processes is on a host that was given up."""
         return any(process.host in self.given_up for process in self.processes)
+
+    @property
+    def is_from_artifact(self) -> bool:
+        """True if it was unpacked from an archive of `collect --artifact`."""
+        return self.origin is not None and self.origin.is_relative_to(artifact_manifest.ROOT)
 
     @property
     def paths(self) -> RunPaths:

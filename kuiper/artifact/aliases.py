@@ -1,0 +1,115 @@
+"""The names that an artifact uses in place of the author's hosts and paths."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from kuiper.agent.inputs import PATH_STARTS
+from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
+from kuiper.files.artifact_manifest import LOGS, ROOT
+from kuiper.files.user_paths import expanded
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.study import folder_name
+from kuiper.spec.weights import staged_name
+
+INPUTS = "inputs"
+"""The folder of the files that were outside the project."""
+
+
+class Aliases:
+    """Assigns aliases in the order in which they are asked for.
+
+    Args:
+        project: the folder of the author's spec.
+
+    Attributes:
+        paths: the name in the artifact of each absolute path.
+    """
+
+    def __init__(self, project: Path) -> None:
+        self.project = project
+        self.paths: dict[Path, str] = {}
+        self._numbers: dict[str, dict[str, int]] = {}
+        self._spellings: dict[str, str] = {}
+        self._public_roots: set[Path] = set()
+
+    def numbered(self, kind: str, name: str) -> str:
+        """Return an alias such as `host-2`."""
+        numbers = self._numbers.setdefault(kind, {})
+        return f"{kind}-{numbers.setdefault(name, len(numbers) + 1)}"
+
+    def host(self, name: str) -> str:
+        return name if name == LOCAL else self.numbered("host", name)
+
+    def located(self, text: str) -> Path:
+        """Return the absolute path that a setting names."""
+        return Path(os.path.normpath(self.project / expanded(text)))
+
+    def path(self, text: str) -> str:
+        """Return the name of a path. Outside the project only a file's name is kept: a folder's may be the user's."""
+        path = self.located(text)
+        if path not in self.paths:
+            inside = PurePosixPath(os.path.relpath(path, self.project))
+            if inside.parts[:1] in (("..",), (LOGS,)):
+                is_file = path.is_file() and path.suffix
+                inside = PurePosixPath(INPUTS, self.numbered("input", str(path)), path.name if is_file else "")
+            self.paths[path] = str(inside)
+        self._spellings[text] = self.paths[path]
+        return self.paths[path]
+
+    def conf(self, config: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the job_conf of a resolved configuration, with paths below `ROOT`."""
+        conf = config["conf"] | {"tracker": [], "ports": None}
+        if conf["dataset"]["_name_"] in PUBLIC_DATASETS and conf["dataset"].get("root"):
+            self._public_roots.add(self.located(conf["dataset"]["root"]))
+            conf["dataset"] = conf["dataset"] | {"root": None}
+        if weights := config["job"].get("weights"):
+            conf["init_from"] = str(self.located(conf["init_from"]))
+            self.paths[Path(conf["init_from"])] = staged_name(weights)
+        return dict(self.resolved(conf))
+
+    def resolved(self, value: Any) -> Any:
+        """Replace the paths in nested settings by paths below `ROOT`."""
+        if isinstance(value, Mapping):
+            return {key: self.resolved(each) for key, each in value.items()}
+        if isinstance(value, list):
+            return [self.resolved(each) for each in value]
+        return str(ROOT / self.path(value)) if is_path(value) else value
+
+    def written(self, value: Any, key: str = "") -> Any:
+        """Return settings as a spec has them, with paths relative to the artifact's spec, and without trackers."""
+        if isinstance(value, Mapping):
+            kept = [name for name in value if str(name).partition(".")[0] not in ("tracker", "ports")]
+            return {name: self.written(value[name], str(name)) for name in kept}
+        if isinstance(value, list):
+            return [self.written(each, key) for each in value]
+        if isinstance(value, str) and key.endswith("root") and self.located(value) in self._public_roots:
+            return None
+        is_weights = key == "init_from" and isinstance(value, str) and self.located(value) in self.paths
+        leaves_project = isinstance(value, str) and value.startswith("../")
+        return f"./{self.path(value)}" if is_path(value) or is_weights or leaves_project else value
+
+    def labels(self, value: Any) -> Any:
+        """Replace the paths within nested labels. A study spells out paths whose last parts are equal."""
+        if isinstance(value, Mapping):
+            return {self.labels(key): self.labels(each) for key, each in value.items()}
+        if isinstance(value, list):
+            return [self.labels(each) for each in value]
+        for text in sorted(self._spellings, key=len, reverse=True) if isinstance(value, str) and "/" in value else ():
+            value = value.replace(text, self._spellings[text])
+        return value
+
+    def cell(self, name: str, labels: Mapping[str, str]) -> str:
+        """Return the name of a study's cell, or of its job."""
+        if (clean := self.labels(labels)) == labels:
+            return name
+        study, slash, _ = name.rpartition("/")
+        return study + slash + folder_name(",".join(f"{key}={text}" for key, text in clean.items()))
+
+
+def is_path(value: Any) -> bool:
+    """Return True for a setting that is an absolute path, or one below a home folder."""
+    return isinstance(value, str) and value.startswith((*PATH_STARTS, "~")) and bool(value.strip("/~"))

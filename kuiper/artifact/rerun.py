@@ -1,0 +1,40 @@
+"""`retry` and `resume` for the runs of an artifact. They have no hosts and no copy of kuiper, and never change."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kuiper.cluster.progress import Progress
+from kuiper.cluster.restart.fork import fork
+from kuiper.cluster.restart.stored_spec import setup_of
+from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.ledger import Job, config_of
+from kuiper.cluster.study.search.submit import submit_search
+from kuiper.cluster.submit import submit
+from kuiper.config.load import load
+from kuiper.errors import ConflictError
+from kuiper.files.artifact_manifest import require_consent
+
+
+def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list[Job]:
+    """Simulate the jobs again from the artifact's spec."""
+    spec = load(setup_of(jobs[0])["path"], simulate=True, allow=allow)
+    progress(f"the runs are from an artifact, so {spec.path.name} is simulated with the installed kuiper")
+    if spec.study is None:
+        return submit(spec, True, progress)
+    record = studies.load(jobs[0].paths.log_path / spec.job_name)
+    if len(jobs) == 1 and (others := {cell.name for cell in spec.study.cells if cell.labels != jobs[0].cell}):
+        reused = {cell: run for cell, run in (record.reused if record else {}).items() if cell in others}
+        return submit(spec.without(others), True, progress, reused)
+    return submit_search(spec, progress) if spec.study.search else submit(spec, True, progress)
+
+
+def resume(jobs: Sequence[Job], overrides: Sequence[str], allow: Sequence[str], progress: Progress) -> list[Job]:
+    """Continue one run as a simulated fork."""
+    job = jobs[0]
+    require_consent(job.project.folder, config_of(job)["job"]["allow"], allow)
+    if not any(job.run_dir.glob("ps/checkpoint/*")):
+        remedy = "`retry` starts from the beginning; the author can add them with `collect --checkpoints`"
+        raise ConflictError(f"the artifact has no checkpoints of {job.job_name}", remedy)
+    progress("the run is from an artifact, so it continues as a simulated fork")
+    return fork(jobs, overrides, None, True, progress, allow)

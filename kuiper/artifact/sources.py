@@ -1,0 +1,159 @@
+"""The user's own files in an artifact: the spec, the code that the runs used, and small input files."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from kuiper._base.roles import WORKER
+from kuiper.agent import inputs
+from kuiper.artifact.aliases import Aliases
+from kuiper.artifact.records import Files, RunRecords, encoded, some
+from kuiper.cluster.files import read_json
+from kuiper.cluster.paths import code_folder
+from kuiper.cluster.prepare.code import SPEC
+from kuiper.cluster.prepare.own_modules import GROUPS, SUFFIXES
+from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.runs.ledger import read_kept
+from kuiper.cluster.runs.relocation import Relocation, recorded_spec
+from kuiper.files.artifact_manifest import LOGS, ROOT
+from kuiper.files.preprocessing import PREPROCESSING
+from kuiper.identity.code_digest import file_digest
+from kuiper.spec import source
+from kuiper.spec.weights import staged_name
+
+SMALL_BYTES = 1 << 20
+"""The largest input file that is included."""
+_DATASETS = "dataset", "client_dataset"
+_KEYS = "job_name", "mode", "allow", "labels", "study", "job_conf"
+_VERSION = "kuiper/__init__.py"
+
+
+class Sources:
+    """Collects the files of some runs, the newest first.
+
+    Attributes:
+        files: those that lie beside the spec, and the copies of the code in `logs/.code`.
+        absent: the keys or modules that need each file that is left out, by its name.
+        warnings: for the author.
+        spec: the content of the artifact's spec.
+    """
+
+    def __init__(self, runs: Sequence[RunRecords], aliases: Aliases, checkpoints: bool) -> None:
+        self.files: Files = {}
+        self.absent: dict[str, str] = {}
+        self.warnings: dict[str, None] = {}
+        self._aliases, self._checkpoints, self._compared = aliases, checkpoints, set[tuple[Path, str]]()
+        self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
+        self._of_kuiper = self._differing_in_kuiper()
+        self.spec_name = (recorded_spec(runs[0].job.paths) or Path("conf")).with_suffix(".yml").name
+        self.spec = self._spec(runs[0])
+        self.files[self.spec_name] = source.dump(self.spec).encode()
+        self._add_groups(runs[0])
+
+    def of_run(self, run: RunRecords) -> Files:
+        """Add the code and inputs of a run. Return the records that describe them, by their names in its folder."""
+        self._add_inputs(run)
+        files: Files = {"spec.yml": self.files[self.spec_name]} | self._add_code(run)
+        if setup := read_json(run.job.paths.setup):
+            spec = {key: value for key, value in self.spec.items() if key != "study"} | {"job_conf": {}}
+            kept = some(setup, ("parallel",)) | {"path": str(ROOT / self.spec_name), "spec": spec}
+            if "job_conf" in setup:
+                job_conf = self._written(run, source.parse(setup["job_conf"], self.spec_name).data)
+                kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
+            files["setup.json"] = encoded("setup.json", kept)
+        return files
+
+    def _written(self, run: RunRecords, settings: Any) -> Any:
+        return self._aliases.written(Relocation.of(run.job.run_dir).values(settings))
+
+    def _spec(self, run: RunRecords) -> dict[str, Any]:
+        """Return the spec with its overrides applied, and with the aliases of its hosts."""
+        setup, text = read_json(run.job.paths.setup) or {}, read_kept(run.job.paths.spec).decode(errors="replace")
+        if "experiment" in setup:
+            data = setup["spec"] | source.parse(setup["experiment"], self.spec_name).data
+        else:
+            data = source.parse(text, self.spec_name).data
+            if "\n# Submitted with\n" in text or "defaults" in data:
+                self.warnings[f"{self.spec_name} lacks its overrides, which runs before 0.7.0 did not record"] = None
+        spec = some(data, _KEYS) | {"mode": run.job.mode}
+        spec |= {key: self._written(run, spec[key]) for key in ("job_conf", "study") if spec.get(key)}
+        spec |= {"labels": self._aliases.labels(spec["labels"])} if spec.get("labels") else {}
+        (spec.get("study") or {}).pop("on_workers", None)
+        for key, is_worker in (("ps_ip", False), ("worker_ips", True)) if run.job.mode == "cluster" else ():
+            hosts = Counter(each["host"] for each in run.config["processes"] if (each["role"] == WORKER) == is_worker)
+            spec[key] = [f"{self._aliases.host(host)}:{count}" for host, count in hosts.items()]
+        return {key: spec[key] for key in (*_KEYS[:3], "ps_ip", "worker_ips", *_KEYS[3:]) if spec.get(key)}
+
+    def _add_groups(self, run: RunRecords) -> None:
+        """Add the files of the user's choices that the spec names. Processes never read these."""
+        named = source.dump(some(self.spec, ("study", "job_conf")))
+        for folder in (_snapshot(run) / SPEC, self._aliases.project):
+            for path in sorted(folder.glob(f"{GROUPS}/*/*.y*ml")):
+                if path.parent.name not in ("launcher", "tracker") and path.stem in named:
+                    self.files.setdefault(path.relative_to(folder).as_posix(), path)
+
+    def _differing_in_kuiper(self) -> set[str]:
+        """Return the files of kuiper that tell the code of these runs apart, and the one with its version."""
+        versions = {
+            (name, version.digest)
+            for used in self._used.values()
+            for name, version in used.versions().items()
+            if name.startswith("kuiper/")
+        }
+        return {_VERSION, *(name for name, count in Counter(name for name, _ in versions).items() if count > 1)}
+
+    def _add_code(self, run: RunRecords) -> Files:
+        """Add the newest version of each file beside the spec, and every version to `logs/.code`."""
+        used, copy = self._used[run.job.run_id], f"{LOGS}/.code/{_snapshot(run).name}/{SPEC}"
+        digests, is_newest = {}, True
+        for name, (digest, content) in used.own_files().items():
+            digests[f"{SPEC}/{name}"] = digest if content is None else file_digest(content)
+            if content is None:
+                self.warnings[f"{name} is left out, because the version that the runs used is gone"] = None
+            elif len(content) > SMALL_BYTES and not name.endswith(SUFFIXES):
+                self.absent[name] = "the code"
+            else:
+                self.files[f"{copy}/{name}"] = content
+                is_newest &= self.files.setdefault(name, content) == content
+        of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
+        beside = str(ROOT if is_newest else ROOT / copy)
+        record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
+        return {
+            "code.json": encoded("code.json", record),
+            "ps/code.json": encoded("code.json", {"files": list(of_kuiper)}),
+            "ps/used.json": encoded("used.json", {"snapshot": list(digests), "outside": []}),
+        }
+
+    def _add_inputs(self, run: RunRecords) -> None:
+        """Add the small files that a run has read. A dataset is never added, since it may not be the author's."""
+        conf, recorded = run.config["conf"], read_json(run.job.run_dir / "ps" / inputs.RECORD) or {}
+        named = inputs.sources(conf) | {"topology.path": {"path": conf.get("topology", {}).get("path"), "below": []}}
+        for key, given in named.items():
+            path = self._aliases.located(given["path"] or "/")
+            if not given["path"] or (name := self._aliases.paths.get(path)) is None:
+                continue
+            if key.partition(".")[0] in _DATASETS or not path.is_file() or path.stat().st_size > SMALL_BYTES:
+                self.absent[name] = key
+            else:
+                self.files[name] = path
+                self._compare(name, given, recorded.get(key, {}).get("digest", inputs.UNKNOWN))
+        if weights := run.config["job"].get("weights"):
+            name = PurePosixPath(staged_name(weights))
+            if self._checkpoints and (_snapshot(run) / name).is_file():
+                both = [name, *[name.with_name(PREPROCESSING)] * ("preprocessing" in weights)]
+                self.files |= {str(each): _snapshot(run) / each for each in both}
+            else:
+                self.absent[str(name)] = "init_from"
+
+    def _compare(self, name: str, given: Mapping[str, Any], digest: str) -> None:
+        if digest != inputs.UNKNOWN and (given["path"], digest) not in self._compared:
+            self._compared.add((given["path"], digest))
+            if inputs.fingerprint(given, "")["digest"] != digest:
+                self.warnings[f"{name} has changed since some runs read it, so their replays will differ"] = None
+
+
+def _snapshot(run: RunRecords) -> Path:
+    return code_folder(run.job.paths.log_path) / str((read_json(run.job.paths.code) or {}).get("digest", "unknown"))

@@ -1,0 +1,59 @@
+"""The manifest that marks a folder as an unpacked artifact, and the consent that running its code needs."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from kuiper.compat.formats import read_json
+from kuiper.errors import SpecError
+
+FILE = "kuiper-artifact.json"
+"""It has the name of the `spec`, and in `files` the digest of every other file."""
+ROOT = Path("/kuiper-artifact")
+"""The project folder that an artifact's records name. Readers translate it as they do for any moved project."""
+LOGS = "logs"
+REMOTE_CODE = "transformers_modules."
+"""The package into which transformers imports the code that comes with a model."""
+
+
+def digest(name: str, content: bytes | Path) -> str:
+    """Return the digest of a file. Commands save job.json again, so only its cell and its result count."""
+    if PurePosixPath(name).name == "job.json":
+        with suppress(ValueError, KeyError, TypeError):
+            job = json.loads(content if isinstance(content, bytes) else content.read_bytes())
+            content = json.dumps([job["cell"], job["final"]["state"], job["final"]["evaluation"]]).encode()
+    if isinstance(content, bytes):
+        return hashlib.sha256(content).hexdigest()[:20]
+    with content.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()[:20]
+
+
+def edited_files(project: Path, run_dir: Path) -> list[str]:
+    """Return the files that have changed since the artifact was written, without those of its other runs."""
+    files: dict[str, str] | None = (read_json(project / FILE) or {}).get("files")
+    if files is None:
+        return []
+    runs = {PurePosixPath(name).parent for name in files if name.endswith("/job.json")}
+    others = runs - {PurePosixPath(run_dir.relative_to(project))}
+    own = [name for name in files if others.isdisjoint(PurePosixPath(name).parents)]
+    return [name for name in own if not (project / name).is_file() or digest(name, project / name) != files[name]]
+
+
+def allow_options(modules: Iterable[str]) -> str:
+    """Return the options that allow some modules, each with a leading space."""
+    return "".join(f" --allow {name}" for name in dict.fromkeys(each.rstrip(".") for each in modules))
+
+
+def require_consent(project: Path, needed: Sequence[str], given: Sequence[str]) -> None:
+    """Raise SpecError if a project is an artifact, and the user has not allowed all the modules that it needs."""
+    allowed = tuple(f"{name.rstrip('.')}." for name in given)
+    if (project / FILE).exists() and (refused := [name for name in needed if not name.startswith(allowed)]):
+        raise SpecError(
+            f"{project} is an artifact, which cannot allow its own code: {', '.join(each[:-1] for each in refused)}",
+            f"if you trust that code, add{allow_options(needed)} to `submit`, `run`, `resume` or `retry`; "
+            f"deleting {FILE} makes the folder an ordinary project",
+        )
