@@ -120,8 +120,8 @@ def trusted(view: GramView, rule: str, reference: int) -> None:
 
 
 @of_rows
-def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = False) -> Tensor:
-    """Centred trimmed meta-aggregator: mean of exactly the n - f rows nearest base(rows) (Dahan & Levy 2024).
+def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Tensor:
+    """Centred trimmed meta-aggregator: mean of the n - f rows nearest base(rows) (Dahan & Levy 2024).
 
     Args:
         rows_nd: (n, d), any float dtype.
@@ -129,6 +129,9 @@ def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = Fa
         base: any rule (rows, f) -> (d,).
         nnm: the centre is base(nnm(rows)), and the original rows are trimmed, as in the authors' `nnm+ctma`. The
             pre-aggregator nnm would have the mixed rows trimmed.
+        ties: `exact` keeps n - f rows. `all` follows the authors' code: it keeps every row that is as near as the last
+            of these, and adds their differences from the centre, divided by n - f, to the centre. With ties, that
+            result can lie outside the hull of the rows.
 
     Returns:
         (d,), the input's dtype and device.
@@ -136,21 +139,26 @@ def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = Fa
     Raises:
         TooManyByzantine: 2f >= n, or too few rows for the base.
         JobFailed: more than f rows are infinitely far.
+        SpecError: `ties` is neither.
 
     Laws: permutation, translation, scale, orthogonal as far as the base obeys them; identical rows, hull;
     (f, kappa)-robust with 60 (f / n) (1 + kappa of the base) (Dahan & Levy 2024).
     """
-    return _around(GramView(rows_nd, f, "ctma"), f, base=base, nnm=nnm)[0]
+    return _around(GramView(rows_nd, f, "ctma"), f, base=base, nnm=nnm, ties=ties)[0]
 
 
-def _around(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False) -> Applied:
+def _around(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Applied:
     """CTMA of a view; where the base has weights in n-space, its result itself is never made."""
     majority("ctma", len(view), f)
+    if ties not in ("exact", "all"):
+        raise SpecError(f"ctma: ties = {ties!r}", "choose one of exact, all")
     function, parameters = unwrapped(base)
     if hasattr(function, "weigh"):
         view = view.about_median()  # some bases start there: then one Gram product is enough
     mixture = mixing.nnm.weigh(view, f) if nnm else None
     seen = view if mixture is None else view.mixed(mixture, f)
+    if ties == "all":
+        return _with_ties(view.vectors(), f, apply(base, seen, f)[0])
     weights = function.weigh(seen, f, **parameters) if hasattr(function, "weigh") else None
     if weights is not None and weights.ndim == 1:
         weights = weights / weights.sum()
@@ -159,6 +167,14 @@ def _around(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = 
         squared = view.about(apply(base, seen, f)[0]).squared_from_centre()
     weights = nearest(squared, len(view) - f)
     return view.mean(weights), weights
+
+
+def _with_ties(rows_nd: Tensor, f: int, centre_d: Tensor) -> Applied:
+    """CTMA with `ties: all`. Distances come from the rows: a Gram matrix can round those of equal rows apart."""
+    view, wanted = GramView(rows_nd, f, "ctma"), len(rows_nd) - f
+    squared = view.about(centre_d).squared_from_centre()
+    weights = (squared <= np.sort(squared)[wanted - 1]).astype(float)
+    return centre_d.lerp(view.mean(weights), float(weights.sum()) / wanted), weights
 
 
 ctma.on_view = _around

@@ -29,6 +29,8 @@ _BEFORE_THE_KEY = {"unused_parameters": "zero", "client_state_memory": math.inf,
 """The behaviour of runs that are older than these keys, where it differs from today's default."""
 ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "class_ratios", "long_tail"))
 """The targets that have the parameter `rounding`. Its default corrects what they did up to 0.3.0."""
+_ADDED_PARAMETERS = {"start": ["zero", "gradient"], "ties": ["exact", "all"]}
+"""The parameters that `damped` and `ctma` gained after 0.6.0, with their choices. The first is the default."""
 
 
 def as_stored(choice: Any) -> Any:
@@ -40,12 +42,15 @@ def as_stored(choice: Any) -> Any:
 def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
     """Return a user's group file with today's `rounding`, or without it if the user's own target only inherits it.
 
-    The same goes for `positive`, which the task binary gained after 0.4.0. A schedule's own target still gets a
-    `step_every` that its group file sets.
+    The same goes for `positive`, which the task binary gained after 0.4.0, and for `_ADDED_PARAMETERS`. A schedule's
+    own target still gets a `step_every` that its group file sets.
     """
     is_own_target = not str(choice.get("_target_")).startswith("kuiper.")
     if is_own_target and choice.get("_beside_") == ["step_every"] and not choice.get("_inline_"):
         return _without(choice, "_beside_") if choice.get("step_every") else choice
+    for name, values in _ADDED_PARAMETERS.items():
+        if is_own_target and choice.get(name) == values[0] and choice.get("_choices_") == {name: values}:
+            return _without(choice, name, "_choices_")
     inherits_positive = choice.get("_losses_") == ["bce"] and choice.get("positive", 1) is None
     if inherits_positive and choice.get("_target_") != "kuiper.tasks.binary.Binary":
         return _without(choice, "positive")

@@ -7,7 +7,7 @@ block, and is changed in place at the m nodes: a node that is left out of a step
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import torch
 from torch import Tensor
@@ -65,19 +65,24 @@ class WorkerMomentum:
 
 @dataclass(frozen=True)
 class Damped(WorkerMomentum):
-    """m <- beta m + (1 - beta) g, from 0.
+    """m <- beta m + (1 - beta) g.
 
     Args:
         beta: weight of the past, in [0, 1); 0 keeps no state.
         honest_only: Byzantine workers start their attack from the plain gradient, without momentum or clipping.
+        start: 'zero' starts m at 0. With 'gradient', a node's first m is its first g, as in the code of Dahan & Levy.
     """
 
     beta: float = 0.9
     honest_only: bool = False
+    start: str = field(default="zero", kw_only=True)
 
     def init(self, points: Tensor, parameters: int) -> State:
-        """momentum: zeros (k, d)."""
-        return {"momentum": points.new_zeros(len(points), parameters)} if self.beta else {}
+        """momentum: zeros (k, d); with `start` 'gradient' also sent: (k,) int64, the node's rows so far."""
+        if not self.beta:
+            return {}
+        counts = {"sent": points.new_zeros(len(points), dtype=torch.int64)} if self.start == "gradient" else {}
+        return {"momentum": points.new_zeros(len(points), parameters), **counts}
 
     def step(self, state: State, index: Tensor, rows: Tensor, points: Tensor, gradients: Gradients) -> Tensor:
         """Return the momentum (m, d) of these nodes."""
@@ -89,6 +94,10 @@ class Damped(WorkerMomentum):
             kept = state["momentum"][:, columns]
             momentum = torch.index_select(kept, 0, index[nodes], out=sent[nodes, columns])
             kept.index_copy_(0, index[nodes], momentum.mul_(self.beta).add_(self._fresh(rows[nodes, columns])))
+        if self.start == "gradient":
+            is_first = state["sent"][index] == 0
+            state["momentum"][index[is_first]] = sent[is_first] = rows[is_first]
+            state["sent"][index] += 1
         return sent
 
     def _fresh(self, rows: Tensor) -> Tensor:
