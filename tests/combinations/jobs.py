@@ -302,6 +302,7 @@ AT_BUILD = {
     "the batched engine has no BatchNorm in bfloat16": lambda job: job.conf.get("engine") == "batched" and job.batch_norm and job.has("precision=bfloat16"),
     "the algorithm cannot keep `state`": lambda job: job.has("train_step=stateful") and job.has(
         "algorithm=fedbuff", "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root"),
+    "a vote on signs is no model": lambda job: job.has("aggregator=sign_majority") and job.has("algorithm=learn", "algorithm=robust_gossip"),
     "local_update needs a torch optimizer": lambda job: "local_update" in job.conf and job.declared("optimizer").get("_name_") == "anytime",
 }
 """The refusals that need the data or the model, so that only `check --build` gives them. Any other one fails its test."""

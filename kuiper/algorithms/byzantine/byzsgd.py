@@ -7,6 +7,7 @@ import torch
 
 from kuiper._base.memory import buffers
 from kuiper.algorithms.byzantine.servers import ReplicatedServers
+from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.link import Gathered, Link
 from kuiper.optim import State
 from kuiper.optim.in_place import step_in_place
@@ -14,6 +15,13 @@ from kuiper.optim.in_place import step_in_place
 
 class ByzSGD(ReplicatedServers):
     """Each server steps along a robust aggregate of gradients. Periodically, servers aggregate each other's models."""
+
+    def warm_up(self) -> None:
+        super().warm_up()
+        job = self.job
+        if job.model_rule is not None and self.gather_period <= job.steps and self.exchanges(self.gather_period):
+            count, remedy = self.models_wanted or len(self.active), "write `algorithm.model_rule: median`"
+            check_model_rule(job, job.model_rule, count, job.f_servers, remedy=remedy, refuses=type(self) is ByzSGD)
 
     async def step(
         self, link: Link, step: int, mine: np.ndarray, thetas: torch.Tensor, state: State

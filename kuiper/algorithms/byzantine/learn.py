@@ -13,6 +13,7 @@ import torch
 from kuiper._base.roles import WORKER
 from kuiper.algorithms.byzantine.lag import reached
 from kuiper.algorithms.byzantine.peers import RobustPeers
+from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.algorithms.parts import JobParts
 from kuiper.link import SHARED, Channel, Link, Received
 from kuiper.optim import State
@@ -67,6 +68,11 @@ class Learn(RobustPeers):
 
     def _own_state_refusal(self) -> str:
         return "in LEARN a node computes gradients for all its peers, in no fixed order"
+
+    def warm_up(self) -> None:
+        job, remedy = self.job, "write `aggregator: median`, or `algorithm: collectives`, which aggregates no models"
+        count = self.quorum or len(job.nodes)
+        check_model_rule(job, self.rule_of[0], count, job.f, remedy=remedy, refuses=type(self) is Learn)
 
     def rounds(self, step: int) -> int:
         """Return the number of contraction rounds of a step."""

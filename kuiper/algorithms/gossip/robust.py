@@ -17,6 +17,7 @@ from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import RULE, Stateful
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
+from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.rejection import rejection
 from kuiper.boundary.calling import is_users
@@ -46,6 +47,15 @@ class RobustGossip(GossipMethod):
         channel = next(iter(self.exchanged.values()))
         for degree in set(np.bincount(self.topology.exchange(1).to(nodes).receivers).tolist()) - {0}:
             yield Gather(channel, 1 + degree, self.rule_of[0], self.job.f)
+
+    def warm_up(self) -> None:
+        super().warm_up()
+        job, remedy = self.job, "write `aggregator: median`, or choose an algorithm with a server"
+        if self.period <= job.steps and (
+            count := max((one.count for one in self.typical_gathers(job.nodes)), default=0)
+        ):
+            refuses = type(self) is RobustGossip
+            check_model_rule(job, self.rule_of[0], count, job.f, remedy=remedy, refuses=refuses, in_gossip=True)
 
     def load_kernels(self, nodes: np.ndarray) -> None:
         super().load_kernels(nodes)
