@@ -11,6 +11,7 @@ job_conf:
   num_workers: 10
   num_byzantine: 2
   attack: random
+  byzantine_timing: first           # the worst case: attackers supply 2 of the 8 accepted gradients
   model: convnet
   dataset: mnist
   optimizer: {sgd: {lr: 0.05}}

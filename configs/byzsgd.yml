@@ -10,6 +10,7 @@ job_conf:
   num_workers: 10
   num_byzantine: 2
   attack: alie
+  byzantine_timing: first           # the worst case: attackers supply 2 of the 8 accepted gradients
   num_servers: 5
   num_byzantine_servers: 1
   server_attack: reverse

@@ -408,6 +408,11 @@ def acts_on(attack: Conf) -> str:
     return "batches" if attack.get("knowledge") == "own" else attack["_acts_on_"]
 
 
+def default_timing(acts_on: str) -> str:
+    """Return the `byzantine_timing` of a kind of attack where a job sets none: only forged messages arrive first."""
+    return "device" if acts_on in ("none", "labels", "inputs", "samples") else "first"
+
+
 def also_acts_on(attack: Conf) -> dict[str, str]:
     """Return what else an attack changes, by those parameters of its `_also_acts_on_` that are set."""
     return {name: changed for name, changed in attack.get("_also_acts_on_", {}).items() if attack[name] is not None}

@@ -1,5 +1,5 @@
 # Oort with 0%, 10% and 25% corrupted clients. Its authors give a blacklist of 50 rounds for their Figure 15,
-# and Plato's default is 10. See docs/reproductions.md.
+# and Plato's default is 10. Corrupted clients arrive at the time of their devices, as in any attack on data. See docs/reproductions.md.
 job_name: oort-blacklist
 mode: simulate
 study:

@@ -7,13 +7,14 @@ from collections.abc import Mapping
 import numpy as np
 import torch
 
-from kuiper._base.roles import ATTACK_COUNTS
+from kuiper._base.roles import ATTACK_COUNTS, SHARE_COUNTS
 from kuiper.algorithms.non_finite import finite_models
 from kuiper.link import Gathered
 
 MOVED = ("bytes_in", "bytes_out", "rows", "late")
 """Columns of a report: the traffic of its nodes."""
-ATTACKED = tuple(name for names in ATTACK_COUNTS.values() for name in names)
+_COUNTS = (*ATTACK_COUNTS.values(), *SHARE_COUNTS.values())
+ATTACKED = tuple(name for names in _COUNTS for name in names)
 """Columns of a report: the attackers' messages that its nodes accepted."""
 
 
@@ -25,5 +26,5 @@ def report_columns(thetas: torch.Tensor, moved: Mapping[str, int], more: tuple[s
 
 def traffic_of(reports: Gathered) -> dict[str, int]:
     """Return the total traffic of the nodes that have reported, with the counts of an attack that has messages."""
-    attacked = [name for names in ATTACK_COUNTS.values() if np.any(reports.columns.get(names[0])) for name in names]
+    attacked = [name for names in _COUNTS if np.any(reports.columns.get(names[0])) for name in names]
     return {name: round(reports.columns[name].sum()) for name in (*MOVED, *attacked)}

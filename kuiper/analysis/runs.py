@@ -24,6 +24,7 @@ from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat import formats
 from kuiper.compat.names import keeps_old_names
 from kuiper.errors import RecordError, UsageError
+from kuiper.files.attack_shares import AttackShares
 from kuiper.files.caveats import Caveats, caveats_in
 from kuiper.files.degraded import Absence, absences_in
 from kuiper.files.display_names import FILE, DisplayNames
@@ -128,6 +129,7 @@ class Run:
     code_key: str = field(default="", repr=False, compare=False)
     is_primary: bool = field(default=True, repr=False)
     _training_loss: float | None = field(default=None, repr=False, compare=False)
+    _attack_shares: AttackShares = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -229,9 +231,8 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
             f"the last evaluations of {job.job_name} {job.run_id} are on {job.processes[0].host}",
             f"copy them here first: `kuiper collect {job.series or job.run_id}`",
         )
-    score, evaluations = (
-        (ACCURACY, []) if without_evaluation and not perf.exists() else _evaluations(perf, load_perf(perf))
-    )
+    stored = None if without_evaluation and not perf.exists() else load_perf(perf)
+    score, evaluations = (ACCURACY, []) if stored is None else _evaluations(perf, stored)
     if not (evaluations or without_evaluation):
         raise RecordError(f"{folder} has no evaluation yet", "wait for the first one")
     conf, events = config["conf"], read_metrics(metrics) if evaluations or metrics.exists() else []
@@ -243,7 +244,9 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
     job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
     names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
-    run = replace(run, display_names=names, code_key=_code_key(folder))
+    run = replace(
+        run, display_names=names, code_key=_code_key(folder), _attack_shares=(stored or {}).get("attack_shares", {})
+    )
     return replace(run, degraded=tuple(absences_in(folder)), early_end=early_end, caveats=caveats_in(folder))
 
 
@@ -278,6 +281,7 @@ def _load_file(path: Path, measure: str | None) -> Run:
     beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key
     caveats = caveats_in(path.parent.parent) if path.parent.name == "ps" else {}
     run = replace(run, caveats=caveats or perf.get("caveats", {}), disturbances=tuple(perf.get("disturbances", ())))
+    run = replace(run, _attack_shares=perf.get("attack_shares", {}))
     return replace(run, degraded=tuple(beside or perf.get("degraded", ())), early_end=perf.get("early_end"))
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import REJECTED, Score
 from kuiper._base.score.names import has_direction
 from kuiper.analysis import formats
+from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.clocks import TIMES, disturbance_notes, time_text
 from kuiper.analysis.curves import average
@@ -264,7 +265,7 @@ def table(
     score = cost_named(value, goal, runs[0].unit) if goal else score_named(value, runs.score, central_dp)
     found = entries(runs, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
     row_parts, column_parts = combinations(runs, rows), combinations(runs, columns)
-    notes = [*runs.notes, *caveat_notes(runs)]
+    notes = [*runs.notes, *caveat_notes(runs), *share_notes(runs)]
     x = axis_of(value, runs)
     if x in TIMES and any(entry.marks for entry in found.values()):
         notes += disturbance_notes(runs)

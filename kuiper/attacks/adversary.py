@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 
-from kuiper import random
+from kuiper import random, registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER
@@ -102,7 +102,7 @@ class Adversary:
     @property
     def early(self) -> np.ndarray:
         """Nodes whose rows arrive before all honest ones, whatever their devices are."""
-        timing = self.timing or ("device" if self.acts_on in ("none", "labels", "inputs", "samples") else "first")
+        timing = self.timing or registry.default_timing(self.acts_on)
         return self.byzantine if timing == "first" else self.byzantine[:0]
 
     @property

@@ -52,6 +52,7 @@ def check(
     from kuiper.cluster.prepare.memory import check_memory, known_capacities
     from kuiper.cluster.prepare.preflight import check_ports, oversubscription
     from kuiper.cluster.prepare.trial_build import BuildFailed, build_once, weights_fit
+    from kuiper.config.bounds.attack_share import share_warnings
     from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
@@ -77,6 +78,8 @@ def check(
         notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
         notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
         notes += [f"warning: {line}" for line in unused_optimizer(specs[0], configs[0]["conf"])]
+        shares = (line for one, config in jobs for line in share_warnings(one, config))
+        notes += [f"warning: {line}" for line in dict.fromkeys(shares)]
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)
@@ -168,6 +171,7 @@ def summary(config: dict[str, Any]) -> list[str]:
     trained_by = values["local_update"] or values["train_step"] or conf["loss"]
     rows += [
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
+        *_attack_rows(config),
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
@@ -204,6 +208,19 @@ def summary(config: dict[str, Any]) -> list[str]:
             nodes = f", {nodes_text(process['nodes'])}" if process["nodes"] else ""
             rows.append((process["name"], f"{process['host']} {process['device']}{nodes}"))
     return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
+
+
+def _attack_rows(config: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return what the attacks change, and the attackers' share where it is not their share of the nodes."""
+    from kuiper.config import attacked
+    from kuiper.config.bounds.attack_share import share_text
+
+    conf = config["conf"]
+    targets = [(conf["attack"], attacked.target(conf))] if conf["num_byzantine"] else []
+    if at_servers := conf.get("server_attack"):
+        targets.append((at_servers, attacked.server_target(at_servers)))
+    rows = [("attack", f"{attack['_name_']} {text}") for attack, text in targets if text]
+    return [*rows, ("share", share)] if (share := share_text(config)) else rows
 
 
 def _overcommit(algorithm: dict[str, Any], clients: int) -> str:

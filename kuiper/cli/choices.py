@@ -132,11 +132,14 @@ def _facts(group: str, conf: registry.Conf) -> dict[str, str]:
             own = ", or the attacker's own batches" if "knowledge" in conf else ""
             return {"acts on": _words(conf["_acts_on_"]) + own}
         case "algorithm":
+            from kuiper.config.attacked import message
+
             return {
                 "server": "yes" if registry.has_server(conf) else "none",
                 "length in": "rounds" if conf.get("_unit_") == "round" else "steps or epochs",
                 "uses": ", ".join(conf["_uses_"]) or "nothing more",
                 "attacks on": ", ".join(_words(name) for name in conf["_attacks_"]),
+                "attacked message": message(conf) or "none",
             }
     return {}
 

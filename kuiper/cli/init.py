@@ -48,6 +48,7 @@ job_conf:
   aggregator: average                # robust: median, trimmed_mean, multi_krum; only with a server
   num_byzantine: 0                   # how many of the workers attack
   # attack: sign_flip
+  # byzantine_timing: device         # or first: with a quorum or overcommit, attackers then beat all honest workers
   # f: 2                             # attackers the aggregator tolerates; default: num_byzantine
   dataset: digits                    # built in; for mnist or cifar10, run `download` first
   partition: iid                     # {{dirichlet: {{alpha: 0.5}}}}: non-IID labels

@@ -14,6 +14,7 @@ from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
 from kuiper.display.output import evaluation_text, marks_text, score_text, short
 from kuiper.display.search import search_lines
+from kuiper.files.attack_shares import share_lines
 from kuiper.files.caveats import caveat_lines
 from kuiper.files.disturbances import disturbance_lines
 
@@ -37,6 +38,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
         yield f"  -> {as_called(' '.join(remedy.splitlines()))}"
     if status.evaluation:
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
+    yield from (f"  {line}" for line in share_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in caveat_lines(status.caveats))
     yield from (f"  {line}" for line in disturbance_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in tracker_lines([job], [status]))

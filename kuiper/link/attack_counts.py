@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import numpy as np
 
-from kuiper._base.roles import ATTACK_COUNTS, SERVER, WORKER
+from kuiper._base.roles import ATTACK_COUNTS, SERVER, SHARE_COUNTS, WORKER
+from kuiper.aggregation.split import SplitRule
 from kuiper.attacks.adversary import Adversary
 from kuiper.link.transport.base import Traffic
 
 
 class AttackCounter:
-    """Adds `ATTACK_COUNTS` to the traffic of a link. It reads only node ids, never a tensor.
+    """Adds `ATTACK_COUNTS` and `SHARE_COUNTS` to the traffic of a link. It reads only node ids, never a tensor.
 
     Args:
         nodes: the number of node ids, including those of servers and of the observer.
@@ -47,9 +48,23 @@ class AttackCounter:
         adversary = self._adversaries[role]
         if not adversary.alters_messages:
             return
-        counted = self._byzantine[senders] & adversary._is_active(steps)
+        accepted = np.ones(len(senders), bool) & adversary._is_active(steps)
         if receivers is not None:
-            counted &= ~self._byzantine[receivers]
+            accepted &= ~self._byzantine[receivers]
+        counted = accepted & self._byzantine[senders]
+        if total := int(accepted.sum()):
+            over_f = _gathers_over_f(adversary, counted, receivers)
+            self._traffic.add(**dict(zip(SHARE_COUNTS[role], (total, over_f), strict=True)))
         if messages := int(counted.sum()):
             altered = messages if tampered or adversary.acts_on not in ("gather", "neighbours") else 0
             self._traffic.add(**dict(zip(ATTACK_COUNTS[role], (messages, altered), strict=True)))
+
+
+def _gathers_over_f(adversary: Adversary, attacking: np.ndarray, receivers: int | np.ndarray | None) -> int:
+    """Return how many receivers have more attackers among their messages (m,) than their aggregator's f."""
+    if adversary.rule is None:
+        return 0
+    rule = adversary.rule.rules[0] if isinstance(adversary.rule, SplitRule) else adversary.rule
+    f = rule.f if adversary.tolerated is None else adversary.tolerated(len(attacking))
+    counts = np.bincount(receivers[attacking]) if isinstance(receivers, np.ndarray) else attacking.sum()
+    return int(np.sum(counts > f))

@@ -45,6 +45,7 @@ class TrainingPerf:
         early_end: why the run ended before its last step, see `kuiper.files.early_end`; left out if it did not.
         caveats: those that rank 0 knows, see `kuiper.files.caveats`; left out without any.
         disturbances: rollbacks, resumes, moves and stalls, see `kuiper.files.disturbances`; left out without any.
+        attack_shares: see `kuiper.files.attack_shares`; left out without an attack, and until the run ends.
     """
 
     data_set: str
@@ -62,6 +63,7 @@ class TrainingPerf:
     early_end: dict[str, Any] | None = None
     caveats: dict[str, str] = field(default_factory=dict)
     disturbances: list[dict[str, Any]] = field(default_factory=list)
+    attack_shares: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.perf: dict[int, dict[str, Any]] = {}
@@ -85,7 +87,7 @@ class TrainingPerf:
     def as_dict(self) -> dict[str, Any]:
         """The whole file as one dict of builtins."""
         keys = {each.name: getattr(self, each.name) for each in fields(self)}
-        optional = ("degraded", "early_end", "caveats", "disturbances")
+        optional = ("degraded", "early_end", "caveats", "disturbances", "attack_shares")
         keys = {name: value for name, value in keys.items() if value or name not in optional}
         return plain({**keys, "perf": self.perf, "format": FORMAT})
 

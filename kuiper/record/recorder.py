@@ -137,6 +137,7 @@ class Recorder:
             "divergence": self._divergence.state(),
             "ending": self._ending.state(),
             "attack": dict(self._attack_totals.totals),
+            "attack_shares": self._attack_totals.measured,
             "weights": self.weight_changes.state,
         }
 
@@ -152,6 +153,7 @@ class Recorder:
             self._began = time.perf_counter() - state["wall"]
             self._totals = state["totals"] | {"phases": dict.fromkeys(PHASES, 0.0) | state["totals"]["phases"]}
             self._attack_totals.add(state.get("attack", {}))
+            self._attack_totals.measured = state.get("attack_shares", {})
             self.weight_changes.state = state.get("weights", {})
             if "divergence" in state:  # not in checkpoints of older versions
                 self._divergence.resume(state["divergence"])
@@ -329,6 +331,7 @@ class Recorder:
         values |= self._attack_totals.totals
         if self._perf is not None and self._perf.perf:
             self._perf.early_end = early
+            self._perf.attack_shares = self._attack_totals.shares()
             self.note_disturbances()
             self._perf_file.write(self._perf)
         with self._noting_absences():

@@ -30,6 +30,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
     Raises:
         SpecError: the spec is wrong.
     """
+    from kuiper.config.bounds.attack_share import share_warnings
     from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
     from kuiper.config.warnings import warnings
@@ -41,7 +42,8 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
         raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error
     follow_copies(spec, config)
     preflight(spec, config)
-    for line in [*warnings(config["conf"]), *unused_optimizer(spec, config["conf"]), *weights_fit(spec, config)]:
+    lines = [*warnings(config["conf"]), *unused_optimizer(spec, config["conf"]), *weights_fit(spec, config)]
+    for line in [*lines, *share_warnings(spec, config)]:
         progress(f"warning: {line}")
     return config
 

@@ -24,6 +24,8 @@ def watch_attacks(conf: Mapping[str, Any], adversary: Adversary, algorithm: Algo
         if (attacking := adversary.of(role)).alters_messages:
             attacking.has_changed = None  # trial calls do not count
             recorder._attack_totals.attacks[role] = conf[key]["_name_"]
+            recorder._attack_totals.nominal[role] = len(attacking.byzantine) / attacking.nodes
+    recorder._attack_totals.has_f = adversary.rule is not None
 
 
 def attack_without_effect(conf: dict[str, Any], adversary: Adversary, where: str) -> str:

@@ -11,6 +11,7 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.files.caveats import caveats_in
+from kuiper.record import load_perf
 from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
 from tests.support.jobs import events, own_choice, write_spec
@@ -85,6 +86,8 @@ def test_real_processes_count_what_a_simulation_counts(family: str, tmp_path: Pa
     placed = forked.follow(write_spec(tmp_path, "b", conf, 2, ps_ip=[f"localhost:{1 + ('num_servers' in conf)}"]))
     for prefix in ("", "server_"):
         assert counts(placed, prefix) == counts(simulated, prefix)
+    real, expected = (load_perf(run / "ps" / "training_perf").get("attack_shares") for run in (placed, simulated))
+    assert real == expected
     assert not caveats_in(placed) and not caveats_in(simulated)
 
 

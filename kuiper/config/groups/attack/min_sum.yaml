@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.distance.min_sum
-_doc_: the largest perturbation within the maximum sum of squared distances between honest updates
+_doc_: the largest perturbation within the maximum sum of squared distances between honest messages
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Shejwalkar & Houmansadr 2021

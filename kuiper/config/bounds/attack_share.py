@@ -1,0 +1,120 @@
+"""The attackers' expected share of the accepted messages, where it is not their share of the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from math import ceil, exp, lgamma
+from typing import Any, NamedTuple
+
+from kuiper import registry
+from kuiper.config.bounds.rows import arrival
+from kuiper.spec.job import Spec
+
+_NEGLIGIBLE = 0.0005
+"""A difference of shares that a percentage with one decimal does not show."""
+
+
+class Share(NamedTuple):
+    """An expected share, its cause, and the algorithm's parameter that leaves out late messages, if one does."""
+
+    value: float
+    cause: str
+    parameter: str = ""
+
+
+def share_text(config: Mapping[str, Any]) -> str:
+    """Return the expected share and the settings that may shift it; '' if it is the attackers' share of the nodes."""
+    conf = config["conf"]
+    if not _sends(conf):
+        return ""
+    algorithm, parts = conf["algorithm"], []
+    if share := _expected(config):
+        parts.append(f"attackers supply {share.value:.1%} of the accepted messages: {share.cause}")
+    selector = conf.get("selector", {}).get("_name_", "random")
+    equal_devices = _is_simulated(config) and conf.get("devices", {}).get("_name_", "uniform") == "uniform"
+    is_race = _asked(conf) > arrival(conf).rows or "concurrency" in algorithm
+    shifting = {
+        f"selector {selector}": selector not in ("random", "round_robin"),
+        "the deadline": conf["deadline"] is not None,
+        "the nodes' speeds": is_race and not (equal_devices or _arrive_first(config)),
+        "the graph": registry.uses(algorithm, "topology"),
+    }
+    if causes := [cause for cause, applies in shifting.items() if applies]:
+        parts.append(f"{' and '.join(causes)} can shift the attackers' share, which the run measures")
+    return "; ".join(parts)
+
+
+def share_warnings(spec: Spec, config: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a warning if only default settings change the attackers' share."""
+    conf = config["conf"]
+    if conf["byzantine_timing"] is not None or not (share := _expected(config)) or not share.parameter:
+        return
+    algorithm, name = conf["algorithm"], share.parameter
+    default = registry.table("algorithm").get(algorithm["_name_"], registry.table("algorithm")["fedavg"]).get(name)
+    if algorithm[name] == default and not _names(spec.job_conf, name):
+        count, n = conf["num_byzantine"], conf["num_workers"]
+        yield (
+            f"{count} of {n} nodes attack ({count / n:.1%}), but by default they supply {share.value:.1%} of the "
+            f"accepted messages: {share.cause}; add `-o byzantine_timing=device` for their share of the nodes, "
+            "or `-o byzantine_timing=first` to keep this worst case"
+        )
+
+
+def _names(written: Any, parameter: str) -> bool:
+    """Return True if a key at any depth of a job_conf, dotted or not, is this parameter."""
+    return isinstance(written, Mapping) and any(
+        str(key).rpartition(".")[2] == parameter or _names(value, parameter) for key, value in written.items()
+    )
+
+
+def _sends(conf: Mapping[str, Any]) -> bool:
+    return bool(conf["num_byzantine"]) and registry.acts_on(conf["attack"]) not in ("none", "nothing_sent")
+
+
+def _is_simulated(config: Mapping[str, Any]) -> bool:
+    """Return True if the device profiles decide which messages arrive first."""
+    return bool(config["job"]["mode"] == "simulate" or config["conf"]["clock"] == "virtual")
+
+
+def _arrive_first(config: Mapping[str, Any]) -> bool:
+    conf = config["conf"]
+    timing = conf["byzantine_timing"] or registry.default_timing(registry.acts_on(conf["attack"]))
+    return timing == "first" and _is_simulated(config) and "concurrency" not in conf["algorithm"]
+
+
+def _asked(conf: dict[str, Any]) -> int:
+    """Return the number of nodes whose messages compete in a step."""
+    algorithm, n = conf["algorithm"], conf["num_workers"]
+    if not algorithm.get("_cohort_"):
+        return int(n)
+    return int(min(n, ceil(round(arrival(conf).rows * algorithm.get("overcommit", 1), 9))))
+
+
+def _expected(config: Mapping[str, Any]) -> Share | None:
+    """Return the share with random selection and no deadline; None if it is the attackers' share of the nodes."""
+    conf = config["conf"]
+    if not _sends(conf):
+        return None
+    n, count, accepted, asked = conf["num_workers"], conf["num_byzantine"], arrival(conf).rows, _asked(conf)
+    if "selection" in registry.also_acts_on(conf["attack"]).values():
+        forced = conf["attack"]["forced"]
+        among = accepted if _arrive_first(config) else asked
+        share = Share(forced / among, f"attack.forced selects {forced} in each attacked round")
+    elif asked > accepted and _arrive_first(config):
+        possible = range(max(0, asked - (n - count)), min(asked, count) + 1)
+        mean = sum(min(drawn, accepted) * _hypergeometric(drawn, n, count, asked) for drawn in possible)
+        name = "overcommit" if conf["algorithm"].get("_cohort_") else "asynchronous" if conf["quorum"] is None else ""
+        setting = f"algorithm.{name}" if name else "quorum"
+        share = Share(mean / accepted, f"theirs arrive first, and {setting} accepts {accepted} of {asked}", name)
+    else:
+        return None
+    return share if abs(share.value - count / n) > _NEGLIGIBLE else None
+
+
+def _hypergeometric(drawn: int, n: int, count: int, asked: int) -> float:
+    """Return the probability that `drawn` of the `count` attackers are among `asked` of n nodes."""
+
+    def log_comb(total: int, chosen: int) -> float:
+        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
+
+    return exp(log_comb(count, drawn) + log_comb(n - count, asked - drawn) - log_comb(n, asked))

@@ -1,0 +1,111 @@
+"""The attackers' share of the accepted messages: expected by `check`, measured by the run, and noted in tables."""
+
+import re
+from pathlib import Path
+
+import pytest
+from scipy.stats import hypergeom
+
+import kuiper
+from kuiper.config.bounds.attack_share import share_text, share_warnings
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.files.attack_shares import share_lines
+from kuiper.record import load_perf
+from tests.support.jobs import ROOT, events, write_spec
+from tests.support.simulating import simulate
+
+BASE = {"dataset": {"synthetic": {"samples": 400, "test_samples": 20, "features": 4}}, "model": "softmax", "batch_size": 2,
+        "save_model": "none", "attack": "sign_flip"}
+FEDAVG = BASE | {"algorithm": "fedavg", "num_workers": 100, "num_byzantine": 20, "rounds": 30, "eval_interval": 30}
+SERVER = BASE | {"algorithm": "parameter_server", "num_workers": 10, "num_byzantine": 2, "steps": 3}
+
+
+def checked(folder, conf, options=(), simulated=True):
+    spec = load(write_spec(folder, "a", conf, 0 if simulated else 1), options, simulate=simulated)
+    config = compose(spec, simulated, "run")
+    return share_text(config), list(share_warnings(spec, config))
+
+
+def shares(run_dir):
+    return load_perf(run_dir / "ps" / "training_perf").get("attack_shares")
+
+
+def first_ten_of(asked, attackers=20):
+    return hypergeom(100, attackers, asked).expect(lambda drawn: drawn.clip(max=10)) / 10
+
+
+@pytest.mark.parametrize(("conf", "share", "warns"), [
+    (FEDAVG, first_ten_of(13), True),
+    (FEDAVG | {"byzantine_timing": "first"}, first_ten_of(13), False),
+    (FEDAVG | {"algorithm.overcommit": 1.3}, first_ten_of(13), False),
+    (FEDAVG | {"algorithm": {"fedavg": {"overcommit": 3}}, "num_byzantine": 30}, first_ten_of(30, 30), False),
+    (FEDAVG | {"algorithm.overcommit": 1}, None, False),
+    (FEDAVG | {"algorithm.clients_per_round": 100}, None, False),
+    (FEDAVG | {"algorithm": "fedbuff"}, None, False),
+    (FEDAVG | {"attack": "label_flip"}, None, False),
+    (FEDAVG | {"attack": "crash"}, None, False),
+    (FEDAVG | {"dataset": "digits", "algorithm.overcommit": 1, "attack": {"backdoor": {"forced": 3}}}, 0.3, False),
+    (SERVER, None, False),
+    (SERVER | {"quorum": 5}, 2 / 5, False),
+    (SERVER | {"algorithm": "byzsgd"}, 2 / 8, True),
+])
+def test_check_shows_the_expected_share_and_warns_only_of_defaults(conf, share, warns, tmp_path):
+    text, warnings = checked(tmp_path, conf)
+    assert (f"{share:.1%}" in text if share else not text) and len(warnings) == warns
+    for warning in warnings:
+        nominal, kept = (checked(tmp_path, conf, [option]) for option in re.findall(r"`-o (.*?)`", warning))
+        assert f"{share:.1%}" in warning and nominal == ("", []) and kept == (text, [])
+
+
+@pytest.mark.parametrize(("conf", "simulated", "cause"), [
+    (SERVER | {"deadline": 5}, True, "deadline"),
+    (FEDAVG | {"selector": "oort", "algorithm.overcommit": 1}, True, "selector oort"),
+    (FEDAVG | {"devices": "phones", "byzantine_timing": "device"}, True, "speeds"),
+    (SERVER | {"quorum": 5}, False, "speeds"),
+])
+def test_check_names_what_shifts_the_share_by_an_unknown_amount(conf, simulated, cause, tmp_path):
+    text, warnings = checked(tmp_path, conf, simulated=simulated)
+    assert cause in text and "%" not in text and not warnings
+
+
+@pytest.mark.parametrize("path", [path for folder in ("configs", "examples", "evals") for path in sorted((ROOT / folder).rglob("*.yml"))
+                                  if "num_byzantine" in path.read_text() and re.search("fed[a-z]+|byzsgd|asynchronous", path.read_text())],
+                         ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_no_shipped_spec_leaves_the_share_to_defaults(path: Path):
+    spec = load(path, simulate=True).each()[-1]
+    assert not list(share_warnings(spec, compose(spec, True, "run")))
+
+
+def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is_noted(tmp_path):
+    conf = FEDAVG | {"aggregator": "median", "byzantine": list(range(20)), "algorithm.local_steps": 1}
+    for name, overcommit in (("shifted", 2), ("sampled", 1)):
+        run = simulate(tmp_path / name, conf | {"algorithm.overcommit": overcommit})
+        counts = [sum(client < 20 for client in step["clients"]) for step in events(run, "step")]
+        share, over = sum(counts) / 300, sum(count > 2 for count in counts)
+        assert shares(run) == {"worker": {"nominal": 0.2, "share": share, "accepted": 300, "steps": 30, "steps_over_f": over}}
+        [line] = share_lines(run / "ps" / "training_perf", "round")
+        assert f"{share:.1%}" in line and f"{over} of 30" in line and over and share != 0.2
+        notes = [note for note in kuiper.table(kuiper.load(run)).notes if "accepted" in note]
+        assert [f"{share:.1%}" in note for note in notes] == [True] * (name == "shifted")
+
+
+@pytest.mark.parametrize(("more", "role", "share", "over_f"), [
+    ({"quorum": 5}, "worker", 2 / 5, 0),
+    ({"quorum": 5, "f": 1}, "worker", 2 / 5, 3),
+    ({"algorithm": "all_reduce"}, "worker", 2 / 10, None),
+    ({"algorithm": "collectives", "f": 1, "attack": "ipm"}, "worker", 2 / 10, 3),
+    ({"algorithm": "byzsgd", "num_servers": 3}, "worker", 2 / 8, 0),
+    ({"algorithm": "robust_gossip", "topology": "ring", "byzantine": [0, 2], "f": 1}, "worker", 4 / 16, 3),  # node 1 is between them
+    ({"algorithm": "robust_gossip", "topology": "ring", "byzantine": [0, 5], "f": 1, "attack": "ipm"}, "worker", 4 / 16, 0),
+    ({"algorithm": "byzsgd", "num_servers": 5, "num_byzantine_servers": 1, "server_attack": "sign_flip"}, "server", 1 / 4, 0),
+])
+def test_each_family_measures_its_share(more, role, share, over_f, tmp_path):
+    measured = shares(simulate(tmp_path, SERVER | more))[role]
+    assert (measured["share"], measured["steps_over_f"], measured["steps"]) == (share, over_f, 3)
+
+
+def test_a_resumed_run_has_the_share_of_an_uninterrupted_one(tmp_path):
+    conf = FEDAVG | {"rounds": 4, "eval_interval": 2, "checkpoint_interval": 2, "algorithm.local_steps": 1}
+    resumed = simulate(simulate(tmp_path / "b", conf, pause_at=2), conf, resume=True)
+    assert shares(resumed) == shares(simulate(tmp_path / "a", conf)) and shares(resumed)["worker"]["steps"] == 4
