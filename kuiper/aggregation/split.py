@@ -30,6 +30,7 @@ class SplitRule:
         second = Rule(_MEDIAN, f=rule.f, build=lambda _: _median) if rule.conf.get("_only_changes_") else rule.copy()
         self.rules: tuple[Rule, Rule] = (rule, second)
         self.takes = rule.takes
+        self.f = rule.f
         self._context = rule.context
 
     def __str__(self) -> str:
@@ -56,7 +57,7 @@ class SplitRule:
         first, second = self.rules
         other = SplitRule(first, self.parameters)
         other.rules = (first.copy(f, step), second.copy(f, step))
-        other._context = self._context
+        other.f, other._context = other.rules[0].f, self._context
         return other
 
     @property

@@ -115,6 +115,12 @@ class Adversary:
             return True
         return (steps >= window.start) & (steps < window.stop) & ((steps - window.start) % window.step == 0)
 
+    def _f_for(self, rows: int) -> int | None:
+        """Return the f that the receiver's rule is given for so many rows; None without a rule."""
+        if self.rule is None:
+            return None
+        return self.rule.f if self.tolerated is None else self.tolerated(rows)
+
     def _compared(self, given: torch.Tensor, attacked: torch.Tensor) -> torch.Tensor:
         """Return `attacked`. It is compared only until the first change, because that makes the host wait for a GPU."""
         self.has_changed = self.has_changed or not torch.equal(given, attacked)

@@ -7,28 +7,15 @@ from typing import Any
 
 from kuiper import registry
 
-_MESSAGES = {
-    **dict.fromkeys(("parameter_server", "all_reduce", "collectives", "byzsgd"), "gradient"),
-    **dict.fromkeys(("sgp", "osgp"), "whole model times its push-sum weight"),
-    **dict.fromkeys(("d2", "exact_diffusion"), "whole model plus its correction"),
-    "diloco": "outer gradient",
-    "learn": "gradient and whole model",
-    "gradient_tracking": "whole model and gradient tracker",
-    "relay_sgd": "sum of whole models",
-    "deep_squeeze": "whole model plus its compression error",
-    "choco": "whole model (if compressed, its change)",
-}
-
 
 def message(algorithm: registry.Conf) -> str:
     """Return what a worker or peer sends; '' if attacks cannot change it, and 'message' if it is not known."""
-    names = (name for name, one in registry.table("algorithm").items() if one["_target_"] == algorithm["_target_"])
-    name = next(names, None)
-    if name == "no_comm" or "rows" not in algorithm.get("_attacks_", ()):
+    built_in = (one for one in registry.table("algorithm").values() if one["_target_"] == algorithm["_target_"])
+    declared = next(built_in, {})
+    if declared.get("_message_") == "nothing" or "rows" not in algorithm.get("_attacks_", ()):
         return ""
-    if name in _MESSAGES:
-        return _MESSAGES[name]
-    return "whole model" if algorithm.get("_sends_models_") else "model update" if name else "message"
+    default = "whole model" if algorithm.get("_sends_models_") else "model update" if declared else "message"
+    return str(declared.get("_message_", default))
 
 
 def target(conf: Mapping[str, Any]) -> str:

@@ -167,6 +167,7 @@ METADATA: dict[str, Key] = {
         "of an image model: parameters (plus, and per one of pixels and classes), activation values per pixel "
         "(training, evaluation), and bytes of the libraries that it imports",
     ),
+    "_message_": Key("text", "what the workers of a built-in algorithm send, if not a model or its update"),
     "_doc_": Key("text", "one line for users"),
     "_cost_": Key("text", "cost of a rule, for n rows of d entries"),
     "_breakdown_": Key("text", "number of Byzantine rows that a rule tolerates"),
@@ -189,6 +190,7 @@ FOR_READERS = (
     "_copies_",
     "_no_sum_with_",
     "_size_",
+    "_message_",
     "_doc_",
     "_cost_",
     "_breakdown_",

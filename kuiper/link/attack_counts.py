@@ -5,7 +5,6 @@ from __future__ import annotations
 import numpy as np
 
 from kuiper._base.roles import ATTACK_COUNTS, SERVER, SHARE_COUNTS, WORKER
-from kuiper.aggregation.split import SplitRule
 from kuiper.attacks.adversary import Adversary
 from kuiper.link.transport.base import Traffic
 
@@ -62,9 +61,7 @@ class AttackCounter:
 
 def _gathers_over_f(adversary: Adversary, attacking: np.ndarray, receivers: int | np.ndarray | None) -> int:
     """Return how many receivers have more attackers among their messages (m,) than their aggregator's f."""
-    if adversary.rule is None:
+    if (f := adversary._f_for(len(attacking))) is None:
         return 0
-    rule = adversary.rule.rules[0] if isinstance(adversary.rule, SplitRule) else adversary.rule
-    f = rule.f if adversary.tolerated is None else adversary.tolerated(len(attacking))
     counts = np.bincount(receivers[attacking]) if isinstance(receivers, np.ndarray) else attacking.sum()
     return int(np.sum(counts > f))

@@ -1,6 +1,7 @@
 _target_: kuiper.algorithms.byzantine.Learn
 _doc_: serverless robust training; each node aggregates all gradients at its own model, then all models
 _copies_: {worker: 2, node: 6, edge: 1, sent: 2}
+_message_: gradient and whole model
 _source_: Garfield (Guerraoui et al. 2021)
 _uses_: [aggregator, pre_aggregator, compressor]
 _refuses_: {local_update: "needs gradients, and not changes of the weights"}
