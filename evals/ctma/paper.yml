@@ -1,5 +1,6 @@
 # CTMA and double momentum (Dahan & Levy 2024), with the defaults of the authors' code and its choices of aggregator,
 # booster and attack. With 8 attackers of 17, the trimmed mean is the median and bucketing is not defined.
+# The recorded runs have kuiper's `start: zero` and `ties: exact`; differences.yml measures the authors' values.
 # See docs/reproductions.md.
 job_name: ctma-paper
 mode: simulate

@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 
 from evals.reproductions import runner
-from evals.reproductions.controls import CONTROLS
+from evals.reproductions.controls import CONTROLS, CTMA_DIFFERENCES
 from evals.reproductions.results import EVALS, Study
 from evals.reproductions.studies import SUMMARIES
 from evals.reproductions.tables import TABLES
@@ -27,6 +27,7 @@ PAGES = (PAGE, *sorted(EVALS.glob("*/README.md")))
 UNRECORDED = "This table is not computed from committed records."
 """A table that says this stays as it is until all its runs have a line."""
 SPECS = {name: (table.spec,) for name, table in TABLES.items()} | {name: one.specs for name, one in SUMMARIES.items()}
+SPECS["ctma_differences"] = (CTMA_DIFFERENCES,)
 
 
 def page(path: Path = PAGE) -> str:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from statistics import mean, stdev
 
 from evals.reproductions.results import EVALS, Line, Study
 from evals.reproductions.tables import NAMES, markdown, spread
 
+CTMA_DIFFERENCES = "ctma/differences.yml"
 CTMA_STEP = 294
 CTMA_KEYS = {
     "attack": "Attack",
@@ -43,6 +45,21 @@ def ctma_authors() -> str:
     return markdown([*CTMA_KEYS.values(), "Ours", "Their code", "Its seeds"], *rows)
 
 
+def ctma_differences() -> str:
+    """Return the scores of ctma/differences.yml, and each variant's gain over the defaults with the same seeds."""
+    variants: dict[tuple[str, str], list[Line]] = {}
+    for line in filter(None, Study(EVALS / CTMA_DIFFERENCES).lines()):
+        settings = line["settings"]
+        variants.setdefault((settings["worker_momentum.start"], settings["aggregator.ties"]), []).append(line)
+    default = {line["settings"]["seed"]: line["scores"][-1] for line in variants["zero", "exact"]}
+    rows = []
+    for variant, lines in variants.items():
+        gains = [line["scores"][-1] - default[line["settings"]["seed"]] for line in lines]
+        gain = f"{mean(gains):+.1f} ± {stdev(gains) / len(gains) ** 0.5:.1f}" if any(gains) else ""
+        rows.append([*variant, _early(lines), gain, str(len(lines))])
+    return markdown(["`damped.start`", "`ctma.ties`", "Ours", "Paired gain ± standard error", "Seeds"], *rows)
+
+
 def dropout_masks() -> str:
     """Return the last evaluation of the runs of robust_gossip/masks.py."""
     rows, lines = [], _lines("robust_gossip/masks.jsonl")
@@ -53,4 +70,8 @@ def dropout_masks() -> str:
     return markdown(["Masks", "First clique", "Second clique", "Training loss", "Seeds"], *rows)
 
 
-CONTROLS: dict[str, Callable[[], str]] = {"ctma_authors": ctma_authors, "dropout_masks": dropout_masks}
+CONTROLS: dict[str, Callable[[], str]] = {
+    "ctma_authors": ctma_authors,
+    "ctma_differences": ctma_differences,
+    "dropout_masks": dropout_masks,
+}
