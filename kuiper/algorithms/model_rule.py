@@ -24,7 +24,7 @@ _LARGEST_SCALE = 0.1
 """Of the weights of the trial model. The signs of weights near 1 would pass for the weights themselves."""
 _SPREAD = 0.01
 """Of nearly equal models, relative to their weights."""
-_NEAR, _NO_MODEL = 0.25, 0.999
+_NEAR, _NO_MODEL = 0.25, 1 - 1e-6
 """Distances from the model, relative to its norm. The zero vector has a distance of 1."""
 
 
@@ -80,5 +80,6 @@ def _distance(rule: Rule, theta_d: Tensor, count: int, f: int, at_node: dict[str
         return found
     # A rule may need distances that are not zero, and may add noise. Both calls draw the same noise, which cancels.
     models_nd = model_d.new_empty(count, len(model_d)).normal_(0, _SPREAD * scale, generator=generator)
+    models_nd.addr_(models_nd @ model_d, model_d, alpha=-1 / float(model_d @ model_d))  # orthogonal to the model
     models_nd.sub_(models_nd.mean(0)).add_(model_d)
     return distance((result(models_nd.clone()) - result(-models_nd)) / 2)

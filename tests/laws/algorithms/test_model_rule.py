@@ -22,6 +22,9 @@ def vote(rows, f):
 def total(rows, f):
     return rows.sum(0)
 
+def change(rows, f):
+    return rows.mean(0) - rows[0]
+
 def noisy(rows, f):
     return rows.mean(0) + 0.2 * torch.randn(rows.shape[1])
 
@@ -76,13 +79,14 @@ def test_of_the_built_in_aggregators_only_the_vote_is_refused(name, in_gossip, c
     assert not caplog.records and not rule.state and rule.weights is None
 
 
-def test_a_rule_that_shrinks_the_model_runs_with_a_warning(caplog):
-    check(aggregation.make("average", f=1, pre=[{"clip": {"c": 0.05 * 300**0.5 / 2}}]))
+@pytest.mark.parametrize("factor", [0.5, 1e-4])
+def test_a_rule_that_shrinks_the_model_runs_with_a_warning(factor, caplog):
+    check(aggregation.make("average", f=1, pre=[{"clip": {"c": 0.05 * 300**0.5 * factor}}]))
     [record] = caplog.records
-    assert 45 < int(record.getMessage().partition("%")[0].split()[-1]) < 55
+    assert int(record.getMessage().partition("%")[0].split()[-1]) == pytest.approx(100 * (1 - factor), abs=5)
 
 
-@pytest.mark.parametrize("aggregator", ["sign_majority", mine("vote"), mine("total")], ids=["built_in", "vote", "sum"])
+@pytest.mark.parametrize("aggregator", ["sign_majority", mine("vote"), mine("total"), mine("change")], ids=["built_in", "vote", "sum", "change"])
 @pytest.mark.parametrize("algorithm", ON_MODELS)
 def test_a_result_that_is_no_model_is_refused_before_the_first_step(algorithm, aggregator, tmp_path):
     with pytest.raises(SpecError) as raised:
