@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 
-from kuiper import random
+from kuiper import random, registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER
@@ -102,7 +102,7 @@ class Adversary:
     @property
     def early(self) -> np.ndarray:
         """Nodes whose rows arrive before all honest ones, whatever their devices are."""
-        timing = self.timing or ("device" if self.acts_on in ("none", "labels", "inputs", "samples") else "first")
+        timing = self.timing or registry.default_timing(self.acts_on)
         return self.byzantine if timing == "first" else self.byzantine[:0]
 
     @property
@@ -114,6 +114,12 @@ class Adversary:
         if (window := self.window) is None:
             return True
         return (steps >= window.start) & (steps < window.stop) & ((steps - window.start) % window.step == 0)
+
+    def _f_for(self, rows: int) -> int | None:
+        """Return the f that the receiver's rule is given for so many rows; None without a rule."""
+        if self.rule is None:
+            return None
+        return self.rule.f if self.tolerated is None else self.tolerated(rows)
 
     def _compared(self, given: torch.Tensor, attacked: torch.Tensor) -> torch.Tensor:
         """Return `attacked`. It is compared only until the first change, because that makes the host wait for a GPU."""

@@ -31,6 +31,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
         SpecError: the spec is wrong.
     """
     from kuiper.config.bounds import peer_rounds
+    from kuiper.config.bounds.attack_share import share_warnings
     from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
     from kuiper.config.warnings import warnings
@@ -43,7 +44,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
     follow_copies(spec, config)
     preflight(spec, config)
     of_own_code = [*unused_optimizer(spec, config["conf"]), *peer_rounds.warnings(spec, config["conf"])]
-    for line in [*warnings(config["conf"]), *of_own_code, *weights_fit(spec, config)]:
+    for line in [*warnings(config["conf"]), *of_own_code, *weights_fit(spec, config), *share_warnings(spec, config)]:
         progress(f"warning: {line}")
     return config
 
