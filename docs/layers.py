@@ -23,12 +23,15 @@ CLUSTER = ("commands", "watch", "study", "restart", "submit", "prepare", "runs",
 TABLE = {
     "cli": Layer(
         "Commands",
-        "agent analysis api.in_process cluster config data.datasets.download display files record.perf registry "
-        "selection spec topology",
+        "agent analysis api.in_process artifact cluster config data.datasets.download display files record.perf "
+        "registry selection spec topology",
     ),
     "api": Layer(
         "The commands as Python functions; a simulation in the calling process",
-        "agent analysis cluster config display files identity record.log registry run runtime.process spec",
+        "agent analysis cluster config display files identity record.log record.perf registry run runtime.process spec",
+    ),
+    "artifact": Layer(
+        "Anonymous archives of results", "agent cluster config files identity record.metrics record.perf spec"
     ),
     "display": Layer("Progress in a terminal or notebook", "agent cluster files spec.study"),
     "analysis": Layer(

@@ -19,6 +19,7 @@ from kuiper.config.targets import mentioned
 from kuiper.data.preprocessing import read_preprocessing
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import RecordError, SpecError
+from kuiper.files.artifact_manifest import REMOTE_CODE
 from kuiper.files.caveats import CaveatWarning, caveat_lines, caveats_in
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests
@@ -31,8 +32,6 @@ from kuiper.record.metrics import read_metrics
 
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
-REMOTE_CODE = "transformers_modules."
-"""The package into which transformers imports the code that comes with a model."""
 
 
 def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:

@@ -79,18 +79,18 @@ class Aliases:
             return [self.resolved(each) for each in value]
         return str(ROOT / self.path(value)) if is_path(value) else value
 
-    def written(self, value: Any, key: str = "") -> Any:
-        """Return settings as a spec has them, with paths relative to the artifact's spec, and without trackers."""
+    def written(self, value: Any, folder: str, key: str = "") -> Any:
+        """Return settings as a spec has them, with the aliases of paths below `folder`, and without trackers."""
         if isinstance(value, Mapping):
             kept = [name for name in value if str(name).partition(".")[0] not in ("tracker", "ports")]
-            return {name: self.written(value[name], str(name)) for name in kept}
+            return {name: self.written(value[name], folder, str(name)) for name in kept}
         if isinstance(value, list):
-            return [self.written(each, key) for each in value]
+            return [self.written(each, folder, key) for each in value]
         if isinstance(value, str) and key.endswith("root") and self.located(value) in self._public_roots:
             return None
         is_weights = key == "init_from" and isinstance(value, str) and self.located(value) in self.paths
         leaves_project = isinstance(value, str) and value.startswith("../")
-        return f"./{self.path(value)}" if is_path(value) or is_weights or leaves_project else value
+        return f"{folder}/{self.path(value)}" if is_path(value) or is_weights or leaves_project else value
 
     def labels(self, value: Any) -> Any:
         """Replace the paths within nested labels. A study spells out paths whose last parts are equal."""

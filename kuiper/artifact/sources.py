@@ -29,6 +29,7 @@ SMALL_BYTES = 1 << 20
 _DATASETS = "dataset", "client_dataset"
 _KEYS = "job_name", "mode", "allow", "labels", "study", "job_conf"
 _VERSION = "kuiper/__init__.py"
+"""The one file of kuiper that is always listed, so that a replay notices another release."""
 
 
 class Sources:
@@ -61,13 +62,13 @@ class Sources:
             spec = {key: value for key, value in self.spec.items() if key != "study"} | {"job_conf": {}}
             kept = some(setup, ("parallel",)) | {"path": str(ROOT / self.spec_name), "spec": spec}
             if "job_conf" in setup:
-                job_conf = self._written(run, source.parse(setup["job_conf"], self.spec_name).data)
+                job_conf = self._written(run, source.parse(setup["job_conf"], self.spec_name).data, str(ROOT))
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
         return files
 
-    def _written(self, run: RunRecords, settings: Any) -> Any:
-        return self._aliases.written(Relocation.of(run.job.run_dir).values(settings))
+    def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
+        return self._aliases.written(Relocation.of(run.job.run_dir).values(settings), folder)
 
     def _spec(self, run: RunRecords) -> dict[str, Any]:
         """Return the spec with its overrides applied, and with the aliases of its hosts."""
@@ -96,14 +97,14 @@ class Sources:
                     self.files.setdefault(path.relative_to(folder).as_posix(), path)
 
     def _differing_in_kuiper(self) -> set[str]:
-        """Return the files of kuiper that tell the code of these runs apart, and the one with its version."""
+        """Return the files of kuiper that tell the code of these runs apart."""
         versions = {
             (name, version.digest)
             for used in self._used.values()
             for name, version in used.versions().items()
             if name.startswith("kuiper/")
         }
-        return {_VERSION, *(name for name, count in Counter(name for name, _ in versions).items() if count > 1)}
+        return {name for name, count in Counter(name for name, _ in versions).items() if count > 1}
 
     def _add_code(self, run: RunRecords) -> Files:
         """Add the newest version of each file beside the spec, and every version to `logs/.code`."""
@@ -119,6 +120,7 @@ class Sources:
                 self.files[f"{copy}/{name}"] = content
                 is_newest &= self.files.setdefault(name, content) == content
         of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
+        of_kuiper |= some((read_json(run.job.paths.code) or {}).get("files", {}), [_VERSION])
         beside = str(ROOT if is_newest else ROOT / copy)
         record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
         return {

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kuiper.cli.options import AsJson, Checkpoints, Follow, JobKey, Override, QuietRun, Servers, Verbose, Workers
+from kuiper.cli.options import Allow, AsJson, Checkpoints, Follow, JobKey, Override, QuietRun, Servers, Verbose, Workers
 
 
 def resume(
@@ -23,6 +23,7 @@ def resume(
     as_json: AsJson = False,
     quiet: QuietRun = False,
     verbose: Verbose = False,
+    allow: Allow = [],  # noqa: B006
 ) -> None:
     """Continue a job from its latest checkpoint.
 
@@ -44,9 +45,11 @@ def resume(
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.output import note
     from kuiper.display.progress import progress
+    from kuiper.files.artifact_manifest import refuse_unneeded
 
     require_follow(checkpoints, follow)
     changes, found = read_changes(override), find(job)
+    refuse_unneeded(allow, found[0].project.folder)
     files = {name: path for name, path in (("servers", servers), ("workers", workers)) if path}
     changes = replace(changes, host_files=files, accept_loss=accept_loss)
     warnings = {one.run_id: LogWarnings(one).skip() for one in found} if follow else {}
@@ -56,10 +59,13 @@ def resume(
             note(f"{job} has not ended, and its watcher cannot work: starting another")
             return show(found, follow, as_json, quiet, warnings, checkpoints)
     with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
-        resumed = (
-            resume_search(job, display, changes != UNCHANGED)
-            if record_of(job, found)
-            else resume_job(found, display, changes)
-        )
+        if any(one.is_from_artifact for one in found):
+            from kuiper.artifact import rerun
+
+            resumed = rerun.resume(found, override, allow, display)
+        elif record_of(job, found):
+            resumed = resume_search(job, display, changes != UNCHANGED)
+        else:
+            resumed = resume_job(found, display, changes)
     Balancer().observe(found)
     show(resumed, follow, as_json, quiet, warnings, checkpoints)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kuiper.cli.options import AsJson, Follow, JobKey, QuietRun, Verbose
+from kuiper.cli.options import Allow, AsJson, Follow, JobKey, QuietRun, Verbose
 
 
 def retry(
@@ -11,6 +11,7 @@ def retry(
     as_json: AsJson = False,
     quiet: QuietRun = False,
     verbose: Verbose = False,
+    allow: Allow = [],  # noqa: B006 - Typer copies it
 ) -> None:
     """Run a job again from the beginning.
 
@@ -21,7 +22,15 @@ def retry(
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.watch.background import watching_accepted
     from kuiper.display.progress import progress
+    from kuiper.files.artifact_manifest import refuse_unneeded
 
+    found = find(job)
+    refuse_unneeded(allow, found[0].project.folder)
     with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
-        retried = retry_jobs(find(job), display)
+        if any(one.is_from_artifact for one in found):
+            from kuiper.artifact import rerun
+
+            retried = rerun.retry(found, allow, display)
+        else:
+            retried = retry_jobs(found, display)
     show(retried, follow, as_json, quiet)

@@ -4,42 +4,50 @@ from __future__ import annotations
 
 import gc
 import traceback
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kuiper.cli.options import Arguments, AsJson, Override, QuietRun, Verbose
+from kuiper.cli.options import Allow, Arguments, AsJson, Override, QuietRun, Verbose
+
+if TYPE_CHECKING:
+    from kuiper.cluster.runs.ledger import Job
 
 PYTHON_GC_THRESHOLD = 700
 
 
 def run(
     path: Annotated[
-        Path, typer.Argument(metavar="CONF.YML", help="The job spec; with --from-step, a job, run id or run directory.")
+        Path,
+        typer.Argument(
+            metavar="CONF.YML", help="The job spec; with --from-step, a job, study, run id or run directory."
+        ),
     ],
     override: Override = [],  # noqa: B006 - Typer copies it
     from_step: Annotated[
         int | None, typer.Option(metavar="N", min=0, help="Replay a run from its nearest checkpoint at or before N.")
     ] = None,
-    allow: Annotated[
-        list[str], typer.Option(metavar="MODULE", help="A module that a replayed run directory may use; repeatable.")
-    ] = [],  # noqa: B006
+    allow: Allow = [],  # noqa: B006
     pdb: Annotated[bool, typer.Option("--pdb", help="Open the debugger at an exception.")] = False,
     as_json: AsJson = False,
     quiet: QuietRun = False,
     verbose: Verbose = False,
     arguments: Arguments = None,
+    until_step: Annotated[
+        int | None, typer.Option(metavar="N", min=0, help="End a replay with the last evaluation at or before N.")
+    ] = None,
 ) -> None:
     """Simulate one job in this process, for debugging and profiling.
 
     The job imports your original files, so breakpoint(), IDE breakpoints and profilers work. It is recorded like any
     other run. Ctrl-C or quitting the debugger stops it.
 
-    With --from-step, an earlier run is replayed instead, and nothing is recorded. Each evaluation's digest is compared
-    with the recorded one. The exit code is 100 if one differs.
+    With --from-step, an earlier run or each run of a study is replayed instead, and nothing is recorded. Each
+    evaluation's digest and scores are compared with the recorded ones. The exit code is 100 if one differs.
     """
     from kuiper.api.in_process import job as in_process
     from kuiper.cluster.runs.watch import observe
@@ -48,15 +56,19 @@ def run(
     from kuiper.display.progress import progress
     from kuiper.display.summary import job_summary
     from kuiper.errors import UsageError
+    from kuiper.files.artifact_manifest import refuse_unneeded
 
     gc.set_threshold(PYTHON_GC_THRESHOLD)  # the command line collects too rarely for a training loop
     if from_step is not None:
         if override or arguments:
             raise UsageError("a replay cannot change settings", f"use `kuiper fork {path} -o KEY=VALUE`")
-        raise typer.Exit(_replay(path, from_step, allow, pdb, as_json, quiet, verbose))
-    if allow:
-        raise UsageError("--allow belongs to --from-step", "list the modules under `allow:` in the spec")
-    spec = load(path, override, simulate=True, arguments=arguments or ())
+        if until_step is not None and until_step < from_step:
+            raise UsageError(f"--until-step is {until_step}, before --from-step", f"give at least {from_step}")
+        raise typer.Exit(_replay(path, from_step, until_step, allow, pdb, as_json, quiet, verbose))
+    if until_step is not None:
+        raise UsageError("--until-step belongs to --from-step", "add `--from-step 0`, or set the job's length")
+    refuse_unneeded(allow, path.parent)
+    spec = load(path, override, simulate=True, arguments=arguments or (), allow=allow)
     for line in () if quiet else spec.notes:
         note(line)
     with progress(hidden=quiet or as_json, brief=True) as display:
@@ -73,15 +85,20 @@ def run(
     raise typer.Exit(exit_code_of([status]))
 
 
-def _replay(run: Path, step: int, allow: Sequence[str], pdb: bool, as_json: bool, quiet: bool, verbose: bool) -> int:
+def _replay(
+    run: Path, step: int, until: int | None, allow: Sequence[str], pdb: bool, as_json: bool, quiet: bool, verbose: bool
+) -> int:
     from bdb import BdbQuit
 
-    from kuiper.api.in_process.replay import replay
+    from kuiper.api.in_process.replay import jobs_of, replay
     from kuiper.display.output import note, print_json
     from kuiper.errors import JobFailed, JobStopped, KuiperError
 
+    jobs = jobs_of(run)
     try:
-        result = replay(run, step, allow, (lambda line: None) if quiet or as_json else note)
+        if len(jobs) > 1:
+            return _replay_study(jobs, step, until, allow, as_json)
+        result = replay(next(iter(jobs), run), step, allow, (lambda line: None) if quiet or as_json else note, until)
     except BdbQuit:
         return JobStopped.exit_code
     except (Exception, SystemExit) as error:
@@ -92,10 +109,37 @@ def _replay(run: Path, step: int, allow: Sequence[str], pdb: bool, as_json: bool
     if as_json:
         print_json(asdict(result))
     else:
-        print(result)
-        for caveat in result.caveats if result.difference else ():
-            print(f"  equal results were not expected: {caveat}")
-    return JobFailed.exit_code if result.difference else 0
+        print(result, *result.details(), sep="\n  ")
+    return JobFailed.exit_code if result.difference or result.edited else 0
+
+
+def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequence[str], as_json: bool) -> int:
+    """Replay the runs that have trained, one after the other, and print a verdict for each."""
+    from kuiper.api.in_process.replay import WALL_CLOCK, replay
+    from kuiper.cluster.runs.run_state import RunState
+    from kuiper.display.output import print_json
+    from kuiper.errors import JobFailed
+
+    results, verdicts = [], Counter[str]()
+    for job in jobs:
+        evaluated = [event["step"] for event in RunState(job.run_dir, job).events("evaluation")]
+        verdict, lines = "not compared", ["it recorded no evaluation"]
+        if evaluated:  # A search ends some runs early.
+            result = replay(job, min(step, evaluated[-1]), allow, until=evaluated[-1] if until is None else until)
+            if result.difference:
+                verdict = "cannot be replayed" if WALL_CLOCK in result.caveats else "different"
+            elif result.edited or result.equal:
+                verdict = "edited" if result.edited else "identical"
+            lines = [str(result), *result.details()]
+            results.append({"job_name": job.job_name, **asdict(result)})
+        verdicts[verdict] += 1
+        if not as_json:
+            print(f"{job.job_name}: {verdict}", *lines, sep="\n  ", flush=True)
+    if as_json:
+        print_json(results)
+    else:
+        print(f"{len(jobs)} runs: {', '.join(f'{count} {verdict}' for verdict, count in verdicts.items())}")
+    return JobFailed.exit_code if any(each["difference"] or each["edited"] for each in results) else 0
 
 
 def _examine(error: BaseException, pdb: bool, verbose: bool) -> None:

@@ -11,6 +11,7 @@ import typer
 
 from kuiper.cli.options import (
     AcceptCode,
+    Allow,
     Arguments,
     AsJson,
     Axes,
@@ -60,6 +61,7 @@ def submit(
     verbose: Verbose = False,
     arguments: Arguments = None,
     multirun: Multirun = False,
+    allow: Allow = [],  # noqa: B006
 ) -> None:
     """Start a job, or the unfinished jobs of a study.
 
@@ -78,11 +80,13 @@ def submit(
     from kuiper.display.output import note
     from kuiper.display.progress import progress
     from kuiper.errors import UsageError
+    from kuiper.files.artifact_manifest import refuse_unneeded
 
     if follow and detach:
         raise UsageError("--follow and --detach exclude each other", "give one; --detach is the default")
     require_follow(checkpoints, follow)
-    spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
+    refuse_unneeded(allow, path.parent)
+    spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun, allow=allow)
     for line in () if quiet else spec.notes:
         note(line)
     if skip_unreachable:

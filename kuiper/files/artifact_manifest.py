@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from kuiper.compat.formats import read_json
-from kuiper.errors import SpecError
+from kuiper.errors import SpecError, UsageError
 
 FILE = "kuiper-artifact.json"
 """It has the name of the `spec`, and in `files` the digest of every other file."""
@@ -57,3 +57,9 @@ def require_consent(project: Path, needed: Sequence[str], given: Sequence[str]) 
             f"if you trust that code, add{allow_options(needed)} to `submit`, `run`, `resume` or `retry`; "
             f"deleting {FILE} makes the folder an ordinary project",
         )
+
+
+def refuse_unneeded(given: Sequence[str], project: Path) -> None:
+    """Raise UsageError if the user allows modules in an ordinary project, where that has no effect."""
+    if given and not (project / FILE).exists():
+        raise UsageError("--allow belongs to --from-step or an artifact", "list the modules under `allow:` in the spec")

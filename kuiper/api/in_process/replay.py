@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from kuiper import registry
 from kuiper.api.in_process import interpreter
+from kuiper.api.in_process.comparison import Comparison, PastTheRecord, Replayed, Tell
 from kuiper.api.in_process.job import module_names, run_here, simulation
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.files import read_json
@@ -21,115 +20,55 @@ from kuiper.cluster.prepare.code import pack
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.run_state import PARENT, RunState
-from kuiper.cluster.runs.states import parse_events
 from kuiper.cluster.study.reuse import SHOWN
 from kuiper.compat.configs import upgraded_config
 from kuiper.config import targets
 from kuiper.errors import SpecError, UsageError
+from kuiper.files.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.files.degraded import absences
 from kuiper.identity.environment import drift, environment
 from kuiper.run import read_config
 from kuiper.spec.placement import FIRST, PlacedProcess
 from kuiper.spec.weights import weights_record
 
-REMOTE_CODE = "transformers_modules."
-Tell = Callable[[str], None]
+WALL_CLOCK = "the wall clock decided which updates counted (a quorum, a deadline, overcommit or asynchrony)"
 
 
-@dataclass
-class Replayed:
-    """The result of a replay.
-
-    Attributes:
-        first: the step of the checkpoint that it began from; 0 for the beginning.
-        equal: the steps whose evaluations equal the recorded ones.
-        difference: the first one that does not, as `step`, `key`, `recorded` and `replayed`; None if all do.
-        caveats: the reasons why equal results cannot be expected.
-    """
-
-    run_id: str
-    unit: str
-    first: int
-    equal: list[int]
-    difference: dict[str, Any] | None
-    caveats: list[str]
-
-    def __str__(self) -> str:
-        if found := self.difference:
-            values = f"{found['key']} is {found['replayed']}, recorded {found['recorded']}"
-            return f"first difference at {self.unit} {found['step']}: {values}"
-        if not self.equal:
-            return f"nothing was compared: {self.run_id} recorded no evaluation after {self.unit} {self.first}"
-        return f"all {len(self.equal)} digests equal the recorded ones, up to {self.unit} {self.equal[-1]}"
+def jobs_of(run: str | Path) -> list[Job]:
+    """Return the jobs that a name or run id stands for; none for a run directory."""
+    is_folder = RunPaths(Path(run)).config.is_file() and Path(run, FIRST).is_dir()
+    return [] if is_folder else ledger.find(str(run))
 
 
-class _PastTheRecord(Exception):
-    """Ends the replay of a run that did not finish."""
-
-
-class _Comparison(logging.Handler):
-    """Compares each new evaluation with the record whenever the job logs, and passes warnings on."""
-
-    def __init__(self, metrics: Path, state: RunState, result: Replayed, tell: Tell) -> None:
-        super().__init__()
-        self._metrics, self._result, self._tell, self._offset = metrics, result, tell, 0
-        self._data = state.events("start")[0].get("data")
-        self._last = max((event["step"] for event in state.events("step")), default=0)
-        self._left = {each["step"]: each for each in state.events("evaluation") if each["step"] > (result.first or -1)}
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if record.levelno >= logging.WARNING:
-            self._tell(f"warning: {record.getMessage()}")
-        with open(self._metrics, "rb") as file:
-            file.seek(self._offset)
-            text, self._offset = file.read().decode(errors="replace"), file.tell()
-        for event in parse_events(text):
-            if event["event"] == "start" and self._data not in (None, event["data"]):
-                self._result.caveats.append("it read other data")
-                self._tell("equal results cannot be expected: it read other data")
-            elif event["event"] == "evaluation" and event["step"] > self._last:
-                raise _PastTheRecord
-            elif event["event"] == "evaluation" and event["step"] in self._left:
-                self._compare(self._left.pop(event["step"]), event)
-
-    def finish(self) -> None:
-        """Count a recorded evaluation that the replay did not make as a difference."""
-        for recorded in self._left.values():
-            self._compare(recorded, {})
-
-    def _compare(self, recorded: Mapping[str, Any], replayed: Mapping[str, Any]) -> None:
-        result, step = self._result, recorded["step"]
-        keys = ("digest", replayed.get("score", {}).get("name", "digest"))
-        key = next((key for key in keys if recorded.get(key) != replayed.get(key)), None)
-        if key is None:
-            result.equal.append(step)
-            self._tell(f"{result.unit} {step}: digest {recorded['digest']} as recorded")
-        elif result.difference is None or step < result.difference["step"]:
-            result.difference = {"step": step, "key": key, "recorded": recorded.get(key), "replayed": replayed.get(key)}
-            self._tell(str(result))
-
-
-def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = lambda line: None) -> Replayed:
+def replay(
+    run: str | Path | Job,
+    step: int,
+    allow: Sequence[str] = (),
+    tell: Tell = lambda line: None,
+    until: float | None = None,
+) -> Replayed:
     """Simulate a run again from its nearest checkpoint at or before `step`, in a temporary folder.
 
     The replay continues after a difference, to the first evaluation after the last recorded step. An exception in the
     job is raised here.
 
     Args:
-        run: a job name or run id; or a run directory, whose own `allow` is not trusted.
-        allow: the modules that a run directory may use. They are imported from the working directory or the path.
+        run: a job, its name or its run id; or a run directory.
+        allow: the modules that a run directory or an artifact may use, whose own `allow` is not trusted. Those of a
+            run directory are imported from the working directory or the path.
+        until: end once the evaluations up to this step are compared.
 
     Raises:
         UsageError: `run` is a study, or `step` is beyond its length.
         SpecError: the run has no record, or uses a module that is not allowed.
     """
-    job = None
-    if not (RunPaths(Path(run)).config.is_file() and Path(run, FIRST).is_dir()):
-        job, *others = ledger.find(str(run))
-        if others:
-            raise UsageError(f"{run} is a study, and a replay is of one run", f"name one job, such as {job.job_name}")
+    job, *others = [run] if isinstance(run, Job) else jobs_of(run) or [None]
+    if job and others:
+        raise UsageError(f"{run} is a study, and a replay is of one run", f"name one job, such as {job.job_name}")
+    run = run.job_name if isinstance(run, Job) else run
     paths = RunPaths(job.run_dir if job else Path(run).absolute())
     config, state = relocated_config(paths.folder, read_config(paths.folder)), RunState(paths.folder, job)
     config = config if "task" in config["conf"] else upgraded_config(config)
@@ -140,11 +79,15 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
     trained = max((event["step"] for event in state.events("step")), default=0) if state.events("end") else 0
     if 0 < (length := config["conf"]["steps"] or config["conf"]["rounds"] or trained) < step:
         raise UsageError(f"--from-step is {step}, and {run} has a length of {length}", f"give at most {length}")
-    allowed = [prefix.rstrip(".") + "." for prefix in (*allow, *(config["job"]["allow"] if job else ()))]
+    is_trusted = job is not None and not job.is_from_artifact
+    allowed = [prefix.rstrip(".") + "." for prefix in (*allow, *(config["job"]["allow"] if is_trusted else ()))]
     beside = Path.cwd()
-    if job is None:
-        _refuse_untrusted(config["conf"], allowed)
-    elif allowed:  # the original files, for breakpoints; or else the run's copy
+    if not is_trusted:
+        _refuse_untrusted(config["conf"], allowed, "an artifact" if job else "a run directory")
+    if job and job.is_from_artifact and config["job"].get("parent") and not (paths.folder / PARENT).is_dir():
+        remedy = "the author can add it with `collect --checkpoints`"
+        raise SpecError(f"{run} is a fork, and the artifact lacks the checkpoint that it began from", remedy)
+    if job and allowed:  # the original files, for breakpoints; or else the run's copy
         code = record_of(job)
         beside = Path(code["beside"] if Path(code.get("beside") or "?").is_dir() else config["job"]["spec_folder"])
     recorded = read_json(paths.environment) or state.json("../environment.json")
@@ -152,6 +95,7 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
     on_gpu = any(each.get("device", "cpu") != "cpu" for each in found)
     now = pack(beside if allowed else None, allowed, [paths.log_path] if job else [])
     edited = sorted(UsedCode(paths.folder).changes(now))
+    has_same_clock = config["job"]["mode"] == "simulate" and config["conf"]["clock"] == "virtual"
     caveats = list(_caveats(config, state, found, on_gpu, edited))
 
     with tempfile.TemporaryDirectory(prefix="kuiper-replay-") as temporary, ExitStack() as stack:
@@ -164,6 +108,7 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
         config["job"]["replay"] = {"folder": temporary, "step": first} if first else None
         first = first or config["job"].get("parent", {}).get("step", 0)
         result = Replayed(config["job"]["run_id"], registry.unit(config["conf"]), first, [], None, caveats)
+        result.edited = edited_files(paths.log_path.parent, paths.folder)
         for host in sorted(state.unreachable):
             tell(f"warning: {host} cannot be reached, so only the files that were collected from it are used")
         tell(f"replaying {result.run_id} from " + (f"{result.unit} {first}" if first else "the beginning"))
@@ -174,11 +119,11 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
         if allowed:
             stack.enter_context(interpreter.fresh_modules(beside, module_names(now.record)))
-        comparison = _Comparison(folder / FIRST / "metrics.jsonl", state, result, tell)
+        comparison = Comparison(folder / FIRST / "metrics.jsonl", state, result, tell, until, has_same_clock)
         try:
             run_here(simulation(config, folder), [comparison])
         except BaseException as error:
-            if not any(isinstance(cause, _PastTheRecord) for cause in causes(error)):
+            if not any(isinstance(cause, PastTheRecord) for cause in causes(error)):
                 while isinstance(error, BaseExceptionGroup):
                     error = error.exceptions[0]
                 raise error from error.__cause__
@@ -186,14 +131,14 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
     return result
 
 
-def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str]) -> None:
-    """Raise SpecError if the configuration of a run directory would run code that the user has not allowed."""
+def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str], origin: str) -> None:
+    """Raise SpecError if a configuration from elsewhere would run code that the user has not allowed."""
     needed = [f"{target}" for target in targets.mentioned(dict(conf))]
     needed += [REMOTE_CODE] if conf["model"].get("trust_remote_code") else []
     if refused := [target for target in needed if not target.startswith((*targets.ALLOWED, *allowed))]:
         options = " ".join(f"--allow {name}" for name in dict.fromkeys(each.partition(".")[0] for each in refused))
         raise SpecError(
-            f"this run uses {', '.join(refused)}, and a run directory cannot allow code itself",
+            f"this run uses {', '.join(refused)}, and {origin} cannot allow code itself",
             f"if you trust that code, run this command in the folder that has it, and add {options}",
         )
 
@@ -227,7 +172,7 @@ def _caveats(
     races = algorithm.get("asynchronous") or algorithm.get("overcommit", 1) > 1 or algorithm.get("_clock_") == "virtual"
     timed = conf["quorum"] or conf["deadline"] or races or conf.get("selector", {}).get("_name_") == "oort"
     if conf["clock"] == "wall" and timed:
-        yield "the wall clock decided which updates counted (a quorum, a deadline, overcommit or asynchrony)"
+        yield WALL_CLOCK
     if absences(state.record):
         yield "it is degraded"
     if conf.get("central_dp", {}).get("randomness") == "system":

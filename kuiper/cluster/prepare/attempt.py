@@ -85,6 +85,7 @@ def job_files(
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
     files = attempt_files(job, config, orders, hosts, secrets, snapshot.record, written)
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel")}
+    about["experiment"] = source.dump({key: spec.document.data.get(key) for key in ("study", "job_conf")})
     if registry.keeps_checkpoints(config):  # as YAML, because JSON would turn numeric keys into text
         about["job_conf"] = source.dump(spec.job_conf)
         about["options"] = [key for key in spec.job_conf if spec.location("job_conf", key).startswith(source.OVERRIDES)]

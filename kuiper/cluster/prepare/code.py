@@ -52,7 +52,7 @@ SPEC = "spec"
 UNPACK_TIMEOUT = 60.0
 PACKAGE = Path(kuiper.__file__).resolve().parent
 READ_ONLY = 0o444
-NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis")), f"{WEIGHTS}/")
+NO_CODE = (*(f"kuiper/{folder}/" for folder in ("cli", "cluster", "analysis", "artifact")), f"{WEIGHTS}/")
 """Folders that do not affect a run's result, and the weights, which its configuration identifies."""
 SETTLED = 2.0
 """A compiled file is trusted only if it is this many seconds newer than its source, because file times are coarse."""

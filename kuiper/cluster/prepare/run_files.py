@@ -80,7 +80,8 @@ def setup_file(job: Job, spec: Spec, about: Mapping[str, Any]) -> File:
     """Return setup.json of a run, which restart/stored_spec.py reads.
 
     Args:
-        about: the entries that a move does not change. `parallel` is that of the run's study. A run with checkpoints
+        about: the entries that a move does not change. `parallel` is that of the run's study, and `experiment`
+            has `study` and `job_conf` after all overrides. A run with checkpoints
             also has `job_conf`, with the study's values, and `options`, its keys that came from the command line.
     """
     left_out = ("study", "defaults") if spec.launcher else ("study", "defaults", "launcher")

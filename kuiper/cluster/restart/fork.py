@@ -35,12 +35,14 @@ def fork(
     step: int | None = None,
     simulate: bool = False,
     progress: Progress = silent,
+    allow: Sequence[str] = (),
 ) -> list[Job]:
     """Submit a job that continues from a checkpoint of another one. It runs the current code.
 
     Args:
         jobs: the parent, alone.
         step: of the checkpoint; None for the latest.
+        allow: the modules that the user allows if the parent is from an artifact.
 
     Raises:
         UsageError: the parent or the fork is a study.
@@ -52,7 +54,7 @@ def fork(
     [job] = jobs
     old = config_of(job)
     name = f"{(job.series or job.job_name)[:95]}-fork"
-    spec = whole_spec(job, old, [f"job_name={name}", *overrides], simulate)
+    spec = whole_spec(job, old, [f"job_name={name}", *overrides], simulate, allow)
     if spec.study:
         raise UsageError("a fork is one job, and these options make a study", "fork once for each value")
     [(_, new)] = composed(spec, spec.mode == "simulate")

@@ -15,6 +15,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.config.load import load
 from kuiper.errors import SpecError
+from kuiper.files.artifact_manifest import REMOTE_CODE
 from kuiper.spec import reader, source
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS
@@ -86,7 +87,13 @@ def submitter_spec(
     return spec
 
 
-def whole_spec(job: Job, config: Mapping[str, Any], overrides: Sequence[str] = (), simulate: bool = False) -> Spec:
+def whole_spec(
+    job: Job,
+    config: Mapping[str, Any],
+    overrides: Sequence[str] = (),
+    simulate: bool = False,
+    allow: Sequence[str] = (),
+) -> Spec:
     """Return the spec of a run that keeps checkpoints, with the length in its `config` and with `overrides`.
 
     Raises:
@@ -103,4 +110,5 @@ def whole_spec(job: Job, config: Mapping[str, Any], overrides: Sequence[str] = (
     for key in setup["options"]:  # they may set a parameter a second time
         document.forget(("job_conf", key))
         document.locations["job_conf", key] = f"-o {key}"
-    return load(Path(setup["path"]), overrides, simulate, document=document)
+    allow = allow if job.is_from_artifact else [*config["job"]["allow"], REMOTE_CODE]  # Its submit had consent.
+    return load(Path(setup["path"]), overrides, simulate, document=document, allow=allow)

@@ -1,0 +1,201 @@
+"""A stranger gets the author's tables from an artifact, verifies its runs, and learns nothing about the author."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+import kuiper
+from tests.support.artifacts import contents, says, traces, unpacked, written
+from tests.support.jobs import events, share_code
+
+METHOD = """
+import os
+from pathlib import Path
+
+from helper import SCALE
+
+if "IMPORTS" in os.environ:
+    Path(os.environ["IMPORTS"]).touch()
+
+
+def damped(updates, f):
+    return SCALE * updates.mean(0)
+"""
+CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 4, "eval_interval": 2}
+OWN = {"_target_": "mine.damped"}
+
+
+@pytest.fixture
+def author(tmp_path, monkeypatch):
+    """A project whose folder, repository and surroundings have the word `marker`."""
+    project = tmp_path / "home-marker" / "paper"
+    share_code(project / "logs")
+    (project / "mine.py").write_text(METHOD)
+    (project / "helper.py").write_text("SCALE = 0.5\n")
+    (project / "unrelated.py").write_text("NOTE = 'script-marker'\n")
+    for words in (["init", "-q"], ["config", "user.name", "Name Marker"], ["config", "user.email", "marker@example.org"],
+                  ["remote", "add", "origin", "git@example.org:lab-marker/paper.git"], ["add", "mine.py"], ["commit", "-qm", "first"]):
+        if shutil.which("git"):
+            subprocess.run(["git", "-C", str(project), *words], check=True)
+    monkeypatch.setenv("TOKEN", "secret-marker")
+    monkeypatch.setenv("WANDB_ENTITY", "entity-marker")
+    monkeypatch.chdir(project)
+    return project
+
+
+def submitted(name, conf, *options, code=0, **keys):
+    spec = {"job_name": name, "mode": "simulate", "allow": ["mine"], "job_conf": CONF | conf, **keys}
+    Path(f"{name}.yml").write_text(f"# by comment-marker\n{yaml.safe_dump(spec, sort_keys=False)}")
+    says("submit", f"{name}.yml", "--follow", *options, code=code)
+
+
+def outputs(name):
+    """Return the table, the figure and the whole report's numbers."""
+    says("report", name, "--table", "-o", "table.md")
+    says("report", name, "-o", "all.csv")
+    says("plot", name, "-o", "figure.png")
+    return [Path(each).read_bytes() for each in ("table.md", "all.csv", "figure.png")]
+
+
+def test_a_study_is_read_and_verified_by_a_stranger(author, tmp_path, monkeypatch):
+    for folder, slow in (("first", 1), ("second", 9)):  # Equal names make the study spell out the paths.
+        (author.parent / folder).mkdir()
+        (author.parent / folder / "devices.csv").write_text(f"id,ms_per_sample,kbit_per_s\n0,1,1000\n1,{slow},1000\n")
+    paths = [str(author.parent / folder / "devices.csv") for folder in ("first", "second")]
+    around = {"setup_commands": ["export SITE=setup-marker"], "secrets": ["TOKEN"], "exp_path": "/scratch/path-marker"}
+    submitted("paper", {"aggregator": OWN, "devices": {"trace": {"path": paths[0]}}}, "--set", "seed=1,2", "-o", "optimizer.lr=0.3", **around)
+    expected, table = outputs("paper"), str(kuiper.table(kuiper.load("paper")))
+    (author / "helper.py").write_text("SCALE = 0.7\n")
+    said = written("paper", tmp_path / "paper.zip")
+    assert (said["runs"], said["findings"], said["warnings"]) == (2, [], [])
+    says("status", "paper")
+    written("paper", tmp_path / "again.zip")
+    assert (tmp_path / "paper.zip").read_bytes() == (tmp_path / "again.zip").read_bytes()
+
+    submitted("traces", {"devices": {"trace": {}}, "steps": 2}, study={"grid": {"devices.path": paths}})
+    written("traces", tmp_path / "traces.zip")
+    commits = [json.loads(path.read_text())["project_git"] for path in author.glob("logs/paper/*/*/code.json")]
+    markers = ["marker", "Marker", str(tmp_path), *(git["commit"] for git in commits if git)]
+    assert traces(tmp_path / "paper.zip", markers) == traces(tmp_path / "traces.zip", markers) == []
+    files = contents(tmp_path / "paper.zip")
+    assert files["helper.py"] == b"SCALE = 0.5\n" and not any(name.endswith((".safetensors", ".checkpoint")) for name in files)
+
+    shutil.rmtree(author.parent)
+    unpacked(tmp_path / "traces.zip", tmp_path / "other", monkeypatch)
+    assert says("run", "traces", "--from-step", "0").stdout.endswith("2 runs: 2 identical\n")
+    project, imports = unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch), tmp_path / "imported"
+    monkeypatch.setenv("IMPORTS", str(imports))
+    assert outputs("paper") == expected
+    assert str(kuiper.table(kuiper.load("paper"))) == table
+    for words in ("status paper", "list --all", "show paper/seed=1", "report paper"):
+        assert not says(*words.split()).stderr
+    for words in ("run paper --from-step 0", "submit paper.yml", "check paper.yml --build", "retry paper", "resume paper", "run paper.yml -o study=null"):
+        assert "--allow mine" in says(*words.split(), code=3).stderr, words
+    assert not imports.exists()
+
+    [command] = [line.split()[1:] for line in (project / "README.md").read_text().splitlines() if "--from-step" in line]
+    assert says(*command).stdout.count("up to step 2") == 2 and imports.exists()
+    assert says("run", "paper", "--from-step", "0", "--allow", "mine").stdout.endswith("2 runs: 2 identical\n")
+    theirs = {run.config["conf"]["seed"]: events(run.folder, "evaluation")[-1] for run in kuiper.load("paper")}
+    for words, count in ((["retry", "paper/seed=2"], 1), (["submit", "paper.yml"], 1)):
+        [job] = json.loads(says(*words, "--allow", "mine", "--follow", "--json").stdout)[:count]
+        ours, seed = events(job["run_dir"], "evaluation")[-1], int(job["job_name"][-1])
+        assert (ours["digest"], ours["clock"]) == (theirs[seed]["digest"], theirs[seed]["clock"])
+
+
+def replaced(path, old, new):
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+def test_edits_are_detected_also_if_the_manifest_is_forged(author, tmp_path, monkeypatch):
+    submitted("one", {"aggregator": OWN})
+    written("one", tmp_path / "one.zip")
+
+    def replayed(name, edit, forged=True):
+        project = unpacked(tmp_path / "one.zip", tmp_path / name, monkeypatch)
+        edit(project, *project.glob("logs/one/*"))
+        if forged:
+            (project / "kuiper-artifact.json").write_text('{"files": {}}')
+        return json.loads(says("run", "one", "--from-step", "0", "--allow", "mine", "--json", code=100).stdout)
+
+    def raise_score(project, run):
+        perf = pickle.loads((run / "ps/training_perf").read_bytes())
+        perf["perf"][4]["top_1: "] += 1.5
+        (run / "ps/training_perf").write_bytes(pickle.dumps(perf))
+
+    found = replayed("score", raise_score)
+    assert (found["difference"]["step"], found["equal"]) == (4, [0, 2])
+    assert found["largest"] == {"top_1": {"difference": pytest.approx(1.5), "step": 4}}
+    found = replayed("setting", lambda project, run: replaced(run / "config.yaml", "batch_size: 32", "batch_size: 16"))
+    assert found["difference"]["step"] == 2 and found["largest"]["loss"]["difference"] > 0
+    found = replayed("method", lambda project, run: replaced(project / "helper.py", "0.5", "0.6"))
+    assert found["difference"]["key"] == "digest" and "helper.py" in found["caveats"][0]
+    found = replayed("claim", lambda project, run: replaced(project / "one.yml", "steps: 4", "steps: 2"), forged=False)
+    assert (found["difference"], found["edited"]) == (None, ["one.yml"])
+
+
+def test_lines_that_identify_the_author_are_named(author, tmp_path):
+    (author / "helper.py").write_text(f"# Name Marker\nSCALE = 0.5\nKEY = 'secret-marker'\nHERE = '{author}/x'\nURL = 'https://example.org/lab-marker/paper'\n")
+    submitted("one", {"aggregator": OWN}, secrets=["TOKEN"])
+    done = says("collect", "one", "--artifact", str(tmp_path / "one.zip"))
+    named = {line.split()[0] for line in done.stderr.splitlines() if line.startswith("  ")}
+    assert named == {f"helper.py:{line}" for line in ((1, 3, 4, 5) if shutil.which("git") else (3, 4))}
+    assert "secret-marker" not in done.stderr
+    assert contents(tmp_path / "one.zip")["helper.py"] == (author / "helper.py").read_bytes()
+
+
+def test_a_search_and_reused_runs_give_the_same_table(author, tmp_path, monkeypatch):
+    search = {"space": {"optimizer.lr": [0.001, 0.1, 1.0]}, "halving": {"factor": 3}}
+    conf = {"validation": 0.2, "steps": 6}
+    submitted("first", conf | {"aggregator": OWN})
+    submitted("grid", conf, study={"grid": {"aggregator": [OWN, "median"]}}, labels={"aggregator=median": "Median"})
+    submitted("tuned", conf, study={"search": search})
+    expected = {name: outputs(name) for name in ("grid", "tuned")}
+    for name in expected:
+        written(name, tmp_path / f"{name}.zip")
+    for name, runs in (("grid", 2), ("tuned", 3)):
+        unpacked(tmp_path / f"{name}.zip", tmp_path / name, monkeypatch)
+        assert outputs(name) == expected[name] and not traces(tmp_path / f"{name}.zip", ["marker"])
+        assert says("run", name, "--from-step", "0", "--allow", "mine").stdout.endswith(f"{runs} runs: {runs} identical\n")
+        says("report", name)
+
+
+def test_models_and_checkpoints_are_added_on_request(author, tmp_path, monkeypatch):
+    submitted("start", {"steps": 2})
+    [start] = author.glob("logs/start/*")
+    submitted("one", {"aggregator": OWN, "checkpoint_interval": 2, "init_from": str(start)})
+    says("fork", "one", "--from-step", "2", "-o", "steps=6", "--follow")
+    longer = events(kuiper.load("one-fork")[0].folder, "evaluation")[-1]["digest"]
+    [weights] = written("one", tmp_path / "small.zip")["left_out"]
+    for name in ("one", "one-fork"):
+        assert not written(name, tmp_path / f"{name}.zip", "--checkpoints")["left_out"]
+        assert not traces(tmp_path / f"{name}.zip", ["marker", str(tmp_path)])
+    shutil.rmtree(author)
+
+    assert weights in (unpacked(tmp_path / "small.zip", tmp_path / "small", monkeypatch) / "README.md").read_text()
+    assert "no checkpoints" in says("resume", "one", "-o", "steps=6", "--allow", "mine", code=5).stderr
+    unpacked(tmp_path / "one-fork.zip", tmp_path / "fork", monkeypatch)
+    assert says("run", "one-fork", "--from-step", "0", "--allow", "mine").stdout.startswith("all 2 digests equal")
+    unpacked(tmp_path / "one.zip", tmp_path / "whole", monkeypatch)
+    assert kuiper.load("one").model() is not None
+    assert says("run", "one", "--from-step", "0", "--allow", "mine").stdout.startswith("all 3 digests equal")
+    [job] = json.loads(says("resume", "one", "-o", "steps=6", "--allow", "mine", "--follow", "--json").stdout)
+    assert events(job["run_dir"], "evaluation")[-1]["digest"] == longer
+
+
+@pytest.mark.parametrize(("words", "said"), [
+    ("collect one --artifact paper.tar", ".zip"),
+    ("run one.yml --until-step 2", "--from-step"),
+    ("run one --from-step 4 --until-step 2", "at least 4"),
+    ("submit one.yml --allow mine", "`allow:`"),
+])
+def test_wrong_options_are_refused(words, said):
+    assert said in says(*words.split(), code=2).stderr
