@@ -151,16 +151,17 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.prepare.run_dirs import record_study
     from kuiper.cluster.runs import ledger
     from kuiper.cluster.runs.project import Project
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
-    from kuiper.cluster.watch.background import start_watcher, watching_accepted
+    from kuiper.cluster.watch.background import start_watcher
     from kuiper.config.load import load as read
 
     whole = read(spec, simulate=simulate)
     simulate = whole.mode == "simulate"
-    with watching_accepted():
+    with cancelled_by_signals():
         if whole.study is None:
             jobs = submit_jobs(whole, simulate)
         elif whole.study.search:
@@ -191,9 +192,10 @@ def fork(job: str, overrides: Sequence[str] = (), from_step: int | None = None, 
     """
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import start_watcher, watching_accepted
+    from kuiper.cluster.runs.start import cancelled_by_signals
+    from kuiper.cluster.watch.background import start_watcher
 
-    with watching_accepted():
+    with cancelled_by_signals():
         jobs = fork_job(find(job), overrides, from_step, simulate)
     start_watcher(jobs)
     return Submitted(jobs[0].job_name, jobs)

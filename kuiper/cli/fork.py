@@ -29,9 +29,9 @@ def fork(
     from kuiper.cli.submit import show
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import watching_accepted
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.display.progress import progress
 
-    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
         forked = fork_job(find(job), override, from_step, simulate, display)
     show(forked, follow, as_json, quiet)

@@ -36,11 +36,12 @@ def resume(
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
     from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.balance import Balancer
     from kuiper.cluster.study.search.drive import resume_search
     from kuiper.cluster.study.search.state import record_of
-    from kuiper.cluster.watch.background import needs_new_watcher, watching_accepted
+    from kuiper.cluster.watch.background import needs_new_watcher
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.output import note
     from kuiper.display.progress import progress
@@ -55,7 +56,7 @@ def resume(
         if left and not any(status.over for status in left):  # Only a watcher restarts a job that is partly alive.
             note(f"{job} has not ended, and its watcher cannot work: starting another")
             return show(found, follow, as_json, quiet, warnings, checkpoints)
-    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
         resumed = (
             resume_search(job, display, changes != UNCHANGED)
             if record_of(job, found)

@@ -19,9 +19,9 @@ def retry(
     from kuiper.cli.submit import show
     from kuiper.cluster.restart.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import watching_accepted
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.display.progress import progress
 
-    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
         retried = retry_jobs(find(job), display)
     show(retried, follow, as_json, quiet)

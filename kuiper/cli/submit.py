@@ -68,10 +68,10 @@ def submit(
     --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
     one every 30 seconds in between.
     """
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.studies import save_labels
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
-    from kuiper.cluster.watch.background import watching_accepted
     from kuiper.config.load import load
     from kuiper.display.called import program
     from kuiper.display.devices import DeviceWarnings
@@ -96,7 +96,7 @@ def submit(
     if (needed or accept_code or spec.study) and not searches:
         spec, reused = _left(spec, accept_code, as_json, quiet)
     devices = DeviceWarnings()
-    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
         def shown(line: str, host: str = "") -> None:
             if not as_json:  # with --json the line is not shown

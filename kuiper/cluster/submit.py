@@ -19,7 +19,7 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.start import rollback_on_failure, start_all
+from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import State
 from kuiper.files.early_end import HELD
 
@@ -68,6 +68,7 @@ def submit(
         progress(f"note: {note}")
     skipped = {f"{spec.job_name}/{cell}" for cell in spec.skip if spec.launcher or record}  # they may still run
     project = Project.of_spec(spec)
+    end_defunct(ledger.of_names([spec.job_name], project), progress)
     refuse_duplicates([spec.job_name], skipped, project)
     check_ports(configs[0], len(configs))
 

@@ -26,7 +26,8 @@ from kuiper.cluster.restart.observation import (
 )
 from kuiper.cluster.runs import active
 from kuiper.cluster.runs.ledger import HostRun, Job
-from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, given_up, job_status
+from kuiper.cluster.runs.phase import Phase
+from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, given_up, job_status
 from kuiper.errors import Cause, ConflictError
 from kuiper.files.early_end import HELD
 from kuiper.files.starting import WAITING
@@ -47,6 +48,7 @@ class ModelRun:
     Attributes:
         processes: the true state and cause of each process, by rank.
         is_greedy: its last process is killed at FATAL_STEP on any host.
+        has_watcher: False if its submit was killed, and no command has started one since.
         hosts_left: the number of healthy hosts that its failures have made it leave.
     """
 
@@ -60,6 +62,7 @@ class ModelRun:
     is_restarting: bool = False
     is_stopped: bool = False
     is_abandoned: bool = False
+    has_watcher: bool = True
     note: str = ""
     hosts_left: int = 0
     mishaps: int = 0
@@ -79,7 +82,11 @@ class ModelRun:
     @property
     def is_wanted(self) -> bool:
         """True if the user still expects its result."""
-        return not (self.has_succeeded or self.is_stopped or self.is_abandoned)
+        return not self.has_succeeded and self.is_watched
+
+    @property
+    def is_watched(self) -> bool:
+        return self.has_watcher and not (self.is_stopped or self.is_abandoned)
 
     def end(self, ranks: list[int], state: State, cause: Cause = Cause.NONE) -> None:
         for rank in ranks:
@@ -158,7 +165,8 @@ class Cluster:
                 ))
         job.seen = {process.name: process.state for process in processes}
         status = JobStatus(State.STOPPED, "", tuple(processes), early_end=HELD) if run.is_held else job_status(processes, False)
-        return active.as_watched(job, status, run.is_restarting) if status.state.final and not (run.is_stopped or run.is_abandoned) else status
+        marks = active.Marks(is_stopped=run.is_stopped, is_watched=run.is_watched, is_restarting=run.is_restarting)
+        return active.with_phase(job, status, marks)
 
     def _start(self, run: ModelRun, attempts: int) -> None:
         assert not self.is_stopped, "1: a run starts after a stop"
@@ -166,6 +174,7 @@ class Cluster:
         run.processes = [(State.RUNNING, Cause.NONE)] * len(run.hosts)
         run.blamed, run.is_held, run.is_stopped, run.is_abandoned = [[]] * attempts, False, False, False
         run.job.recoveries, run.job.seen, run.is_restarting = attempts, {}, False
+        run.job.submitter, run.has_watcher = None, True
 
     def _can_start(self, run: ModelRun, of_watcher: bool = False) -> bool:
         answers = all(self.access(host, of_watcher) is Access.ANSWERS for host in run.hosts)
@@ -179,7 +188,7 @@ class Cluster:
     def _watch(self) -> None:
         watched = {
             run.job.run_id: run for run in self.runs
-            if not (run.is_stopped or run.is_abandoned or run.job.seen.get("ps") is State.SUCCEEDED)
+            if run.is_watched and run.job.seen.get("ps") is not State.SUCCEEDED
         }
         runs, problem = [], "the disk is full" * (self.submitter == "full")
         for run in watched.values():
@@ -248,8 +257,33 @@ class Cluster:
             return True
         return False
 
+    def _end_defunct(self) -> None:
+        for run in (run for run in self.runs if self.status(run).phase is Phase.DEFUNCT):
+            assert not run.is_wanted, "2: an active run is rolled back"
+            self._roll_back(run)
+
+    def _roll_back(self, run: ModelRun) -> None:
+        unfinished = [rank for rank, (state, _) in enumerate(run.processes) if not state.final]
+        run.end([rank for rank in unfinished if self.access(run.hosts[rank]) is Access.ANSWERS], State.STOPPED)
+
+    def interrupt_submit(self, started: int, is_killed: bool) -> None:
+        """Submit a job, and end the command once it has started some of the processes."""
+        before = self.newest
+        self.submit("job")
+        if self.newest is before:
+            return
+        [run] = self.newest
+        run.has_watcher = False
+        run.end(list(range(started, len(run.hosts))), State.STAGED)
+        if is_killed:
+            run.job.submitter = {"boot_id": "", "pid": 0, "start_time": 0}
+            assert INTERRUPTED in self.status(run).reason, "4: status hides that a submit was killed"
+        else:
+            self._roll_back(run)
+
     def submit(self, kind: str, unchecked: bool = False) -> None:
         """Submit a job, a greedy one, or a race. An `unchecked` one ignores LOST runs, as release 0.5.0 did."""
+        self._end_defunct()
         runs = []
         for hosts in ["a", "b", "a"] if kind == "race" else ["abc"]:
             self.count += 1
@@ -257,6 +291,8 @@ class Cluster:
             job = Job(Path(), "job", str(self.count), "cluster", self.now, 0.0, placed, [HostRun(Address("a"), "")])
             runs.append(ModelRun(job, kind == "greedy", True, [(State.STAGED, Cause.NONE)] * len(hosts), mishaps=len(self.faults)))
         is_refused = not all(status.over for _, status in self._seen()) if unchecked else self._is_refused([])
+        is_repairable = not (self.faults or self.submitter or any(run.has_watcher for run in self.runs))
+        assert not (is_refused and is_repairable), "4: an interrupted submit blocks the next one"
         if is_refused or not all(map(self._can_start, runs)):
             return
         assert unchecked or not any(run.is_wanted for run in self.runs), "2: submit replaces an active run"
@@ -277,6 +313,7 @@ class Cluster:
         assert not (has_succeeded and any(run.live_ranks for run in self.runs)), "1: a run trains after a stop"
 
     def resume(self) -> None:
+        self._end_defunct()
         left = [run for run in self.newest if not run.has_succeeded]
         if left and self._can_start(left[0]) and not self._is_refused(left):
             self.is_stopped = False
@@ -286,12 +323,14 @@ class Cluster:
             self._new_watcher()
 
     def clean(self) -> None:
-        for run in [run for run in self.runs if active.is_removable(run.job, self.status(run))]:
+        for run in [run for run in self.runs if active.is_removable(self.status(run))]:
             assert not run.is_wanted, "2: clean deletes an active run"
             self.runs.remove(run)
         self.newest = [run for run in self.newest if run in self.runs]
 
     def wait(self) -> None:
+        for run in (run for run in self.newest if run.job.submitter and run.live_ranks):
+            run.has_watcher = True
         if self.submitter in ("dead", "no agent"):
             self._new_watcher()
         self.submitter = "" if self.submitter == "suspended" else self.submitter
@@ -307,7 +346,7 @@ class Cluster:
             before = [(run.step, run.hosts) for run in self.runs]
             self.tick()
             idle = idle + 1 if before == [(run.step, run.hosts) for run in self.runs] else 0
-        for run in (run for run in self.runs if not (run.has_succeeded or run.is_stopped)):
+        for run in (run for run in self.runs if run.has_watcher and not (run.has_succeeded or run.is_stopped)):
             if run.is_held and run is not next((one for one in self.newest if not one.has_succeeded), None):
                 continue
             assert run.note, "4: a run neither finishes nor says why"

@@ -20,7 +20,7 @@ from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import PACK, code_folder, log_path_of
 from kuiper.cluster.prepare.code import is_leased, live_leases
 from kuiper.cluster.runs import ledger, watch
-from kuiper.cluster.runs.active import is_active, is_removable
+from kuiper.cluster.runs.active import is_removable
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
@@ -119,7 +119,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
     known = Counter(job.run_id for job in everything)
     removed_dirs, needed = set(), _needed_by_searches(jobs, statuses)
     for job, status in zip(jobs, statuses, strict=True):
-        if not is_removable(job, status) or any(host_run.address not in there for host_run in job.host_runs):
+        if not is_removable(status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
         is_shared = job.origin or known[job.run_id] > 1  # Its processes may be those of another copy of the project.
         for host_run in () if is_shared else job.host_runs:
@@ -173,7 +173,7 @@ def _messages(results: Iterable[object]) -> list[str]:
 
 def _needed_by_searches(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> set[str]:
     """Return the ids of all runs of the searches that have an active run. Their next decisions need every score."""
-    active = (job for job, status in zip(jobs, statuses, strict=True) if job.series and is_active(job, status))
+    active = (job for job, status in zip(jobs, statuses, strict=True) if job.series and status.phase.is_active)
     studies = {(job.series, job.paths.log_path): job for job in active}
     searches = (job for job in studies.values() if record_of(job.series, [job]))
     return {run.run_id for job in searches for run in ledger.find(job.series, job.project)}
@@ -203,7 +203,7 @@ def _still_ended(job: Job) -> bool:
     now = ledger.load(job.run_dir)
     if now is None:
         return not job.run_dir.exists()
-    return is_removable(now, watch.observe([now], detailed=True)[0])
+    return is_removable(watch.observe([now], detailed=True)[0])
 
 
 def _end_leftovers(job: Job) -> None:

@@ -25,10 +25,9 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
-from kuiper.cluster.runs.active import refuse_active
+from kuiper.cluster.runs.active import is_left_over, refuse_active
 from kuiper.cluster.runs.ledger import HostRun, Job, myself
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.start import NOT_SUBMITTED
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.compat.keys import fixed_pool
 from kuiper.errors import ConflictError, HostError, KuiperError
@@ -143,7 +142,7 @@ def run_directories(
         raise
     if jobs[0].scheduled:  # the new jobs replace those that a submit limit has left over
         for old in ledger.of_names((job.job_name for job in jobs), project):
-            if (old.failure or "").startswith(NOT_SUBMITTED) and not old.resumes:
+            if is_left_over(old) and not old.resumes:
                 _discard(old)
 
 

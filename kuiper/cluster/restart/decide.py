@@ -75,7 +75,8 @@ def fault_of(run: Run) -> str:
     """Return why a run cannot go on without a restart; "" if it can, or if that is not known yet."""
     job, status = run.job, run.status
     if job.scheduled:  # A scheduler requeues by itself, and its stops are deliberate.
-        return status.reason if status.over and status.state in (State.FAILED, State.LOST) else ""
+        has_ended = status.over or status.processes[0].state is State.QUEUED  # A LOST job in the queue cannot start.
+        return status.reason if has_ended and status.state in (State.FAILED, State.LOST) else ""
     lost = [one for one in status.processes if one.state in (State.LOST, State.STAGED, State.PLANNED)]
     if status.processes[0].state is State.SUCCEEDED or is_held(status.early_end):
         absent = {one["rank"] for one in status.degraded if one["back_at"] is None}

@@ -18,12 +18,11 @@ from kuiper.cluster.restart.move import silent_hosts
 from kuiper.cluster.restart.observation import Access, Observation, Run
 from kuiper.cluster.restart.stored_spec import host_spec
 from kuiper.cluster.runs import watch
-from kuiper.cluster.runs.active import FINAL_CAUSES
 from kuiper.cluster.runs.ledger import Job, is_alive
 from kuiper.cluster.runs.recovery_record import is_restarting
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import Seen
-from kuiper.files.early_end import is_held
+from kuiper.files.early_end import is_held, is_paused
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
@@ -32,9 +31,7 @@ from kuiper.spec.placement import PlacedProcess
 
 def is_open(job: Job, status: JobStatus) -> bool:
     """Return True if a job may still need a recovery."""
-    if job.paths.stopped.exists() or status.causes & FINAL_CAUSES:
-        return False
-    if job.scheduled and status.state is State.STOPPED:
+    if not status.phase.is_recoverable or (job.scheduled and is_paused(status.early_end)):
         return False
     if status.state is not State.SUCCEEDED:
         return True

@@ -23,6 +23,7 @@ from kuiper.cluster.files import names_locked, read_json
 from kuiper.cluster.hosts.connect import login_refusal
 from kuiper.cluster.progress import silent
 from kuiper.cluster.restart.adopt import adopt
+from kuiper.cluster.restart.backlog import Backlog
 from kuiper.cluster.restart.carry import Carrier
 from kuiper.cluster.restart.changes import Changes
 from kuiper.cluster.restart.decide import after_try, decide, fault_of
@@ -94,6 +95,7 @@ class Recovery:
         self._observer = Observer(entries, max(self._limits.patience, timeouts.LEAST_PATIENCE))
         stored = {job.run_id: RecoveryRecord.of(job).suspicion for job in jobs}
         self._memory = Memory(suspicions={run_id: Suspicion(**one) for run_id, one in stored.items() if one})
+        self._backlog = Backlog()
         self._terminal = None if in_background else ledger.myself()
         self._abandoned: set[tuple[str, int]] = set()  # run id and number of resumes
         self._failed: set[str] = set()  # run ids
@@ -130,6 +132,7 @@ class Recovery:
         self._end_leftovers(pairs)
 
         changed = any(isinstance(action, GiveUp | Restart) for action in actions)
+        changed = changed or self._backlog.submit(pairs, tell, warn)
         runs = [run for run in seen.runs if self._is_open(run.job, run.status) and not is_held(run.status.early_end)]
         self.busy = changed or any(not run.status.reached or fault_of(run) for run in runs)
         return changed or any(isinstance(action, Abandon) for action in actions)

@@ -27,8 +27,9 @@ from kuiper.cluster.restart.move import Move, move, move_to, silent_hosts
 from kuiper.cluster.restart.stored_spec import host_spec
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
-from kuiper.cluster.runs.start import rollback_on_failure, start_all
-from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.phase import Phase
+from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
+from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.errors import ConflictError, JobFailed, JobStopped, SpecError, Unreachable
 
@@ -56,6 +57,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
         HostError, JobFailed: a process did not start, or the disk is full or read-only; processes that had started
             are stopped.
     """
+    end_defunct(jobs, progress)
     longer = extended(jobs, changes.conf) if changes.conf else {}
     if changes.hosts or changes.host_files:
         _move(jobs, changes, longer, progress)
@@ -175,7 +177,7 @@ def _unfinished(
         ConflictError: there are none, or a scheduler still has one.
     """
     statuses = list(zip(jobs, watch.observe(jobs, detailed=True), strict=True))
-    statuses = [(job, _unfinish(status) if job.run_id in longer else status) for job, status in statuses]
+    statuses = [(job, _as_resumable(status, job.run_id in longer)) for job, status in statuses]
     left = [(job, status) for job, status in statuses if status.state is not State.SUCCEEDED]
     dead = {job.run_id: _dead_hosts(job, status) for job, status in left}
     hosts = list(dict.fromkeys(host for own in dead.values() for host in own))
@@ -213,8 +215,9 @@ def _unfinished(
     return unfinished
 
 
-def _unfinish(status: JobStatus) -> JobStatus:
-    return replace(status, state=State.STOPPED) if status.state is State.SUCCEEDED else status
+def _as_resumable(status: JobStatus, runs_longer: bool) -> JobStatus:
+    is_stopped = status.phase is Phase.AWAITS_PLACE or (runs_longer and status.state is State.SUCCEEDED)
+    return replace(status, state=State.STOPPED) if is_stopped else status
 
 
 def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
@@ -236,7 +239,7 @@ def _start_point(job: Job, status: JobStatus, conf: Mapping[str, Any], accept_lo
     """
     unit, server = unit_of(job), status.processes[0]
     keeps_none = conf.get("checkpoint_interval") is None and server.checkpoint is None  # a pause writes one
-    if keeps_none and (server.step is not None or not (job.series or accept_loss)):
+    if keeps_none and (server.step is not None or not (job.series or accept_loss or job.failure == INTERRUPTED)):
         raise SpecError(
             f"{job.job_name} {job.run_id} keeps no checkpoints: it has neither `recover` nor checkpoint_interval",
             f"run it again from the beginning: `kuiper retry {job.run_id}`; or submit it again, with "

@@ -19,7 +19,7 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.earlier_run import EarlierRun, follow_project, prepare_again, read_orders, report_changes
 from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
-from kuiper.cluster.runs.start import rollback_on_failure, start_all
+from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.compat import formats
 
 HOST_FILES = "servers", "workers"
@@ -35,6 +35,7 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
         ConflictError: the job is running, or the ports are taken.
         HostError, JobFailed: a process did not start; those that had started are stopped.
     """
+    end_defunct(jobs, progress)
     configs = [config_of(job) for job in jobs]
     orders = [read_orders(job) for job in jobs]
     secrets = secret_values(orders[0][jobs[0].processes[0].name]["secrets"])

@@ -1,45 +1,106 @@
-"""Active runs: those that are queued, running or awaiting recovery, and what each command may do with them."""
+"""The phase of a run, and what each command may do in it. The functions here do no I/O."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from kuiper.cluster.runs.ledger import Job, is_alive
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.errors import Cause, ConflictError
 from kuiper.files.early_end import is_paused
+from kuiper.spec.hostnames import LOCAL
 
 FINAL_CAUSES = {Cause.DURATION, Cause.DIVERGED, Cause.REPEATED}
 """The causes of failures that the spec asks for, or that would only happen again."""
+NOT_SUBMITTED = "not submitted: "
+"""Beginning of the `failure` of a job that a scheduler's submit limit has left over."""
 
 
-def as_watched(job: Job, status: JobStatus, is_restarting: bool) -> JobStatus:
-    """Add to the status of a run that has a watcher whether that watcher may start it again."""
+@dataclass(frozen=True)
+class Marks:
+    """Facts about a run on the submitting machine, besides its job.json.
+
+    Attributes:
+        is_submitting: the command in its `submitter` is alive.
+        is_stopped: `stop` has marked it.
+        is_watched: a watcher is in charge of it.
+        is_restarting: a recovery has begun to stop its attempt.
+        is_moved: the run directory that its records name no longer exists.
+    """
+
+    is_submitting: bool = False
+    is_stopped: bool = False
+    is_watched: bool = False
+    is_restarting: bool = False
+    is_moved: bool = False
+
+
+def phase_of(job: Job, status: JobStatus, marks: Marks) -> Phase:
+    """Derive the phase of a run from its record, the status that its hosts report, and its marks."""
+    is_starting = marks.is_submitting and job.failure is None  # The hosts may still report the previous attempt.
+    has_attempt = is_starting or not status.over
+    is_cancelled = status.state is State.STOPPED and not is_paused(status.early_end) and job.scheduled
+    if marks.is_stopped or is_cancelled or not status.causes.isdisjoint(FINAL_CAUSES):
+        return Phase.ENDING if has_attempt else Phase.CLOSED
+    if _defect(job, status, marks):
+        return Phase.RECOVERING if marks.is_watched else Phase.DEFUNCT
+    if marks.is_watched and is_left_over(job) and not has_attempt:
+        return Phase.AWAITS_PLACE
+    if marks.is_watched and _is_interrupted(job, status, marks):
+        return Phase.RECOVERING if has_attempt else Phase.AWAITS_RECOVERY
+    if has_attempt:
+        return Phase.STARTING if is_starting else Phase.LIVE
+    return Phase.AWAITS_SEARCH if marks.is_watched and is_paused(status.early_end) else Phase.IDLE
+
+
+def with_phase(job: Job, status: JobStatus, marks: Marks) -> JobStatus:
+    """Add the phase to a status, and correct its state where the hosts alone give a wrong picture."""
+    status = replace(status, phase=phase_of(job, status, marks))
+    if status.phase is Phase.AWAITS_PLACE:
+        limit = status.reason.removeprefix(NOT_SUBMITTED)
+        return replace(status, state=State.QUEUED, reason=f"{limit}: the watcher submits it when a place is free")
+    if marks.is_stopped and is_left_over(job) and status.over:
+        return replace(status, state=State.STOPPED, reason="")
+    if status.phase in (Phase.DEFUNCT, Phase.RECOVERING) and (defect := _defect(job, status, marks)):
+        is_staged = all(one.state is not State.PLANNED for one in status.processes)
+        resumes = job.resumes or job.origin or (is_staged and job.series and not job.scheduled)
+        remedy = f"run `kuiper resume {job.lock}`" if resumes else "submit it again"
+        return replace(status, state=State.LOST, reason=defect if marks.is_watched else f"{defect}; {remedy}")
+    return status
+
+
+def is_left_over(job: Job) -> bool:
+    """Return True if a scheduler has refused the last attempt of a run at its submit limit."""
+    return (job.failure or "").startswith(NOT_SUBMITTED)
+
+
+def _defect(job: Job, status: JobStatus, marks: Marks) -> str:
+    """Return why an attempt that is queued or has processes can never train; "" if it can."""
+    if marks.is_submitting or status.state not in (State.QUEUED, State.STARTING, State.RUNNING):
+        return ""
+    if marks.is_moved and job.scheduled and job.host_runs[0].address.host == LOCAL and status.state is State.QUEUED:
+        return f"its job in the queue cannot start, because it was submitted from {job.origin}, which was moved"
+    unstarted = [one.name for one in status.processes if one.reached and one.state in (State.PLANNED, State.STAGED)]
+    if job.submitter and unstarted and not status.processes[0].has_stepped:
+        return f"{INTERRUPTED} before it had started {unstarted[0]}"
+    return ""
+
+
+def _is_interrupted(job: Job, status: JobStatus, marks: Marks) -> bool:
     has_lost_nodes = any(one["back_at"] is None for one in status.degraded) and State.LOST in job.seen.values()
-    is_interrupted = (
+    return (
         status.state in (State.LOST, State.FAILED)
         or (status.state is State.SUCCEEDED and has_lost_nodes and not job.scheduled)
-        or is_between_attempts(job, status, is_restarting)
+        or (status.state.final and is_between_attempts(job, status, marks.is_restarting))
     )
-    awaits_recovery = is_interrupted and status.causes.isdisjoint(FINAL_CAUSES)
-    return replace(status, awaits_recovery=awaits_recovery, awaits_search=is_paused(status.early_end))
 
 
 def is_between_attempts(job: Job, status: JobStatus, is_restarting: bool) -> bool:
     """Return True if a run looks stopped only because its recovery has not finished."""
     looks_stopped = status.state in (State.STOPPING, State.STOPPED) and not is_paused(status.early_end)
     return looks_stopped and (is_restarting or (job.failure == INTERRUPTED and job.recoveries > 0))
-
-
-def is_active(job: Job, status: JobStatus) -> bool:
-    """Return True if a run trains, or may do so again without another `submit` or `resume`."""
-    return _has_attempt(job, status) or status.awaits_recovery or status.awaits_search
-
-
-def _has_attempt(job: Job, status: JobStatus) -> bool:
-    # Until a resume has submitted its job, the hosts still report the previous attempt.
-    return not status.over or (job.failure is None and is_alive(job.submitter))
 
 
 def refuse_active(seen: Sequence[tuple[Job, JobStatus]], names: Sequence[str], resumed: Collection[str] = ()) -> None:
@@ -49,10 +110,10 @@ def refuse_active(seen: Sequence[tuple[Job, JobStatus]], names: Sequence[str], r
         resumed: ids of the runs to resume. They need not wait for their watcher to do that.
     """
     for job, status in seen:
-        if _has_attempt(job, status) if job.run_id in resumed else is_active(job, status):
+        if status.phase.has_attempt if job.run_id in resumed else status.phase.is_active:
             name = next(name for name in names if name in (job.job_name, job.series))
-            state = State.STARTING if status.over and _has_attempt(job, status) else status.state
-            awaited = "recovery" if status.awaits_recovery else "its search" if status.awaits_search else ""
+            state = State.STARTING if status.over and status.phase.has_attempt else status.state
+            awaited = "its search" if status.phase is Phase.AWAITS_SEARCH else "recovery" * status.awaits_recovery
             stop = f"stop it with `kuiper stop {job.run_id if job.smoke else name}`"
             raise ConflictError(
                 f"job {job.job_name!r} is {state} as {job.run_id} in {job.run_dir}"
@@ -72,12 +133,12 @@ def runs_to_stop(
 
     def may_run(job: Job, status: JobStatus) -> bool:
         is_partly_stopped = job.run_id in stopped and any(one.is_unaccounted_for for one in status.processes)
-        return is_active(job, status) or is_partly_stopped
+        return status.phase.is_active or is_partly_stopped
 
     known = {job.run_id for job in newest}
     return [*newest, *(job for job, status in of_name if job.run_id not in known and may_run(job, status))]
 
 
-def is_removable(job: Job, status: JobStatus) -> bool:
+def is_removable(status: JobStatus) -> bool:
     """Return True if `clean` may remove a run, because it is certain not to be active."""
-    return status.reached and not is_active(job, status)
+    return status.reached and not status.phase.is_active

@@ -42,6 +42,11 @@ class RecoveryRecord:
         write_json(job.run_dir / FILE, asdict(self))
 
 
+def has_recover(job: Job) -> bool:
+    """Return True if the spec of a run asks for a background watcher."""
+    return (read_json(job.paths.setup) or {}).get("spec", {}).get("recover") not in (None, False)
+
+
 def is_restarting(job: Job) -> bool:
     """Return True if a recovery has begun to stop a run's attempt, and has not started the next one yet."""
     return RecoveryRecord.of(job).restarting_at == job.resumes

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import signal
+import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -12,6 +14,7 @@ from typing import Any
 
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
+from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
@@ -19,7 +22,10 @@ from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs import ledger, watch
+from kuiper.cluster.runs.active import NOT_SUBMITTED
 from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.runs.phase import Phase
+from kuiper.cluster.runs.recovery_record import has_recover
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, ProcessStatus, State, process_status
 from kuiper.cluster.runs.stop import stop_all
 from kuiper.errors import Cause, ConflictError, HostError, JobFailed, KuiperError, PartlyDone
@@ -30,23 +36,14 @@ from kuiper.spec.placement import PlacedProcess
 POLL = 0.15
 FIRST_POLL = 0.03
 """Seconds until the second look for an endpoint, which a server writes as soon as its Python has started."""
-NOT_SUBMITTED = "not submitted: "
-"""Beginning of the `failure` of a job that a scheduler's submit limit has left over."""
-
-
-class PartlySubmitted(PartlyDone):
-    """A scheduler's submit limit was reached. The `accepted` jobs go on."""
-
-    def __init__(self, message: str, remedy: str, accepted: Sequence[Job] = ()) -> None:
-        super().__init__(message, remedy)
-        self.accepted = accepted
 
 
 @contextlib.contextmanager
 def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
     """Stop the jobs if the `with` block fails, and record that their submit is over. The block may extend the list.
 
-    At a scheduler's submit limit, the jobs that it has accepted are kept, and the error says how many are left.
+    At a scheduler's submit limit, the jobs that it has accepted are kept. With `recover`, the others are left to the
+    watcher. Otherwise the error says how many are left.
     """
     try:
         yield
@@ -55,26 +52,62 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
         accepted = [job for job in jobs if job.run_id not in limit.left]
         ledger.update(accepted, submitter=None)
         _roll_back(left, HostError(NOT_SUBMITTED + limit.message), progress)
+        if all(map(has_recover, left)):
+            progress(f"{limit.message}: the watcher submits {len(left)} of {len(jobs)} jobs as places become free")
+            return
         when = "all" if jobs[0].resumes or jobs[0].retry_of else "some"  # only `submit` adds to a running study
         if not accepted:
             count = "the job was" if len(jobs) == 1 else f"{len(jobs)} jobs were"
             remedy = "repeat this command when some of your other jobs have ended"
             raise HostError(f"{limit.message}: {count} not submitted", remedy) from None
-        raise PartlySubmitted(
+        raise PartlyDone(
             f"{limit.message}: {len(accepted)} of {len(jobs)} jobs were accepted and go on, {len(left)} left",
             f"repeat this command to add the rest when {when} of the accepted jobs have ended",
-            accepted,
         ) from None
     except BaseException as error:
         if jobs:
-            progress(
-                "cancelled: stopping what had been started"
-                if isinstance(error, KeyboardInterrupt)
-                else "failed: stopping what had been started"
-            )
+            why = "cancelled" if isinstance(error, KeyboardInterrupt | SystemExit) else "failed"
+            with contextlib.suppress(OSError):  # The terminal may be gone.
+                progress(f"{why}: stopping what had been started")
             _roll_back(jobs, error, progress)
         raise
     ledger.update(jobs, submitter=None)
+
+
+@contextlib.contextmanager
+def cancelled_by_signals() -> Iterator[None]:
+    """Turn the first SIGHUP or SIGTERM in a block into SystemExit, so that a start is rolled back as at Ctrl-C.
+
+    A signal that the program handles or ignores, as under `nohup`, is left alone.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = [one for one in (signal.SIGHUP, signal.SIGTERM) if is_main and signal.getsignal(one) is signal.SIG_DFL]
+
+    def cancel(number: int, _: object) -> None:
+        for one in numbers:  # A shell repeats SIGHUP. Unlike SIG_IGN, a handler is not inherited by commands.
+            signal.signal(one, lambda *_: None)
+        raise SystemExit(128 + number)
+
+    for number in numbers:
+        signal.signal(number, cancel)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)
+
+
+def end_defunct(jobs: Sequence[Job], progress: Progress) -> None:
+    """Roll back those attempts of some jobs that can never train, such as one whose submit was killed."""
+
+    def defunct(some: Sequence[Job]) -> list[Job]:
+        return [job for job, status in watch.observe_unfinished(some) if status.phase is Phase.DEFUNCT]
+
+    if found := defunct([job for job in jobs if job.submitter or job.origin]):
+        with names_locked({job.lock for job in found}):
+            if found := defunct(found):  # Another command may have been faster.
+                progress(f"stopping what is left of {found[0].lock} {found[0].run_id}, which cannot train")
+                _roll_back(found, None, progress)
 
 
 def start_all(
@@ -239,7 +272,7 @@ def _check_none_ended(job: Job, processes: Iterable[ProcessStatus]) -> None:
             raise JobFailed(message, f"see {job.paths.process(process.name).log}")
 
 
-def _roll_back(jobs: Sequence[Job], error: BaseException, progress: Progress) -> None:
+def _roll_back(jobs: Sequence[Job], error: BaseException | None, progress: Progress) -> None:
     """Stop the processes of jobs that did not start; an error is shown, not raised."""
     for job in jobs:
         job.failure = (

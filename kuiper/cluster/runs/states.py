@@ -12,6 +12,7 @@ from typing import Any
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Exit, Heartbeat, Identity, ProcessFacts
 from kuiper.cluster.runs import causes
+from kuiper.cluster.runs.phase import Phase
 from kuiper.errors import Cause
 from kuiper.files.caveats import Caveats, joined
 from kuiper.files.degraded import Absence, merged
@@ -154,8 +155,7 @@ class JobStatus:
         early_end: why it ended before its last step; None if it did not. A paused job is STOPPED.
         caveats: reasons to doubt its result, by their labels.
         _causes: None if only `reason` tells. Not part of the JSON.
-        awaits_recovery: it was interrupted, and a watcher will resume it.
-        awaits_search: it is paused, and a watcher drives a search that may continue it. Not part of the JSON.
+        phase: set by `watch.observe`. Not part of the JSON.
     """
 
     state: State
@@ -167,8 +167,12 @@ class JobStatus:
     early_end: EarlyEnd | None = None
     caveats: Caveats = field(default_factory=dict)
     _causes: frozenset[Cause] | None = field(default=None, compare=False)
-    awaits_recovery: bool = False
-    awaits_search: bool = False
+    phase: Phase = Phase.LIVE
+
+    @property
+    def awaits_recovery(self) -> bool:
+        """True if it was interrupted, and a watcher will resume it."""
+        return self.phase in (Phase.RECOVERING, Phase.AWAITS_RECOVERY)
 
     @property
     def causes(self) -> frozenset[Cause]:

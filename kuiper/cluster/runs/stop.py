@@ -10,6 +10,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host, try_each
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.ledger import Job, amended, config_of, folders_by_address, follow_moves
+from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State
 from kuiper.cluster.runs.watch import has_results, observe
 from kuiper.errors import HostError, KuiperError, PartlyDone, Unreachable
@@ -61,7 +62,7 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
         )
     statuses = observe(jobs, detailed=True)
     for job, status in zip(jobs, statuses, strict=True):
-        if deliberate and (status.awaits_recovery or status.awaits_search):
+        if deliberate and (status.awaits_recovery or status.phase in (Phase.AWAITS_SEARCH, Phase.AWAITS_PLACE)):
             raise PartlyDone(
                 f"cannot write {job.paths.stopped}, so a watcher may start {job.job_name} again",
                 "free space there, and stop it again",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Observed
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.runs.active import as_watched
+from kuiper.cluster.runs.active import Marks, with_phase
 from kuiper.cluster.runs.causes import named_cause
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, load, save
 from kuiper.cluster.runs.recovery_record import is_restarting, is_watched
@@ -55,6 +56,8 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
         detailed: also observe the processes of jobs whose final state is known.
     """
     follow_moves(seen)
+    # Before the hosts are asked: a submit that ends meanwhile must not seem to have left processes unstarted.
+    submitting = {job.run_dir for job in seen if is_alive(job.submitter)}
     looked_at = [job for job in seen if detailed or job.final is None]
     asked = {job.run_dir for job in looked_at}
     folders = folders_by_address(looked_at)
@@ -69,10 +72,18 @@ def observe(seen: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
     if moved:
         return observe(seen, detailed)
     pairs = zip(seen, statuses, strict=True)
-    return [
-        as_watched(job, status, is_restarting(job)) if status.state.final and is_watched(job) else status
-        for job, status in pairs
-    ]
+    return [with_phase(job, status, _marks(job, job.run_dir in submitting)) for job, status in pairs]
+
+
+def _marks(job: Job, is_submitting: bool) -> Marks:
+    has_watcher = is_watched(job)
+    return Marks(
+        is_submitting=is_submitting,
+        is_stopped=job.paths.stopped.exists(),
+        is_watched=has_watcher,
+        is_restarting=has_watcher and is_restarting(job),
+        is_moved=job.origin is not None and not os.path.exists(job.origin),
+    )
 
 
 def observe_unfinished(jobs: Sequence[Job]) -> list[Seen]:

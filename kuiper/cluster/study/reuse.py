@@ -193,7 +193,7 @@ def search(
 
 def _is_interrupted(status: JobStatus) -> bool:
     """Return True if a run has ended before its last step, and only `resume` would continue it."""
-    return status.over and status.state is not State.SUCCEEDED and not status.awaits_recovery
+    return not status.phase.is_active and status.state is not State.SUCCEEDED
 
 
 def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:

@@ -14,8 +14,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,8 +27,7 @@ from kuiper.cluster.hosts.parallel import in_parallel, try_each
 from kuiper.cluster.paths import state_folder
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.recovery_record import RecoveryRecord, is_watched
-from kuiper.cluster.runs.start import PartlySubmitted
+from kuiper.cluster.runs.recovery_record import RecoveryRecord, has_recover, is_watched
 from kuiper.cluster.runs.watch import Seen
 from kuiper.spec.address import Address
 
@@ -73,8 +72,11 @@ class WatcherStatus:
 
 
 def watcher_of(job: Job) -> WatcherStatus | None:
-    """Return the status of a job's background watcher; None if it never had one."""
-    if not (record := read_json(job.paths.watcher)):
+    """Return the status of a job's background watcher; None if it has none and misses none."""
+    is_stopped = job.paths.stopped.exists()
+    if not (record := read_json(job.paths.watcher)):  # A submit that was killed has started no watcher.
+        if job.submitter and not (job.final or is_stopped or ledger.is_alive(job.submitter)) and has_recover(job):
+            return WatcherStatus(GONE, job.submitter, job.paths.watcher_log)
         return None
     log, who = job.paths.log_path / record["log"], record["process"]
     is_alive = processes.alive(who)
@@ -84,7 +86,7 @@ def watcher_of(job: Job) -> WatcherStatus | None:
     if is_alive:
         return WatcherStatus(RUNNING, who, log)
     has_ended = (read_json(job.paths.watcher) or {}).get("ended")  # read again: it may have ended just now
-    return WatcherStatus(ENDED if has_ended else GONE, who, log)
+    return WatcherStatus(ENDED if has_ended or is_stopped else GONE, who, log)
 
 
 def needs_new_watcher(job: Job) -> bool:
@@ -99,21 +101,17 @@ def needs_new_watcher(job: Job) -> bool:
 
 
 def start_watcher(jobs: Sequence[Job]) -> None:
-    """Start a background watcher for those jobs of one command that have `recover`, if there are any."""
+    """Start a background watcher for those jobs of one command that have `recover`, if there are any.
+
+    It takes over the jobs of their study that an earlier command's watcher has, and continues its log.
+    """
     name = max(jobs, key=lambda job: job.created).lock if jobs else ""  # reused runs belong to other studies
-    setups = ((job, read_json(job.paths.setup) or {}) for job in jobs if job.lock == name)
-    if own := [job for job, setup in setups if setup.get("spec", {}).get("recover") not in (None, False)]:
-        _start(own, jobs)
-
-
-@contextmanager
-def watching_accepted() -> Iterator[None]:
-    """If the block ends at a scheduler's submit limit, start the watcher of the jobs that were accepted."""
-    try:
-        yield
-    except PartlySubmitted as error:
-        start_watcher(error.accepted)
-        raise
+    if own := [job for job in jobs if job.lock == name and has_recover(job)]:
+        known = {job.run_id for job in jobs}
+        study = ledger.of_names([name], own[0].project) if own[0].series else []
+        others = [job for job in study if job.run_id not in known and job.paths.log_path == own[0].paths.log_path]
+        taken = [job for job in others if not job.origin and (one := watcher_of(job)) and one.state == RUNNING]
+        _start([*taken, *own], [*jobs, *taken])
 
 
 def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:

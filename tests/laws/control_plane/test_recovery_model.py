@@ -62,6 +62,12 @@ class Sequences(RuleBasedStateMachine):
     def submit(self, kind: str) -> None:
         self.cluster.submit(kind)
 
+    @rule(started=st.sampled_from([0, 1, 2]), is_killed=st.booleans(), then=ticks)
+    def submit_is_interrupted(self, started: int, is_killed: bool, then: int) -> None:
+        self.cluster.stop()
+        self.cluster.interrupt_submit(started, is_killed)
+        self.run(then)
+
     @rule()
     def submit_with_an_earlier_release_and_stop(self) -> None:
         self.cluster.submit("job", unchecked=True)
@@ -193,7 +199,8 @@ def with_old_steps_as_new(run, real=health.training_hosts):
 EARLIER_FAULTS = {
     "a restarted worker seems to train": (health, "training_hosts", with_old_steps_as_new, 4),
     "stop ends only the newest run": (active, "runs_to_stop", lambda newest, of_name, stopped: newest, 1),
-    "clean takes a LOST run": (active, "is_removable", lambda job, status: status.over and status.reached and not status.early_end, 2),
+    "clean takes a LOST run": (active, "is_removable", lambda status: status.over and status.reached and not status.early_end, 2),
+    "a killed submit seems to run": (active, "_defect", lambda job, status, marks: "", 4),
     "a refused login is silence": (decide, "decide", refusal_as_silence, 3),
     "time offline counts as silence": (health, "is_online", lambda run, seen: True, 3),
     "held runs are not moved": (decide, "decide", without_held_runs, 4),
