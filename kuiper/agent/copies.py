@@ -17,6 +17,7 @@ import shutil
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any, BinaryIO
 
@@ -29,8 +30,9 @@ JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
 KERNELS = os.path.join("kuiper", "aggregation", "kernels")
 DIGESTS = ".digests.json"
 """The entry of a snapshot's archive with the digest of each file, including those that the archive leaves out."""
-FILE_TIME = 0
-"""Modification time of every file of a snapshot, unix seconds: compiled files stay valid for the next snapshot."""
+MANIFEST = "files.json"
+STALE = 86400.0
+"""Age in seconds from which a snapshot's file gets the current time when it is used: sites purge old files."""
 RECENT_SNAPSHOTS = 20
 
 
@@ -157,6 +159,8 @@ def unpack_command(words: list[str]) -> int:
         made = tempfile.mkdtemp(prefix=".", dir=os.path.dirname(folder))
         try:
             with tarfile.open(archive) as tar:
+                for entry in tar:
+                    entry.mtime = int(time.time())
                 tar.extractall(made)
             with open(os.path.join(made, DIGESTS)) as file:
                 missing = link_unchanged(made, json.load(file))
@@ -164,12 +168,49 @@ def unpack_command(words: list[str]) -> int:
                 os.unlink(os.path.join(made, DIGESTS))
                 share_kernels(made, version)
                 put_in_place(made, folder)
+                refresh(folder)
             sys.stdout.write(json.dumps({"missing": missing}) + "\n")
         finally:
             shutil.rmtree(made, ignore_errors=True)
     finally:
         os.unlink(archive)
     return 0
+
+
+def refresh_command(words: list[str]) -> int:
+    """Run `refresh FOLDER`, and print the names of the snapshot's missing files."""
+    sys.stdout.write(json.dumps({"missing": refresh(words[0])}) + "\n")
+    return 0
+
+
+def refresh(folder: str) -> list[str]:
+    """Give the stale files of a snapshot the current time, and return the names of those that are missing."""
+    names, missing, now = [], [], int(time.time())
+    with contextlib.suppress(FileNotFoundError), open(os.path.join(folder, MANIFEST)) as file:
+        names = json.load(file)
+    for name in [MANIFEST, *names]:
+        path = os.path.join(folder, name)
+        try:
+            modified = int(os.stat(path).st_mtime)
+        except OSError:
+            missing.append(name)
+            continue
+        if now - modified > STALE:
+            with contextlib.suppress(OSError):  # It belongs to another user.
+                os.utime(path, (now, now))
+                _redate_bytecode(path, modified, now)
+    return missing
+
+
+def _redate_bytecode(source: str, old: int, new: int) -> None:
+    """Keep the compiled files of a module valid: their headers hold its modification time (PEP 552)."""
+    folder, name = os.path.split(source)
+    pattern = glob.escape(os.path.join(folder, "__pycache__", name[:-3])) + ".*.pyc"
+    for path in glob.glob(pattern) if name.endswith(".py") else ():
+        with open(path, "r+b") as file:  # in place, because other snapshots link both files
+            if file.read(12)[4:] == bytes(4) + old.to_bytes(4, "little"):
+                file.seek(8)
+                file.write(new.to_bytes(4, "little"))
 
 
 def link_unchanged(folder: str, digests: Mapping[str, str]) -> list[str]:
@@ -194,7 +235,7 @@ def _link(source: str, path: str, digest: str) -> bool:
     """Link a file and its bytecode if it has this digest. Return True on success."""
     try:
         with open(source, "rb") as file:
-            if os.path.getmtime(source) != FILE_TIME or not hashlib.sha256(file.read()).hexdigest().startswith(digest):
+            if not hashlib.sha256(file.read()).hexdigest().startswith(digest):
                 return False
         _link_or_copy(source, path)
         if source.endswith(".py") and not os.path.dirname(source).endswith(KERNELS):
@@ -229,9 +270,13 @@ def share_kernels(folder: str, version: str) -> None:
 
 
 def put_in_place(made: str, folder: str) -> None:
-    """Rename a complete folder. It is no error if another process has created the target first."""
+    """Rename a complete folder. If the target exists already, add the files that it has lost."""
     try:
         os.rename(made, folder)
     except OSError:
         if not os.path.isdir(folder):
             raise
+        for name in os.listdir(made):
+            source, target = os.path.join(made, name), os.path.join(folder, name)
+            if not os.path.lexists(target) or (os.path.isdir(source) and not os.path.islink(source)):
+                put_in_place(source, target)

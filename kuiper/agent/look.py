@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from .files import answer, has, last_resumed, read, recent_metrics
 from .folders import Series, other_machine
 from .processes import alive, boot_id, marked_runs
-from .protocol import CHECKPOINTS, PRIVATE, WAITING, Inventory, Order, ProcessFacts, Report, Stored
+from .protocol import CHECKPOINTS, INTERRUPTIONS, PRIVATE, WAITING, Inventory, Order, ProcessFacts, Report, Stored
 
 if TYPE_CHECKING:
     from .protocol import Digests
@@ -72,6 +72,8 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
     }
     if proc and proc.get("attempt", 1) > 1 and has(folder, "training_perf"):  # rank 0, after a restart
         facts["resumed"] = last_resumed(os.path.join(folder, "metrics.jsonl"))
+    if interruptions := read(folder, INTERRUPTIONS):
+        facts["interruptions"] = interruptions
     if agent_alive and agent.get("queued") and (waiting := read(folder, WAITING)):
         facts["queue"] = waiting["reason"]
     return facts

@@ -22,7 +22,7 @@ from .folders import Taken, owner, write_end
 from .look import newest_checkpoint
 from .protocol import CLOSED, REQUEUES, TICKETS
 from .queue import Entry, Queue
-from .slurm import ask, continues, preempted, renew, requeue, take_over
+from .slurm import REQUEUE, ask, continues, note_interruption, preempted, renew, requeue, take_over
 from .task import OUTLIVED, end_unsupervised, interrupted
 
 
@@ -120,6 +120,8 @@ class Allocation(Queue):
             checkpoint = newest_checkpoint(folder)
             had_all_the_time = run.is_first and signal.SIGUSR1 in self.signals
             if checkpoint != run.checkpoint or not had_all_the_time or preempted(self.job):
+                cause = "time limit" if signal.SIGUSR1 in self.signals else REQUEUE
+                note_interruption(folder, self.job, self.restarts, "preemption" if preempted(self.job) else cause)
                 return self._put_back(run_id, folder, run.entry.handover["secrets"])
             write_end(folder, "duration", error="Slurm's time limit is over, and no checkpoint is new", attempts=1)
         remove(self._ticket(run_id))

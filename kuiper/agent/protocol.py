@@ -47,6 +47,7 @@ COMMANDS = {
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
     "unpack": "copies:unpack_command",
+    "refresh": "copies:refresh_command",
     "install": "__main__:install_command",
     # Only the agent itself and the scripts of batch schedulers run the following ones.
     "supervise": "supervisor:supervise_command",
@@ -93,6 +94,7 @@ CANNOT_START = 127  # in exit.json: the process could not be started
 # Files in the folder of a process.
 FINISHED = "finished"  # written by a process of a job with `retry` once its record is complete
 WAITING = "waiting.json"  # written by the queue: why the process waits for a GPU
+INTERRUPTIONS = "interruptions.json"  # of rank 0: why Slurm has ended each start that is followed by another
 NO_GPU = "waiting for a GPU"  # the beginning of that reason
 CHECKPOINTS = "checkpoint"  # a folder in that of a process
 STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock", FINISHED
@@ -231,6 +233,7 @@ class _OptionalFacts(TypedDict, total=False):
     node: str | None
     queue: str  # why its job waits
     lost: str  # why it will never write exit.json
+    interruptions: dict[str, str]  # the cause, by job id and number of the start
     resumed: str  # of rank 0 after a restart: the last `resumed` line of metrics.jsonl
 
 

@@ -26,7 +26,7 @@ from .files import has, read, remove, say, write, write_bytes
 from .folders import owner, read_order, write_end
 from .look import newest_checkpoint
 from .processes import alive, boot_id
-from .protocol import CANNOT_START, PROGRAM, REQUEUES, STATE_FILES
+from .protocol import CANNOT_START, INTERRUPTIONS, PROGRAM, REQUEUES, STATE_FILES
 from .task import OUTLIVED, BatchJob, end_unsupervised, interrupted, run
 
 SWEEP_SECONDS = 60
@@ -40,6 +40,8 @@ SERVER_CPUS = "KUIPER_SERVER_CPUS"
 """Variable that a script sets to the number of cores with which servers and observers score."""
 APART = 'exec 3<&0 4>&1 >&2; "$@" & (exec 4>&-; read _ <&3; kill -s KILL 0) &'
 """Starts a command that keeps the standard output open and writes to the errors; kills it at the end of the input."""
+REQUEUE = "job requeue"
+"""The cause of an interruption that Slurm does not explain, in the words of its log."""
 RESUME = "resume"
 """The last word of the command of a process that continues (see kuiper.run)."""
 
@@ -71,7 +73,10 @@ def main(folders: list[str]) -> int:
             attend(folders, signals)
             if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
                 settled = True
-                if not continues(server, job, restarts):
+                cause = cause_of_end(server, job, logged)  # A requeue makes Slurm forget a preemption.
+                if continues(server, job, restarts):
+                    note_interruption(server, job, restarts, cause or REQUEUE)
+                else:
                     for folder in folders:
                         remove(folder, "secrets.json")
         os.close(ended)
@@ -83,6 +88,7 @@ def main(folders: list[str]) -> int:
         if has(server, "exit.json") or not interrupted(server):
             return exit_code(server)
         if signal.SIGTERM not in signals and (newest_checkpoint(server) or 0) > begun_at:
+            note_interruption(server, job, restarts, "preemption" if preempted(job) else "time limit")
             renew(folders, secrets)
             return requeue(job, signals)
         if not preempted(job) and signal.SIGTERM not in signals:
@@ -90,7 +96,11 @@ def main(folders: list[str]) -> int:
             return exit_code(server)
     if (recovers and not continues(server, job, restarts)) or (not recovers and interrupted(server)):
         end_all(folders, "stopped")
-    note_cause(server, job, logged)
+    cause, end = cause_of_end(server, job, logged), read(server, "exit.json")
+    if cause and end:
+        write(os.path.join(server, "exit.json"), dict(end, cause="ended by Slurm: " + cause))
+    elif recovers and not end:
+        note_interruption(server, job, restarts, cause or REQUEUE)
     return 1
 
 
@@ -138,19 +148,28 @@ def take_over(folders: list[str], job: str) -> bool:
     if in_vain > plan.get("retry", 0):
         end_all(folders, "not started", "Slurm has requeued the job %d times without a new checkpoint" % in_vain)
         return False
+    restarts = int(os.environ.get("SLURM_RESTART_COUNT") or 1)
+    if "%s.%d" % (job, restarts - 1) not in (read(server, INTERRUPTIONS) or {}):  # Its script had no time to act.
+        note_interruption(server, job, restarts - 1, "node failure")
     say("job %s was requeued, and continues from its checkpoints" % job)
     write(os.path.join(server, "agent.json"), dict(plan, requeued=[*now, in_vain]))
     renew(folders, dict.fromkeys(folders))
     return True
 
 
-def note_cause(server: str, job: str, logged: int) -> None:
-    """Add to the server's end why Slurm ends the job, which its log may say after the first `logged` bytes."""
-    path = os.path.join(server, "exit.json")
+def cause_of_end(server: str, job: str, logged: int) -> str:
+    """Return why Slurm ends the job, which its log may say after the first `logged` bytes; "" if that is unknown."""
     with open(os.path.join(os.path.dirname(server), "slurm.log"), "rb") as log:
-        found, end = re.search(rb" DUE TO ([A-Z ]+[A-Z])", log.read()[logged:]), read(path)
-    if end and (found or preempted(job)):
-        write(path, dict(end, cause="ended by Slurm: %s" % (found[1].decode().lower() if found else "preemption")))
+        found = re.search(rb" DUE TO ([A-Z ]+[A-Z])", log.read()[logged:])
+    return found[1].decode().lower() if found else "preemption" if preempted(job) else ""
+
+
+def note_interruption(server: str, job: str, restarts: int, cause: str) -> None:
+    """Record why a start of a job has ended, for `status`. The first specific cause stays."""
+    known, start = read(server, INTERRUPTIONS) or {}, "%s.%d" % (job, restarts)
+    if known.get(start, REQUEUE) == REQUEUE:
+        with suppress(OSError):  # a full disk
+            write(os.path.join(server, INTERRUPTIONS), {**known, start: cause})
 
 
 def exit_code(server: str) -> int:

@@ -136,7 +136,8 @@ def check(spec: Spec, simulate: bool = False) -> list[dict[str, Any]]:
 def submit(spec: Spec, simulate: bool = False) -> Submitted:
     """Start the jobs of a spec, and return once they run or are queued.
 
-    Of a study, jobs that have succeeded with the same settings and code are not run again.
+    Of a study, jobs that have succeeded with the same settings and code are not run again, and interrupted ones
+    continue from their checkpoints.
 
     Args:
         simulate: run each in one process on this machine.
@@ -154,10 +155,12 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.study import reuse
+    from kuiper.cluster.study.rest import submit_rest
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.background import start_watcher
     from kuiper.config.load import load as read
+    from kuiper.display.output import note
 
     whole = read(spec, simulate=simulate)
     simulate = whole.mode == "simulate"
@@ -167,9 +170,10 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         elif whole.study.search:
             jobs = submit_search(whole)
         else:
-            left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
+            found = reuse.search(composed(whole, simulate))
+            left, reused = reuse.remaining(whole, found)
             if left is not None:
-                submit_jobs(left, simulate, reused=reused)
+                submit_rest(left, found, reused, lambda line, host="": note(line) if line.startswith("note") else None)
             elif study := of_spec(whole, reused):
                 record_study(study, absolute(whole.log_path))
             jobs = ledger.find(whole.job_name, Project.of_spec(whole))

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 REFRESH = 1.0
 WATCHER_LINES = 6
+RESTART_STATES = "QUEUED", "STARTING", "RUNNING"
 
 
 def status(
@@ -166,9 +167,11 @@ def _view(job: Job, seen: JobStatus) -> Group:
     for column in ("process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"):
         table.add_column(column, overflow="fold")
     for process in seen.processes:
+        is_restarting = process.step is not None and not process.has_stepped and process.state in RESTART_STATES
+        rate = "restarting" if is_restarting else number(process.rate, "{:.3g}", f" {unit}s/s")
         table.add_row(
             process.name, process.host, Text(process.state.value, COLOURS.get(process.state.value, "")),
-            number(process.pid, "{}"), number(process.step, "{}"), number(process.rate, "{:.3g}", f" {unit}s/s"),
+            number(process.pid, "{}"), number(process.step, "{}"), rate,
             process.non_finite.get("loss") or number(process.loss), number(process.heartbeat_age, "{:.0f}", " s ago"),
         )  # fmt: skip
     reasons = [f"{process.name}: {process.reason}" for process in seen.processes if process.reason]

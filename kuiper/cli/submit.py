@@ -31,6 +31,7 @@ SHOWN = 5
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
+    from kuiper.cluster.study.reuse import Finding
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.devices import DeviceWarnings
     from kuiper.display.log_warnings import LogWarnings
@@ -92,9 +93,10 @@ def submit(
     if smoke:
         spec = spec.smoke()
     reused: dict[str, str] = {}
+    found: list[Finding] = []
     searches = spec.study and spec.study.search and not smoke
     if (needed or accept_code or spec.study) and not searches:
-        spec, reused = _left(spec, accept_code, as_json, quiet)
+        spec, reused, found = _left(spec, accept_code, as_json, quiet)
     devices = DeviceWarnings()
     with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
@@ -106,8 +108,14 @@ def submit(
         try:
             if searches:
                 jobs = submit_search(spec, shown, accept_code)
+            elif any(one.interrupted for one in found):
+                from kuiper.cluster.study.rest import submit_rest
+
+                jobs = submit_rest(spec, found, reused, shown)
             else:
                 jobs = submit_jobs(spec, spec.mode == "simulate", shown, reused)
+                if not (found or spec.study or quiet or as_json):
+                    _mention_checkpoint(jobs[0])
         except KeyboardInterrupt:
             note("the submit was cancelled")
             raise
@@ -117,6 +125,21 @@ def submit(
     if searches and not (follow or quiet or as_json or spec.recover):
         note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
     show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+
+
+def _mention_checkpoint(job: Job) -> None:
+    """Say so if a new run repeats an interrupted one that keeps checkpoints."""
+    from kuiper import registry
+    from kuiper.cluster.runs.ledger import config_of, of_names
+    from kuiper.display.output import note
+
+    for last in [one for one in of_names([job.job_name], job.project) if one.run_id != job.run_id][-1:]:
+        is_interrupted = last.final and last.final["state"] in ("STOPPED", "LOST") and not last.failure
+        if is_interrupted and last.spec_hash == job.spec_hash and registry.keeps_checkpoints(config_of(job)):
+            note(
+                f"{job.job_name} starts from the beginning. To continue the interrupted run instead, "
+                f"run `kuiper stop {job.run_id}`, then `kuiper resume {last.run_id}`"
+            )
 
 
 def _show_reused_search(name: str, jobs: Sequence[Job]) -> None:
@@ -138,11 +161,11 @@ def require_follow(checkpoints: bool, follow: bool) -> None:
         raise UsageError("--checkpoints needs --follow", "add it, or run `kuiper wait JOB --checkpoints` later")
 
 
-def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Spec, dict[str, str]]:
+def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Spec, dict[str, str], list[Finding]]:
     """Leave out the jobs that have already succeeded; exit with 0 if no job remains.
 
     Returns:
-        The spec with the others, and the cells whose run has another name, with its run directory.
+        The spec with the others; the cells whose run has another name, with its run directory; and all findings.
     """
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.prepare.compose import composed
@@ -151,7 +174,6 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.reuse import CHANGED, Need, remaining, search
-    from kuiper.display.called import program
     from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
@@ -172,13 +194,6 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     if lost := [one for one in found if one.missing]:
         which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
         note(f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again")
-    if resumable := [one.resumable for one in found if one.resumable]:
-        which = resumable[0].job_name + (f" and {len(resumable) - 1} more jobs start" if resumable[1:] else " starts")
-        resumes = ", ".join(f"`{program()} resume {job.run_id}`" for job in resumable)
-        note(
-            f"{which} from the beginning. To continue from a checkpoint instead, run "
-            f"`{program()} stop {spec.job_name}`, then {resumes}, and submit the rest when that has ended"
-        )
     changed = sorted({name for one in found for name in one.files})
     if changed:
         files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"
@@ -192,7 +207,7 @@ def _left(spec: Spec, accept_code: bool, as_json: bool, quiet: bool) -> tuple[Sp
     if left is not None:
         if queued := len(left.skip) - len(jobs):
             note(f"{queued} of {len(found)} jobs are already queued or running")
-        return left, reused
+        return left, reused, found
     if study := of_spec(spec, reused):
         record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
     save_labels(spec)

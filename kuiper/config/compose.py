@@ -23,7 +23,7 @@ from kuiper.config.bounds.rows import declared
 from kuiper.config.bounds.topology import read_edges
 from kuiper.config.choices import Catalogue, Choice
 from kuiper.config.metadata import CARRIED, MISSING
-from kuiper.config.named_files import resolve_named_files
+from kuiper.config.named_files import declare_own_files, resolve_named_files
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
 from kuiper.spec import schema
@@ -513,6 +513,7 @@ class _Composer:
         conf["f"] = declared(conf)
         if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
             conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
+        declare_own_files(conf["dataset"], self.spec.path.parent, self.spec.setup_commands)
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)

@@ -103,7 +103,10 @@ class Process:
         self.rollback = Rollback(registry.restarts(config), start.restarts_used, at_any_loss, self.folder)
         recover, own_limit = config["job"].get("recover"), "on_failure.hang" in config["job"].get("settings", {})
         self._pulse = Pulse(Path(os.environ[PULSE]) if os.environ.get(PULSE) else None, adapts=not own_limit)
-        self._errors = RepeatedErrors(self.folder if recover else None)
+        is_new = not (resume or attempt)
+        self._errors = RepeatedErrors(
+            self.folder if recover else None, is_new and bool(recover or registry.restarts(config))
+        )
         self.pool, self._earlier_modules = pool, set(sys.modules)
         self.queued = queued
         announce(self.folder, "importing your modules, loading data and building the model")

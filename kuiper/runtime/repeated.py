@@ -19,10 +19,11 @@ class RepeatedErrors:
 
     Args:
         folder: of the process; None compares nothing.
+        needs_files: True if a missing file ends the job at once, because it has never trained and would be restarted.
     """
 
-    def __init__(self, folder: Path | None) -> None:
-        self._folder = folder
+    def __init__(self, folder: Path | None, needs_files: bool = False) -> None:
+        self._folder, self.needs_files = folder, needs_files
 
     @contextmanager
     def watched(self) -> Iterator[None]:
@@ -35,6 +36,9 @@ class RepeatedErrors:
             while isinstance(error, BaseExceptionGroup):
                 error = error.exceptions[0]
             error = (isinstance(error, KuiperError) and error.__cause__) or error
+            if self.needs_files and isinstance(error, FileNotFoundError) and user_code.own_frames(error):
+                remedy = "processes run in a folder of their own: give an absolute path, and put the file on every host"
+                raise JobFailed(f"a file is missing: {error}", remedy).because(Cause.REPEATED) from error
             if folder is None or not _is_repeated(error, folder):
                 raise
             message = f"the same exception at the same step as before: {type(error).__name__}: {error}"

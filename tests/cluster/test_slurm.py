@@ -30,6 +30,14 @@ CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, 
 PEERS = {**{key: value for key, value in SHORT.items() if key not in ("aggregator", "f")}, "algorithm": "all_reduce"}
 step, trains = Site().step, Site().trains
 EXAMPLE = Path(__file__).parents[2] / "configs" / "slurm_example.yml"
+LOADER = """
+import torch
+
+def load(root):
+    x = torch.linspace(-1, 1, 4 * int(open(root + "/count").read())).reshape(-1, 4)
+    both = torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long())
+    return both, both
+"""
 STRAYS = ["setsid -f sleep 987", "trap '' TERM; setsid -f sleep 987; trap - TERM"]
 
 
@@ -295,14 +303,44 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert len(list(tmp_path.glob("logs/grid/*/*/job.json"))) == 3
 
 
-def test_the_jobs_that_a_submit_limit_lets_through_get_a_watcher(accounted: SlurmLab, tmp_path: Path) -> None:
-    accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1")
+def test_one_watcher_submits_what_a_submit_limit_leaves_over(accounted: SlurmLab, tmp_path: Path) -> None:
+    accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1", "MaxWall=10")
     wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))
-    path = write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2]}, 0, ps_ip=[], recover=True, launcher={"slurm": {"extra": ["--hold"]}})
-    assert manager("submit", str(path)).returncode == 104
-    assert status("grid/seed=1")["watcher"]["state"] == "running" and "watcher" not in status("grid/seed=2")
-    output("stop", "grid")
-    wait_for(lambda: status("grid/seed=1")["watcher"]["state"] == "ended")
+    path = write_spec(tmp_path, "grid", SHORT, 0, ps_ip=[], recover=True, study={"on_workers": True, "grid": {"seed": [1, 2]}},
+                      launcher={"slurm": {"time": "5m"}})
+    too_long = manager("submit", str(path), "-o", "launcher.slurm.time=1h", "-o", "job_name=long", "--set", "seed=1")
+    assert too_long.returncode == 0 and re.search("warning: .*AssocMaxWall", too_long.stderr), too_long.stderr
+    first = manager("submit", str(path))  # The job that never starts has the only place.
+    assert first.returncode == 0 and "2 of 2 jobs" in first.stderr and "warning" not in first.stderr, first.stderr
+    earlier = status("grid/seed=1")["watcher"]["pid"]
+    output("submit", str(path), "--set", "seed=1,2,3")
+    seen = json.loads(manager("status", "grid", "--json").stdout)
+    assert len(seen) == 3 and len({job["watcher"]["pid"] for job in seen} - {earlier}) == 1
+    wait_for(lambda: "background_main" not in cmdline(earlier))
+    wait_for(lambda: status("grid/seed=3")["state"] == "QUEUED" and "MaxSubmit" in status("grid/seed=3")["reason"])
+    output("stop", "long")
+    output("wait", "grid")
+    assert trajectory(seen[2]["run_dir"]) == trajectory(forked.follow(write_spec(tmp_path, "alone", {**SHORT, "seed": 3}, 0), simulate=True))
+
+
+def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(slurm: SlurmLab, tmp_path: Path) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    (old / "data").mkdir(parents=True)
+    (old / "data" / "count").write_text("64")
+    (old / "loader.py").write_text(LOADER)
+    conf = {**SHORT, "dataset": {"_target_": "loader.load", "root": "data"}}
+    path = write_spec(old, "job", conf, 0, ps_ip=[], recover=True, allow=["loader"], launcher={"slurm": {"workers": 1}})
+    expected = trajectory(forked.follow(path, "job_name=alone", "recover=false", simulate=True))
+    slurm.run("scontrol", "update", "PartitionName=all", "State=DOWN")
+    try:
+        number = slurm.job(submit(path)["run_id"], "%i")
+        old.rename(new)
+        wait_for(lambda: slurm.run("squeue", "-h", "-o", "%i") not in ("", number), 40)
+    finally:
+        slurm.run("scontrol", "update", "PartitionName=all", "State=UP")
+    os.chdir(new)
+    output("wait", "job")
+    assert trajectory(status("job")["run_dir"]) == expected and "which was moved" in manager("status", "job").stdout
 
 
 def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:

@@ -204,11 +204,13 @@ def test_a_job_with_retry_is_requeued_after_preemption_and_lost_nodes(recovering
     assert [event["step"] for event in events(run_dir, "resumed")] == [10, 20, 30] and not absences_in(run_dir)
     assert trajectory(run_dir) == trajectory(forked.follow(recovering.spec, "job_name=alone", simulate=True))
     assert not list(run_dir.glob("*/secrets.json"))
+    assert "preemption, node failure (2 times)" in manager("status", "job").stdout
 
 
 def test_a_job_with_retry_stays_cancelled_after_an_earlier_preemption(recovering: Recovering) -> None:
     recovering.preempt("REQUEUE")
     recovering.is_requeued()
+    assert "Slurm: preemption" in manager("status", "job").stdout
     recovering.hold(25)
     recovering.lab.run("scancel", recovering.number)
     assert manager("wait", "job").returncode == 103

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 from kuiper.agent import copies
-from kuiper.cluster.prepare.code import FILE_TIME, _copy_bytecode, pack
+from kuiper.cluster.prepare.code import _copy_bytecode, pack
 from tests.support.jobs import ROOT
 
 
@@ -26,8 +25,7 @@ def copy_repository(folder: Path, below: str = "") -> Path:
     copies.share_kernels(str(folder), pack().kernels)
     for name in names:
         path = folder / name
-        shutil.copy(ROOT / name, path)
-        os.utime(path, (FILE_TIME, FILE_TIME))  # as those of a snapshot, with which it shares the kernels
+        shutil.copy2(ROOT / name, path)
         if path.suffix == ".py":
             with suppress(OSError):
                 _copy_bytecode(ROOT / name, path, path.read_bytes())

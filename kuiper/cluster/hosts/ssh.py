@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path, PurePath, PurePosixPath
 
 from kuiper.agent import timeouts
-from kuiper.cluster.hosts.agent import agent_folder, carried
+from kuiper.cluster.hosts.agent import agent_folder, carried, sources
 from kuiper.cluster.hosts.host import CommandTimeout, Result
 from kuiper.cluster.hosts.login import Login
 from kuiper.cluster.hosts.shell import Shell, ShellEnded, ShellPool
@@ -29,6 +29,8 @@ echo"""
 WRITTEN = b"\n"
 FILES_AT_ONCE = 50
 """Files that are written by one command."""
+HAS_ALL = 'cd -- "$1" && shift && ls -- "$@" > /dev/null'
+"""Succeeds if a folder has all of some files. A site's purge may have removed any of them."""
 INSTALL_TIMEOUT = 30.0
 GET = """LC_ALL=C; export LC_ALL
 [ ! -d {path} ] || {{ echo it is a folder >&2; exit 1; }}
@@ -56,7 +58,7 @@ class SshHost:
     def agent(self) -> str:
         """The folder of the agent there; it is sent if it is not there yet."""
         path = PurePosixPath(agent_folder(self._address))
-        if not self._has_agent and not self.exists(path / "__main__.py"):
+        if not self._has_agent and self.run(["sh", "-c", HAS_ALL, "sh", str(path), *sources()], INSTALL_TIMEOUT).code:
             done = self.run([self.python, "-I", *carried(["install", str(path)])], INSTALL_TIMEOUT)
             if done.code:
                 raise self._refused(f"cannot write {path}", done.err.encode())

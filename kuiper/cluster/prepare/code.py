@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any
 
 import kuiper
 from kuiper.agent import copies, files
-from kuiper.agent.copies import FILE_TIME
 from kuiper.cluster.files import make_folder
 from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
@@ -115,7 +114,7 @@ class Snapshot:
         ):
             for name, data in entries.items():
                 entry = tarfile.TarInfo(name)
-                entry.size, entry.mode, entry.mtime = len(data), READ_ONLY, FILE_TIME
+                entry.size, entry.mode = len(data), READ_ONLY  # The host dates it by its own clock.
                 tar.addfile(entry, io.BytesIO(data))
         return packed.getvalue()
 
@@ -175,14 +174,15 @@ class Snapshot:
         """
         make_folder(folder.parent)
         try:
-            if is_whole(folder, self.digest):
+            if is_whole(folder, self.digest) and not copies.refresh(str(folder)):
                 return
             made = Path(tempfile.mkdtemp(prefix=f".{os.uname().nodename}-{os.getpid()}-", dir=folder.parent))
             try:
                 self._write(made)
-                if folder.exists():  # damaged by a crash of this machine
+                if folder.exists():  # damaged by a crash or a purge
                     folder.rename(made.with_name(f"{made.name}.damaged"))
                 copies.put_in_place(str(made), str(folder))
+                copies.refresh(str(folder))
             finally:
                 shutil.rmtree(made, ignore_errors=True)
                 shutil.rmtree(made.with_name(f"{made.name}.damaged"), ignore_errors=True)
@@ -201,7 +201,6 @@ class Snapshot:
             path, data = folder / name, self._files[name]
             path.write_bytes(data)
             path.chmod(READ_ONLY)  # so that nobody edits it by mistake, from a traceback
-            os.utime(path, (FILE_TIME, FILE_TIME))
             if name.startswith("kuiper/"):
                 with suppress(OSError):
                     _copy_bytecode(PACKAGE.parent / name, path, data)
@@ -218,9 +217,8 @@ def _copy_bytecode(source: Path, path: Path, data: bytes) -> None:
     location = Path(importlib.util.cache_from_source(str(path)))
     if location.is_relative_to(path.parent) and not location.exists():  # else Python keeps it elsewhere
         location.parent.mkdir(exist_ok=True)
-        files.write_bytes(
-            str(location), code[:8] + _four_bytes(FILE_TIME) + code[12:], sync=False
-        )  # kernels' are shared
+        dated = code[:8] + _four_bytes(int(path.stat().st_mtime)) + code[12:]
+        files.write_bytes(str(location), dated, sync=False)  # kernels' are shared
 
 
 def _four_bytes(number: int) -> bytes:
@@ -230,6 +228,14 @@ def _four_bytes(number: int) -> bytes:
 def is_whole(folder: Path, digest: str) -> bool:
     """Return True if a folder of this machine holds the snapshot of that digest, complete and unchanged."""
     return folder.name == digest and digest_of(contents_of(folder)) == digest
+
+
+def refresh(host: Host, folder: PurePath) -> list[str]:
+    """Keep a snapshot on a host from being purged for its age, and return the names of the files that it has lost."""
+    done = host.run([host.python, "-I", *carried(["refresh", str(folder)])], UNPACK_TIMEOUT)
+    if done.code:
+        raise HostError(f"{host.name}: cannot check the code in {folder}: {done.err.strip()[-500:]}", "check exp_path")
+    return list(done.json()["missing"])
 
 
 def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:

@@ -107,8 +107,11 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         pids = " ".join(map(str, live[run_id]))
         yield finding("orphans", "warning", detail, f"if you have deleted it, run `kill {pids}` on that host")
     if others := [run_id for run_id in facts["runs"] if run_id not in orphans]:
-        remedy = "stop them if they are no longer needed"
-        yield finding("runs", "warning", f"processes of {', '.join(others)} are alive", remedy)
+        remedy = "if they are no longer needed, run `kuiper stop RUN_ID` where they were submitted"
+        known = {job.run_id: job for run_id in others for job in ledger.jobs(run_id)}
+        owners = {run_id: f" (job {job.job_name} of {job.project.folder})" for run_id, job in known.items()}
+        named = ", ".join(run_id + owners.get(run_id, " (not submitted from this machine)") for run_id in others)
+        yield finding("runs", "warning", f"processes of {named} are alive", remedy)
     if abs(facts["skew"]) > SKEW + facts["asked"]:
         verdict = "wrong" if abs(facts["skew"]) > MAX_SKEW else "warning"
         remedy = "logs of several hosts are merged by time: set the clocks with NTP"

@@ -22,7 +22,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import Session, in_parallel, on_host
 from kuiper.cluster.launchers.choice import launcher_of, request_of
 from kuiper.cluster.paths import absolute, code_folder, log_path_of
-from kuiper.cluster.prepare.code import Lease, Snapshot
+from kuiper.cluster.prepare.code import Lease, Snapshot, refresh
 from kuiper.cluster.prepare.data import copy, data_findings, dataset_findings, sources_of
 from kuiper.cluster.prepare.findings import (
     Finding,
@@ -93,11 +93,12 @@ class PreparedHost:
         return str(self.runs / run_dir.relative_to(log_path_of(run_dir)) if self.runs else run_dir)
 
     def install(self, snapshot: Snapshot, lease: Lease, progress: Progress = silent) -> None:
-        """Lease the code on this host, and send it if it is missing."""
+        """Lease the code on this host, and send it if any of it is missing."""
         there = lease.acquire(self.address, self.code)
         if self.address.host == LOCAL:
             snapshot.install_here(self.code)
             return
+        there = there and not refresh(connect(self.address), self.code)
         sent = 0 if there else snapshot.install(connect(self.address), PurePosixPath(self.code))
         progress("code is there" if there else f"code sent, {sent >> 10} kB", self.address.host)
 

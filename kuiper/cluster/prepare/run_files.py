@@ -83,6 +83,12 @@ def setup_file(job: Job, spec: Spec, about: Mapping[str, Any]) -> File:
         about: the entries that a move does not change. `parallel` is that of the run's study. A run with checkpoints
             also has `job_conf`, with the study's values, and `options`, its keys that came from the command line.
     """
+    record = formats.stamped(job.paths.setup, {**about, "path": str(spec.path), "spec": setup_keys(spec)})
+    return File(Address(LOCAL), job.paths.setup, json.dumps(record).encode())
+
+
+def setup_keys(spec: Spec) -> dict[str, Any]:
+    """Return the keys of a spec that setup.json holds: where and how its job runs."""
     left_out = ("study", "defaults") if spec.launcher else ("study", "defaults", "launcher")
     data = {key: value for key, value in spec.document.data.items() if key not in left_out}
     data |= {"mode": spec.mode, "job_conf": {key: value for key, value in spec.job_conf.items() if key == "device"}}
@@ -90,8 +96,7 @@ def setup_file(job: Job, spec: Spec, about: Mapping[str, Any]) -> File:
         data[name] = [
             {key: value for key, value in asdict(one).items() if value} for one in entries if not spec.launcher
         ]
-    record = formats.stamped(job.paths.setup, {**about, "path": str(spec.path), "spec": data})
-    return File(Address(LOCAL), job.paths.setup, json.dumps(record).encode())
+    return data
 
 
 def queue_files(jobs: Sequence[Job], hosts: Mapping[str, PreparedHost]) -> list[File]:

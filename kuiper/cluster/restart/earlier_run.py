@@ -12,15 +12,18 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any, cast
 
+from kuiper.agent import copies
 from kuiper.agent.protocol import Order
 from kuiper.agent.survey import PREFIX, RECIPE
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import Session, in_parallel, on_host
-from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack
+from kuiper.cluster.paths import code_folder
+from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack, refresh
 from kuiper.cluster.prepare.data import copy, sources_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
@@ -30,7 +33,7 @@ from kuiper.cluster.runs.relocation import Relocation
 from kuiper.compat import formats, tokenizers_shim
 from kuiper.compat.configs import upgraded_config
 from kuiper.errors import HostError, KuiperError, SpecError, Unreachable
-from kuiper.identity.code_digest import changes
+from kuiper.identity.code_digest import MANIFEST, changes, contents_of
 from kuiper.identity.environment import drift, environment
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -192,9 +195,10 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
     def check(name: str) -> None:
         folder, where = folders[name], f"{name}: the code that {job.run_id} ran"
         with on_host(name):
-            if not lease.acquire(addresses[name], folder):
+            is_there = lease.acquire(addresses[name], folder)
+            if not (is_there if name == LOCAL else _restore(job, connect(addresses[name]), folder, is_there)):
                 raise SpecError(f"{where} is gone from {folder}", REMEDY)
-        if name == LOCAL and not is_whole(folder, digest):
+        if name == LOCAL and (copies.refresh(str(folder)) or not is_whole(folder, digest)):
             raise SpecError(f"{where}, {digest}, is not what is in {folder} now", REMEDY)
         environment = pythons[name].parent.parent
         is_ours = environment.name.startswith(PREFIX) and environment.parent.name == folder.parent.name
@@ -209,6 +213,16 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
     in_parallel(check, [name for name in folders if keys[name] not in lease.checked])
     lease.checked.update(keys.values())
     return folders
+
+
+def _restore(job: Job, host: Host, folder: Path, is_there: bool) -> bool:
+    """Replace what a host has lost of a run's code from the copy on this machine. Return False if that fails."""
+    missing = refresh(host, folder) if is_there else None
+    kept = code_folder(job.paths.log_path) / folder.name
+    if missing != [] and is_whole(kept, folder.name):
+        Snapshot(contents_of(kept)).install(host, PurePosixPath(folder))
+        return True
+    return missing in ([], [MANIFEST])  # The first releases wrote no manifest.
 
 
 def record_of(job: Job) -> Mapping[str, Any]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import math
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -226,6 +228,10 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         if proc and resumed["time"] > proc.get("started", 0.0) and state in (State.RUNNING, State.SUCCEEDED):
             unit = "round" if any("clients" in event for event in events) else "step"
             reason = ", ".join(filter(None, [reason, f"continued from {unit} {resumed['step']}"]))
+    if counts := Counter(facts.get("interruptions", {}).values()):
+        each = ", ".join(what + f" ({count} times)" * (count > 1) for what, count in counts.items())
+        reason = "; ".join(filter(None, [reason, f"interrupted by Slurm: {each}"]))
+    since = 0.0 if state.final else proc.get("started", 0.0) if proc and state is not State.QUEUED else math.inf
     status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,
@@ -249,7 +255,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         began=proc is not None,
         blamed=failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
         last_active=ended["ended"] if ended else max([beat or 0.0, *(event.get("time", 0.0) for event in events)]),
-        **_progress(events),
+        **_progress(events, since),
     )
     if state is not State.RUNNING or proc is None:
         return status
@@ -329,10 +335,11 @@ def _ended(ended: Exit, proc: Identity | None) -> tuple[State, str]:
     return State.FAILED, f"{how}: {ended['first_error']}" if ended["first_error"] else how
 
 
-def _progress(events: list[dict[str, Any]]) -> dict[str, Any]:
+def _progress(events: list[dict[str, Any]], since: float = 0.0) -> dict[str, Any]:
     """Read step, rate, loss, times, evaluation and divergence from the last events of a metrics.jsonl.
 
-    Every step and evaluation after a divergence names the step of the divergence.
+    Every step and evaluation after a divergence names the step of the divergence. Only steps from the unix time
+    `since` on, when the process last started, count towards the rate.
     """
     steps, evaluation, diverged = [], None, None
     for event in events:
@@ -343,12 +350,13 @@ def _progress(events: list[dict[str, Any]]) -> dict[str, Any]:
             evaluation = event
     found: dict[str, Any] = {"evaluation": evaluation, "diverged": diverged, "early_end": early_end_in(events)}
     if steps:
-        first, last = steps[0], steps[-1]
+        last = steps[-1]
+        first = next((step for step in steps if step.get("time", 0) >= since), last)
         seconds = last.get("time", 0) - first.get("time", 0)
         found |= {"step": last["step"], "loss": last.get("loss")}
         found["non_finite"] = {"loss": last["non_finite"]["loss"]} if "loss" in last.get("non_finite", {}) else {}
         found["rate"] = (last["step"] - first["step"]) / seconds if seconds > 0 else None
-        found["step_time"] = step_time(events)
+        found["step_time"] = step_time(events) if last.get("time", 0) >= since else None
         if "clients" in last:
             found["clients"] = {
                 "updates": len(last["clients"]),

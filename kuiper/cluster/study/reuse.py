@@ -23,6 +23,7 @@ from kuiper.cluster.prepare import data
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.prepare.data import sources_of
+from kuiper.cluster.prepare.run_files import setup_keys
 from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.restart.stored_spec import hash_as_submitted
@@ -72,7 +73,8 @@ class Finding:
         degraded: the run lost nodes or their state, so it is never reused.
         missing: why the results of the run are neither here nor can be fetched; "" if they are here.
         wrong: a fault of its release may have made its scores wrong, so it is never reused.
-        resumable: an interrupted run of this job, with the same code, that `resume` would continue from a checkpoint.
+        interrupted: the newest run of this job, if it has ended early and has a checkpoint.
+        obstacles: the settings and files that have changed since, so that it cannot be continued.
     """
 
     spec: Spec
@@ -87,13 +89,19 @@ class Finding:
     degraded: bool = False
     missing: str = ""
     wrong: bool = False
-    resumable: Job | None = None
+    interrupted: Job | None = None
+    obstacles: list[str] = field(default_factory=list)
+
+    @property
+    def resumable(self) -> Job | None:
+        """The interrupted run, if continuing it gives the result of a new one."""
+        return None if self.obstacles else self.interrupted
 
     @property
     def because(self) -> str:
         """Keys, files or versions that have changed, the first three of them."""
         if self.resumable:
-            return "the earlier run was interrupted; `resume` would continue from its checkpoint"
+            return "the earlier run was interrupted; it continues from its checkpoint"
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
@@ -176,19 +184,31 @@ def search(
     if partial:  # A search continues its runs by itself.
         return found
 
+    def obstacles(one: Spec, config: Mapping[str, Any], job: Job, status: JobStatus) -> list[str]:
+        if job.spec_hash != spec_hash(one, config):
+            return _reasons(job, one, config)
+        if status.degraded or not status.reached or job.stranded:
+            return ["its nodes" if status.degraded else "the availability of its hosts"]
+        files = [] if accept_code else list(UsedCode(job.run_dir).changes(now))
+        return [*_other_settings(job, one, config), *files] or list(current.changes(job, config))
+
     over = {job.job_name: job for job, status in seen if newest[job.job_name] is job and _is_interrupted(status)}
-    same = [
-        over[one.job_name]
-        for each, (one, config) in zip(found, jobs, strict=True)
-        if each.need in (Need.NEW, Need.AGAIN) and one.job_name in over
-        if over[one.job_name].spec_hash == spec_hash(one, config)
-    ]
-    resumable = {
-        job.job_name: job
-        for job, status in zip(same, watch.observe(same, detailed=True), strict=True)
-        if status.processes[0].checkpoint and (accept_code or not UsedCode(job.run_dir).changes(now))
-    }
-    return [replace(each, resumable=resumable.get(each.spec.job_name)) for each in found]
+    due = [index for index, each in enumerate(found) if each.need in (Need.NEW, Need.AGAIN)]
+    earlier_runs = {index: over[name] for index in due if (name := jobs[index][0].job_name) in over}
+    statuses = watch.observe(list(earlier_runs.values()), detailed=True)
+    for (index, job), status in zip(earlier_runs.items(), statuses, strict=True):
+        if status.processes[0].checkpoint and not is_paused(status.early_end):
+            found[index] = replace(found[index], interrupted=job, obstacles=obstacles(*jobs[index], job, status))
+    return found
+
+
+def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
+    """Name the keys that do not change the result, but that a resumed run would keep at their earlier values."""
+    stored = config_of(job)
+    before = {**(read_json(job.paths.setup) or {}).get("spec", {}), **stored["conf"]}
+    before["study.search"] = stored["job"].get("pause_at")
+    before, now = json.loads(json.dumps([before, {**setup_keys(spec), **config["conf"]}], default=str))
+    return [key for key in {**before, **now} if key != "labels" and before.get(key) != now.get(key)]
 
 
 def _is_interrupted(status: JobStatus) -> bool:

@@ -15,24 +15,40 @@ from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from kuiper.runtime import trial_run
 from kuiper.runtime.trial import trial
-from tests.support.jobs import manager, own_choice, write_spec
+from tests.support.jobs import events, manager, own_choice, trajectory, write_spec
 from tests.support.series import says
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2, "steps": 6}
 RULE = "TABLE = 'table.txt'\ndef mine(rows_nd, f):\n    return rows_nd.mean(0)\n"
 
 
-def test_plan_and_submit_point_to_the_checkpoint_of_an_interrupted_job(tmp_path: Path) -> None:
-    own_choice(tmp_path, "schedule", "fails", "def fails(step, steps):\n    assert step != 5\n    return 1.0\n")
+@pytest.mark.parametrize("change", ["", "limits.grace", "fails.py", "input"])
+def test_submit_continues_an_interrupted_job_unless_something_has_changed(change: str, tmp_path: Path) -> None:
+    broken, table = tmp_path / "broken", tmp_path / "input"
+    source = f"import os\ndef fails(step, steps, table):\n    assert step != 5 or not os.path.exists({str(broken)[:-1]!r} + 'n')\n    return 1.0\n"
+    own_choice(tmp_path, "schedule", "fails", source)
+    with (tmp_path / "groups/schedule/fails.yaml").open("a") as file:
+        file.write(f"table: {table}\n")
+    broken.touch()
+    table.write_text("1")
     conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
     path = str(write_spec(tmp_path, "rules", conf, 0, mode="simulate", allow=["fails"], study={"grid": {"seed": [1]}}))
     assert manager("submit", path, "--follow").returncode == 100
-    assert says("plan", path)[0]["because"].endswith("`resume` would continue from its checkpoint")
-    assert says("plan", path, "-o", "optimizer.lr=0.007")[0]["because"] == ""
+    assert says("plan", path)[0]["because"].endswith("continues from its checkpoint")
     [first] = (tmp_path / "logs" / "rules" / "seed=1").iterdir()
-    assert re.search(f"rules/seed=1 starts from the beginning.* resume {first.name}`", manager("submit", path, "--follow").stderr)
-    (tmp_path / "fails.py").write_text("def fails(step, steps):\n    return 1.0\n")  # `resume` would run the old code
-    assert says("plan", path)[0]["because"] == ""
+    broken.unlink()
+    if change in ("fails.py", "input"):
+        (tmp_path / change).write_text(source + "EDITED = True\n")
+    done = manager("submit", path, "--follow", *(["-o", "limits.grace=7"] if change == "limits.grace" else ["--set", "seed=1,2"]))
+    assert done.returncode == 0, done.stderr
+    if change:
+        assert re.search(f"seed=1 starts from the beginning, since .*{change.partition('.')[0]}.* {first.name}", done.stderr), done.stderr
+        assert len(list(first.parent.iterdir())) == 2
+        return
+    assert list(first.parent.iterdir()) == [first] and [event["step"] for event in events(first, "resumed")] == [4]
+    assert "continues from its checkpoints" in done.stderr and len(says("status", "rules")) == 2
+    [again] = says("retry", first.name, "--follow")
+    assert not events(again["run_dir"], "resumed") and trajectory(again["run_dir"]) == trajectory(first)
 
 
 @pytest.mark.usefixtures("cold")

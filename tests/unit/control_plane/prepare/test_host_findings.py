@@ -38,7 +38,7 @@ OF_ONE: dict[str, tuple[dict[str, Any], str, str]] = {
     "a file in the way": ({"place": "/home/ann/kuiper is not a folder"}, "wrong", "/home/ann/kuiper is not a folder"),
     "no room": ({"free": FULL}, "wrong", "has 64 kB free, less than 1152"),
     "little room": ({"free": 1 << 25}, "warning", "GB free in"),
-    "another run": ({"runs": ["20260101-000000-0000"]}, "warning", "processes of 20260101-000000-0000 are alive"),
+    "another run": ({"runs": ["20260101-000000-0000"]}, "warning", "20260101-000000-0000 (not submitted from this machine) are alive"),
     "an hour ahead": ({"skew": 3600.0}, "warning", "is +3600.0 s from this machine's"),
     "a slow answer": ({"skew": 10.0, "asked": 9.0}, "ok", ""),
     "days behind": ({"skew": -3e5}, "wrong", "is -300000.0 s from this machine's"),

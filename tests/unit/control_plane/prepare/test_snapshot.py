@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,7 +20,7 @@ from pathlib import Path, PurePosixPath
 import pytest
 
 from kuiper.cluster.hosts.connect import LocalHost
-from kuiper.cluster.prepare.code import ENTRY, FILE_TIME, Snapshot, _copy_bytecode, is_whole, pack
+from kuiper.cluster.prepare.code import ENTRY, Snapshot, _copy_bytecode, is_whole, pack, refresh
 from kuiper.errors import HostError, KuiperError
 from kuiper.identity.code_digest import contents_of, digest_of
 
@@ -65,7 +66,6 @@ def test_an_edit_shares_the_other_files_and_survives_their_snapshot(bring: Bring
     bring(old, first)
     (first / ENTRY).chmod(0o644)
     (first / ENTRY).write_bytes(b"damaged")
-    os.utime(first / ENTRY, (FILE_TIME, FILE_TIME))
     sent = bring(new, second)
     assert sent is None or sent < 100_000
     assert [name for name in new.contents if not (second / name).samefile(first / name)] == [str(ENTRY), "spec/mine.py"]
@@ -107,7 +107,6 @@ def test_bytecode_comes_along_only_if_it_is_of_these_bytes(tmp_path: Path, monke
     source.write_bytes(b"value = 1\n")
     copy.parent.mkdir()
     copy.write_bytes(b"value = 1\n")
-    os.utime(copy, (FILE_TIME, FILE_TIME))
 
     def brought() -> bool:
         place = Path(importlib.util.cache_from_source(str(copy)))
@@ -136,3 +135,31 @@ def test_hosts_that_lack_the_same_files_share_one_archive() -> None:
     assert first is second
     with tarfile.open(fileobj=io.BytesIO(smaller)) as archive:
         assert [name for name in archive.getnames() if name.endswith(".py")] == ["b.py"]
+
+
+@pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
+def test_files_in_use_are_young_and_their_bytecode_stays_valid(bring: Bring, tmp_path: Path) -> None:
+    old, new = (Snapshot({"kuiper/a.py": b"", "same.py": b"value = 1", "mine.py": text}) for text in (b"a = 1", b"a = 2"))
+    first, second, began = tmp_path / old.digest, tmp_path / new.digest, time.time() - 2
+    bring(old, first)
+    assert all(path.stat().st_mtime > began for path in first.rglob("*.*"))
+    for snapshot, folder in ((old, first), (new, second)):
+        os.utime(first / "same.py", (0, 0))  # as release 0.6.0 has left it
+        py_compile.compile(str(first / "same.py"), str(first / f"__pycache__/same.{sys.implementation.cache_tag}.pyc"))
+        bring(snapshot, folder)
+        assert all(path.stat().st_mtime > began and path.stat().st_atime > began for path in folder.rglob("*.py"))
+        said = subprocess.run([sys.executable, "-ESv", "-c", "import same"], cwd=folder, capture_output=True, text=True)
+        assert f"code object from '{folder}/__pycache__/same." in said.stderr
+
+
+@pytest.mark.parametrize("purged", ["*.*", "a.py", "files.json"])
+@pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
+def test_a_purged_copy_is_noticed_and_repaired(bring: Bring, purged: str, tmp_path: Path) -> None:
+    snapshot = Snapshot({"kuiper/run.py": b"run", "kuiper/below/a.py": b"a"})
+    folder = tmp_path / snapshot.digest
+    bring(snapshot, folder)
+    for path in list(folder.rglob(purged)):
+        path.unlink()
+    assert refresh(LocalHost(), folder)
+    bring(snapshot, folder)
+    assert is_whole(folder, snapshot.digest)
