@@ -225,8 +225,12 @@ def _from_old_outline(old: Any) -> Any:
 
 
 def to_tensors(state: Mapping[Any, Any], key: str = "") -> dict[str, Tensor]:
-    """Return a state as the named tensors of a checkpoint. A dict of named tensors stays as it is."""
-    if all(isinstance(name, str) and name and _is_plain(each) for name, each in state.items()):
+    """Return a state as the named tensors of a checkpoint. A dict of named tensors stays as it is.
+
+    Those are loaded onto the job's device, so beside a GPU, a CPU tensor needs the outline to keep its own.
+    """
+    is_flat = all(isinstance(name, str) and name and _is_plain(each) for name, each in state.items())
+    if is_flat and not (torch.cuda.is_initialized() and any(each.is_cpu for each in state.values())):
         return dict(state)
     return {_TREE: torch.frombuffer(encode(state, key=key, strict=True), dtype=torch.uint8)}
 

@@ -6,6 +6,9 @@ import sys
 
 from kuiper.errors import Cause
 
+DEVICE_SIDE_ASSERT = 710
+"""CUDA's code for a failed assertion in a kernel. The input is at fault, such as a label that is out of range."""
+
 
 def hardware_cause(error: BaseException | None) -> Cause | None:
     """Return DEVICE or MEMORY from the type of an exception or of its direct cause; None for any other exception."""
@@ -14,5 +17,5 @@ def hardware_cause(error: BaseException | None) -> Cause | None:
         if isinstance(each, (MemoryError, getattr(torch, "OutOfMemoryError", ()))):
             return Cause.MEMORY
         if isinstance(each, getattr(torch, "AcceleratorError", ())):  # Older versions raise a plain RuntimeError.
-            return Cause.DEVICE
+            return None if getattr(each, "error_code", None) == DEVICE_SIDE_ASSERT else Cause.DEVICE
     return None

@@ -335,7 +335,7 @@ def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(slurm: S
     try:
         number = slurm.job(submit(path)["run_id"], "%i")
         old.rename(new)
-        wait_for(lambda: slurm.run("squeue", "-h", "-o", "%i") not in ("", number), 40)
+        wait_for(lambda: slurm.run("squeue", "-h", "-o", "%i") not in ("", number), 25)
     finally:
         slurm.run("scontrol", "update", "PartitionName=all", "State=UP")
     os.chdir(new)

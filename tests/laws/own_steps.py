@@ -434,6 +434,20 @@ def update(model, batches, optimizer):
     return {"loss": torch.stack(losses).mean(), "size": len(y)}
 
 
+def scaling(model, batches, optimizer, scale, unscales=False, weight=1.0):
+    """PyTorch's recipe for float16, in float32: a power of two as the scale then changes no result."""
+    scaler = torch.amp.GradScaler("cpu", init_scale=scale, enabled=scale != 1)
+    for x, y in batches:
+        optimizer.zero_grad()
+        loss = F.cross_entropy(model(x), y)
+        scaler.scale(weight * loss).backward()
+        if unscales:
+            scaler.unscale_(optimizer)
+        scaler.step(optimizer)
+        scaler.update()
+    return loss.detach()
+
+
 LENGTHS = []
 
 

@@ -81,12 +81,6 @@ class Slurm(Batch):
             raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
         return output_of(self.name, host, done).split()[-1].partition(";")[0]
 
-    def exceeded_limit(self, host: Host, script: str) -> str:
-        """Return Slurm's name of a limit of the account or QOS that keeps a script from ever starting, or ""."""
-        tried = host.run([*clean("sbatch"), "--test-only", script], ASK_TIMEOUT)
-        found = re.search(r"\b(?:Assoc|QOS)(?:Max|Min|Grp)(?!Submit|Jobs)\w+", tried.err) if tried.code else None
-        return found[0] if found else ""
-
     def _active_in_study(self, host: Host, study: str) -> list[str]:
         active = [entry.number for entry in jobs(host, slurm_name(f"{study}/")).values() if entry.is_active]
         return [str(number) for number in sorted(active)]

@@ -24,6 +24,8 @@ OVER = (
     "PREEMPTED", "REVOKED", "TIMEOUT",
 )  # fmt: skip
 """Any other state, also one of a later version, is that of a job that is alive."""
+FIXED_LIMIT = re.compile(r"\b(?:(?:Assoc|QOS)(?:Max\w*Per(?:Job|Node)|Min)\w*|Partition(?:Time|Node)Limit)\b")
+"""Slurm's reasons for a pending job that no other job's end can remove."""
 SQUEUE = "squeue", "--noheader", "--me", "--all", "--states=all"
 CLEAN = r"""
 for name in $(env | sed -nE 's/^((SLURM|SBATCH|SQUEUE|SCANCEL|SACCT|SINFO)_[A-Za-z0-9_]*)=.*/\1/p'); do

@@ -18,9 +18,8 @@ from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
-from kuiper.cluster.launchers.batch import SCRIPT
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.launchers.slurm import Slurm
+from kuiper.cluster.launchers.slurm_commands import FIXED_LIMIT
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs import ledger, watch
@@ -127,7 +126,6 @@ def start_all(
         HostError, JobFailed: a process did not start.
     """
     whole = launcher_of(jobs[0].host_runs[0].address).whole
-    warning = "" if jobs[0].resumes else _limit_warning(jobs[0])
     _start([(job, process) for job in jobs for process in job.processes[: None if whole else 1]], progress)
     if several := [job for job in jobs if len(job.processes) > 1 and not whole]:
         timeout = float(configs[jobs.index(several[0])]["conf"]["join_timeout"])
@@ -153,19 +151,19 @@ def start_all(
         progress("all processes are running" + (" or queued" if queued else ""))
     if queued:
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
-    if queued and warning:
+    if warning := _limit_warning(jobs, statuses):
         progress(warning)
     if reason := next((status.reason for status in statuses if status.reason.startswith(NO_GPU)), ""):
         progress(f"{reason}; to start without waiting, stop and submit with `-o wait_for_gpus=false`")
 
 
-def _limit_warning(job: Job) -> str:
-    """Ask Slurm whether it would ever start a staged job. It may accept one that it would not."""
-    run = job.host_runs[0]
-    launcher = launcher_of(run.address)
-    limit = isinstance(launcher, Slurm) and launcher.exceeded_limit(connect(run.address), f"{run.run_dir}/{SCRIPT}")
-    remedy = "stop it, and request less in launcher.slurm; `kuiper doctor` checks a spec"
-    return f"warning: {job.lock} exceeds your account's limit {limit} and will not start; {remedy}" if limit else ""
+def _limit_warning(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
+    """Return a warning if Slurm has queued a job that exceeds a fixed limit, and would thus never start it."""
+    for job, status in zip(jobs, statuses, strict=True):
+        if status.state is State.QUEUED and (limit := FIXED_LIMIT.search(status.reason)):
+            remedy = "stop it, and request less in launcher.slurm"
+            return f"warning: {job.job_name} exceeds Slurm's limit {limit[0]} and will not start; {remedy}"
+    return ""
 
 
 def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:

@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -117,17 +117,19 @@ def start_watcher(jobs: Sequence[Job]) -> None:
 def _start(own: Sequence[Job], known: Sequence[Job]) -> subprocess.Popen[bytes]:
     """Start the watcher of some of the `known` jobs. It inherits the secrets through its environment."""
     log, paths = own[0].paths.watcher_log, [*map(os.path.abspath, sys.path), str(Path(__file__).parents[3])]
-    with open(log, "ab") as output:
+    log_path = own[0].paths.log_path
+    with open(log, "ab") as output, ExitStack() as stack:
+        stack.callback(os.close, folder := os.open(log_path, os.O_RDONLY))
         child = subprocess.Popen(
             [sys.executable, "-c", _PROGRAM, *paths],
-            stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True,
+            stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True, pass_fds=[folder],
             env={**os.environ, WATCHER_MARKER: str(state_folder())},
         )  # fmt: skip
-    record = {"process": processes.full_identity(child.pid), "log": os.path.relpath(log, own[0].paths.log_path)}
+    record = {"process": processes.full_identity(child.pid), "log": os.path.relpath(log, log_path)}
     assert child.stdin is not None
     with child.stdin, records_locked():
         in_parallel(lambda job: write_json(job.paths.watcher, record), own)
-        child.stdin.write(json.dumps([str(job.run_dir) for job in known]).encode())
+        child.stdin.write(json.dumps([str(log_path), folder, [str(job.run_dir) for job in known]]).encode())
     return child
 
 

@@ -1,4 +1,7 @@
-"""The background watcher: `wait --recover` without a terminal. Its input lists run directories, among them its own."""
+"""The background watcher: `wait --recover` without a terminal.
+
+Its input is JSON: a log_path, a file descriptor of that folder, and run directories, among them its own.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +37,10 @@ ERRORS = 10
 def main() -> None:
     """Watch the jobs until they have ended, or until another watcher has taken their place."""
     os.environ.pop(WATCHER_MARKER, None)  # The jobs that it starts must not inherit it.
-    known = list(filter(None, (ledger.load(Path(path)) for path in json.load(sys.stdin))))
+    log_path, log_folder, run_dirs = json.load(sys.stdin)
+    known = _loaded(list(map(Path, run_dirs)), Path(log_path), log_folder)  # The project may have moved already.
     if not (jobs := [job for job, _ in _own_records(known)]):
         return
-    log_folder = os.open(jobs[0].paths.log_path, os.O_RDONLY)
     freeze_code()
     Batch.quiet_interval = SCHEDULER_PAUSE
     threading.Thread(target=_beat, daemon=True).start()
@@ -47,7 +50,7 @@ def main() -> None:
             _watch([*jobs, *(job for job in known if job.run_id in of_search)])  # A search needs the runs it reuses.
             if any(_own_records(jobs)):
                 break
-            known = _renamed(known, jobs[0].paths.log_path, log_folder)
+            known = _loaded([job.run_dir for job in known], jobs[0].paths.log_path, log_folder)
             jobs = [job for job, _ in _own_records(known)]
     except KuiperError as error:
         _log(f"the watcher has failed: {error}")
@@ -59,8 +62,11 @@ def main() -> None:
     os._exit(0)  # a thread may still be calling a dead host
 
 
-def _renamed(jobs: Sequence[Job], old: Path, descriptor: int) -> list[Job]:
-    """Load jobs from the present path of their open log_path. Return none unless that folder was renamed."""
+def _loaded(run_dirs: Sequence[Path], old: Path, descriptor: int) -> list[Job]:
+    """Load jobs from the present path of their open log_path, which may have been renamed."""
+    with suppress(OSError):
+        if os.path.samestat(os.fstat(descriptor), old.stat()):
+            return list(filter(None, map(ledger.load, run_dirs)))
     try:
         working_directory = os.open(os.curdir, os.O_RDONLY)
         os.fchdir(descriptor)
@@ -68,11 +74,9 @@ def _renamed(jobs: Sequence[Job], old: Path, descriptor: int) -> list[Job]:
         os.fchdir(working_directory)
     except OSError:  # It was deleted.
         return []
-    if new == old.resolve():
-        return []
     _log(f"{old} was moved to {new}: watching the jobs there")
     ledger.register(new)
-    paths = (new / job.run_dir.relative_to(old) if job.run_dir.is_relative_to(old) else job.run_dir for job in jobs)
+    paths = (new / path.relative_to(old) if path.is_relative_to(old) else path for path in run_dirs)
     return list(filter(None, map(ledger.load, paths)))
 
 

@@ -145,7 +145,7 @@ class UpdateEngine(StepEngine):
             load_snapshot(optimizer, kept["optimizer"])
         steps, add_terms = 0, self._terms(first, training, index) if adjusts else None
 
-        def before_step(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        def before_step(stepping: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
             rates.read_factors()
             if not steps and own.changed_rate.get(node) and not rates.are_changed:
@@ -156,18 +156,25 @@ class UpdateEngine(StepEngine):
             if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
                 raise _not_applied("it passes a closure to `optimizer.step`")
             if add_terms is not None:
+                _unscale(stepping)
                 add_terms()
 
         rates.set(scales[0])
         with innermost(optimizer).register_step_pre_hook(before_step):
             loss = own.update(batches, optimizer)
-        if adjusts and not steps:
+        if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
             rates.read_factors()
             kept["optimizer"] = snapshot(optimizer)
             own.changed_rate[node] = rates.are_changed
         return loss
+
+    def _has_changed(self, first: torch.Tensor) -> bool:
+        """Return True if a trainable parameter differs from its value in the flat model `first`."""
+        model = self.model
+        before = shaped_views(first, {name: model.slices[name] for name in model.trainable})
+        return not all(torch.equal(each, before[name].to(each.dtype)) for name, each in model.trainable.items())
 
     def _terms(self, first: torch.Tensor, training: LocalTraining, index: int) -> Callable[[], None]:
         """Return a function that adds the algorithm's terms to the gradients, and clips them."""
@@ -189,6 +196,16 @@ class UpdateEngine(StepEngine):
                 torch.nn.utils.clip_grad_norm_(model.trainable.values(), max_norm)
 
         return add
+
+
+@torch.no_grad()
+def _unscale(optimizer: Any) -> None:
+    """Divide the gradients by the loss scale, which a GradScaler otherwise leaves to a fused optimizer's kernel."""
+    if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+        for parameter in (each for group in optimizer.param_groups for each in group["params"]):
+            if parameter.grad is not None:
+                parameter.grad /= scale
+        optimizer.grad_scale = None
 
 
 class _LearningRates:

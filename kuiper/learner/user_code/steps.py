@@ -132,7 +132,7 @@ class UserStep(Step):
         yield kept
         self._messages.send(node, self._arguments["upload"])
         if states is not None:
-            states.put(node, kept)
+            states.put(node, kept, self._device)
 
     @contextmanager
     def without_state(self, is_trial: bool = True) -> Iterator[None]:

@@ -15,3 +15,9 @@ def test_an_error_of_torch_is_recognized_also_as_the_cause_of_another(name, caus
     assert hardware_cause(wrapper) is None
     wrapper.__cause__ = error
     assert hardware_cause(error) is hardware_cause(wrapper) is cause
+
+
+def test_a_failed_assertion_in_a_kernel_is_not_the_hosts_fault():
+    error = torch.AcceleratorError("any text")
+    error.error_code = 710  # cudaErrorAssert
+    assert hardware_cause(error) is None

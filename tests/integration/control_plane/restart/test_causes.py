@@ -11,7 +11,7 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.causes import causes_in_text
 from kuiper.cluster.runs.watch import has_failed
 from kuiper.errors import Cause, HostError
-from tests.support.jobs import manager
+from tests.support.jobs import manager, write_spec
 
 MINE = """
 def step(model, batch, step, text):
@@ -39,6 +39,16 @@ def test_the_text_of_the_users_error_decides_nothing(tmp_path):
         [status] = watch.observe([ledger.load(job.run_dir)], detailed)
         assert MISLEADING in status.reason and status.causes == {Cause.ERROR}
         assert has_failed(job, status) and is_open(job, status)
+
+
+def test_a_file_that_is_missing_at_the_start_is_not_retried(tmp_path):
+    (tmp_path / "loader.py").write_text("def load(root):\n    open(root)\n")
+    conf = CONF | {"dataset": {"_target_": "loader.load", "root": "absent"}}
+    spec = write_spec(tmp_path, "job", conf, 0, mode="simulate", allow=["loader"], recover=True)
+    done = manager("submit", str(spec), "--follow")
+    [end] = [json.loads(path.read_text()) for path in tmp_path.glob("logs/job/*/ps/exit.json")]
+    assert done.returncode == 100 and end["attempts"] == 1 and "'absent'" in end["first_error"]
+    assert ledger.find("job")[0].resumes == 0
 
 
 def test_a_run_that_stops_when_it_diverges_is_not_recovered(tmp_path):

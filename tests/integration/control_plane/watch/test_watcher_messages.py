@@ -35,3 +35,19 @@ def test_a_full_disk_postpones_the_next_watcher_without_failing_the_command(disk
     lines: list[str] = []
     BackgroundStep([job]).act([], lines.append, lines.append)
     assert len(lines) == 1 and "No space left on device; free space there" in lines[0]
+
+
+def test_a_stopped_job_misses_no_watcher(tmp_path: Path) -> None:
+    job = job_with_dead_watcher(tmp_path, "a")
+    assert next(_watcher_lines([job])).startswith("watcher: gone")
+    job.paths.stopped.touch()
+    assert next(_watcher_lines([job])) == "watcher: ended"
+
+
+def test_the_watcher_that_a_killed_submit_has_not_started_counts_as_gone(tmp_path: Path) -> None:
+    job = job_with_dead_watcher(tmp_path, "a")
+    job.submitter = json.loads(job.paths.watcher.read_text())["process"]
+    job.paths.watcher.unlink()
+    assert not list(_watcher_lines([job]))
+    job.paths.setup.write_text(json.dumps({"spec": {"recover": True}}))
+    assert next(_watcher_lines([job])).startswith("watcher: gone")

@@ -267,3 +267,15 @@ def test_a_rollback_is_told_with_its_step_long_afterwards(
     (tmp_path / "training_perf").touch()
     seen = process_status("ps", "localhost", look.report([str(tmp_path)])["folders"][str(tmp_path)], BOOT, now=100.0)
     assert (seen.reason, seen.step) == (reason, 999)
+
+
+def test_the_rate_is_that_of_the_present_attempt() -> None:
+    def seen(*steps: tuple[int, float], **facts: Any) -> ProcessStatus:
+        lines = "".join(json.dumps({"event": "step", "step": step, "time": time}) + "\n" for step, time in steps)
+        return status(**{**RUNNING, "proc.json": {**IDENTITY, "started": 90.0}, "metrics": lines, **facts})
+
+    before = (1, 10.0), (11, 11.0)
+    assert (seen(*before).step, seen(*before).rate) == (11, None)
+    assert seen(*before, (12, 96.0), (18, 99.0)).rate == 2.0
+    queued = seen((1, 91.0), (11, 92.0), queue="BeginTime", interruptions={"7.0": "time limit", "7.1": "time limit"})
+    assert queued.rate is None and "time limit (2 times)" in queued.reason
