@@ -356,6 +356,16 @@ def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: Slu
     output("stop", "old")
 
 
+def test_submit_warns_of_a_time_beyond_the_limit_of_the_partition(slurm: SlurmLab, tmp_path: Path) -> None:
+    slurm.run("scontrol", "update", "PartitionName=all", "MaxTime=10")
+    try:
+        done = manager("submit", str(spec(slurm, tmp_path, "long", time="1h")), "-o", "launcher.slurm.extra=[--hold]")
+    finally:
+        slurm.run("scontrol", "update", "PartitionName=all", "MaxTime=INFINITE")
+    assert done.returncode == 0 and re.search("warning: long .*(10:00|PartitionTimeLimit)", done.stderr), done.stderr
+    output("stop", "long")
+
+
 def test_slurm_receives_the_time_and_the_comment_as_written(slurm: SlurmLab, tmp_path: Path) -> None:
     comment = """my run #1: it's "5%" of $HOME, a\\b"""
     options = {"time": "2-03:04:00", "extra": ["--hold", f"--comment={comment}"]}

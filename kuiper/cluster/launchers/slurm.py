@@ -18,7 +18,16 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Check, Request, SubmitLimit
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, output_of
-from kuiper.cluster.launchers.slurm_commands import ask, check_partitions, clean, jobs, partitions, recorded, slurm_name
+from kuiper.cluster.launchers.slurm_commands import (
+    FIXED_LIMIT,
+    ask,
+    check_partitions,
+    clean,
+    jobs,
+    partitions,
+    recorded,
+    slurm_name,
+)
 from kuiper.errors import HostError
 from kuiper.files.wandb_run import KEY as WANDB_KEY
 
@@ -45,6 +54,7 @@ may put each in a cgroup of its own, where NCCL cannot reach the others. (`--gpu
 CUDA_VISIBLE_DEVICES unset in Slurm 22.05.)"""
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
 """Key of launcher.slurm -> option of sbatch."""
+SUBMIT_LIMIT = re.compile(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+")
 _FREE_TEXT = re.compile(
     r"(--(?:comment|extra|wckey|export|chdir|output|error))(?:=|\s+)(?![\s\"'])(.*?)(\s+--?[a-zA-Z].*)?"
 )
@@ -77,7 +87,7 @@ class Slurm(Batch):
     def submit(self, host: Host, script: str, after: str, *more: str) -> str:
         options = [*more, f"--dependency=afterany:{after}"] if after else more
         done = host.run([*clean("sbatch"), "--parsable", *options, script], ASK_TIMEOUT)
-        if done.code and (limit := re.search(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+", done.err)):
+        if done.code and (limit := SUBMIT_LIMIT.search(done.err)):
             raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
         return output_of(self.name, host, done).split()[-1].partition(";")[0]
 
@@ -124,6 +134,18 @@ class Slurm(Batch):
             return [*found, Check("slurm", "ok", f"{version}: {said}"), nodes]
         finally:
             host.run(["rm", "-rf", "--", str(own)], timeouts.START)
+
+    def obstacles(self, host: Host, config: Mapping[str, Any], run_dir: str, reason: str) -> list[str]:
+        """Return what keeps an accepted job from starting: the `reason` why it waits, or else what `check` finds."""
+        if limit := FIXED_LIMIT.search(reason):
+            return [f"it exceeds {limit[0]}; stop it, and request less in launcher.slurm"]
+        with suppress(HostError):
+            checks = check_partitions(partitions(host), config["job"]["launcher"]["slurm"])
+            found = [f"{one.detail}; {one.remedy}" for one in checks if one.verdict != "ok"]
+            tried = host.run([*clean("sbatch"), "--test-only", f"{run_dir}/{SCRIPT}"], ASK_TIMEOUT)
+            is_refused = tried.code and not SUBMIT_LIMIT.search(tried.err)  # The job itself may have the last place.
+            return found or ([f"{' '.join(tried.err.split())}; check launcher.slurm"] if is_refused else [])
+        return []
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
         extra = [line for line in config["job"]["launcher"]["slurm"]["extra"] if not NOT_FOR_PROBES.match(line)]

@@ -19,7 +19,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.launchers.slurm_commands import FIXED_LIMIT
+from kuiper.cluster.launchers.slurm import Slurm
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs import ledger, watch
@@ -151,19 +151,19 @@ def start_all(
         progress("all processes are running" + (" or queued" if queued else ""))
     if queued:
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
-    if warning := _limit_warning(jobs, statuses):
+    for warning in () if jobs[0].resumes else _queue_warnings(jobs[0], configs[0], statuses[0]):
         progress(warning)
     if reason := next((status.reason for status in statuses if status.reason.startswith(NO_GPU)), ""):
         progress(f"{reason}; to start without waiting, stop and submit with `-o wait_for_gpus=false`")
 
 
-def _limit_warning(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
-    """Return a warning if Slurm has queued a job that exceeds a fixed limit, and would thus never start it."""
-    for job, status in zip(jobs, statuses, strict=True):
-        if status.state is State.QUEUED and (limit := FIXED_LIMIT.search(status.reason)):
-            remedy = "stop it, and request less in launcher.slurm"
-            return f"warning: {job.job_name} exceeds Slurm's limit {limit[0]} and will not start; {remedy}"
-    return ""
+def _queue_warnings(job: Job, config: Mapping[str, Any], status: JobStatus) -> list[str]:
+    """Return warnings if Slurm has queued a job that it may never start."""
+    run = job.host_runs[0]
+    if status.state is not State.QUEUED or not isinstance(launcher := launcher_of(run.address), Slurm):
+        return []
+    obstacles = launcher.obstacles(connect(run.address), config, run.run_dir, status.reason)
+    return [f"warning: {job.job_name} may never start: {obstacle}" for obstacle in obstacles]
 
 
 def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:

@@ -127,7 +127,8 @@ def test_a_stall_is_told_instead_of_rate_and_time_left(
     assert (seen.state, seen.reason) == (State.RUNNING, reason)
     console().print(_view(Job(Path("/logs/x/r"), "x", "r", "cluster", 0.0, 30.0), seen))
     shown = " ".join(capsys.readouterr().out.split())
-    assert reason in shown and ("steps/s" in shown) == bool(_seconds_left([job(ended()), seen])) == (not reason)
+    assert reason in shown and bool(_seconds_left([job(ended()), seen])) == (not reason)
+    assert ("steps/s" in shown, "restarting" in shown) == (not reason and started == 1, started > 1)
 
 
 @pytest.mark.parametrize(("started", "has_stepped"), [(10.0, True), (30.0, False)])
