@@ -231,7 +231,8 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
     if counts := Counter(facts.get("interruptions", {}).values()):
         each = ", ".join(what + f" ({count} times)" * (count > 1) for what, count in counts.items())
         reason = "; ".join(filter(None, [reason, f"interrupted by Slurm: {each}"]))
-    since = 0.0 if state.final else proc.get("started", 0.0) if proc and state is not State.QUEUED else math.inf
+    started = proc.get("started", 0.0) if proc else 0.0
+    since = {State.QUEUED: math.inf, State.STARTING: math.inf, State.RUNNING: started}.get(state, 0.0)
     status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,
@@ -264,7 +265,6 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         status = replace(status, starting=starting["doing"], reason="; ".join(filter(None, [reason, doing])))
     if facts["agent_alive"] and (why := _hung(facts["heartbeat"] or {}, now)):
         status = replace(status, hung=True, reason=why)
-    started = proc.get("started", 0.0)
     times = [event["time"] for event in events if event.get("event") == "step" and event.get("time", 0) > started]
     status, stalled = replace(status, has_stepped=bool(times)), _stalled(times, now)
     return replace(status, stalled=stalled, rate=None, step_time=None) if stalled else status
