@@ -345,6 +345,7 @@ class Process:
                     await algorithm.share_verdict(link, job.checkpoints.step)
             self.rollback.at_any_loss = self.rolls_back
             self._start_clocks()
+            self._errors.needs_files = False
             with self._errors.watched():
                 await (algorithm.serve(link) if serves else algorithm.work(link))
             if self._start.recovers:  # a rollback needs every process: none leaves before rank 0 has finished

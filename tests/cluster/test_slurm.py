@@ -323,24 +323,28 @@ def test_one_watcher_submits_what_a_submit_limit_leaves_over(accounted: SlurmLab
     assert trajectory(seen[2]["run_dir"]) == trajectory(forked.follow(write_spec(tmp_path, "alone", {**SHORT, "seed": 3}, 0), simulate=True))
 
 
-def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(slurm: SlurmLab, tmp_path: Path) -> None:
+@pytest.mark.parametrize("recover", [True, False])
+def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(recover: bool, slurm: SlurmLab, tmp_path: Path) -> None:
     old, new = tmp_path / "old", tmp_path / "new"
     (old / "data").mkdir(parents=True)
     (old / "data" / "count").write_text("64")
     (old / "loader.py").write_text(LOADER)
     conf = {**SHORT, "dataset": {"_target_": "loader.load", "root": "data"}}
-    path = write_spec(old, "job", conf, 0, ps_ip=[], recover=True, allow=["loader"], launcher={"slurm": {"workers": 1}})
+    path = write_spec(old, "job", conf, 0, ps_ip=[], recover=recover, allow=["loader"], launcher={"slurm": {"workers": 1}})
     expected = trajectory(forked.follow(path, "job_name=alone", "recover=false", simulate=True))
     slurm.run("scontrol", "update", "PartitionName=all", "State=DOWN")
     try:
         number = slurm.job(submit(path)["run_id"], "%i")
         old.rename(new)
+        os.chdir(new)
+        if not recover:
+            assert re.search("cannot start.*was moved.* resume job", status("job")["reason"])
+            output("resume", "job")
         wait_for(lambda: slurm.run("squeue", "-h", "-o", "%i") not in ("", number), 25)
     finally:
         slurm.run("scontrol", "update", "PartitionName=all", "State=UP")
-    os.chdir(new)
     output("wait", "job")
-    assert trajectory(status("job")["run_dir"]) == expected and "which was moved" in manager("status", "job").stdout
+    assert trajectory(status("job")["run_dir"]) == expected
 
 
 def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:

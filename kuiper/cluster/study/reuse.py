@@ -30,6 +30,7 @@ from kuiper.cluster.restart.stored_spec import hash_as_submitted
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
+from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import HostError, KuiperError
@@ -212,8 +213,8 @@ def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str
 
 
 def _is_interrupted(status: JobStatus) -> bool:
-    """Return True if a run has ended before its last step, and only `resume` would continue it."""
-    return not status.phase.is_active and status.state is not State.SUCCEEDED
+    """Return True if a run has ended before its last step, and only a user's command would continue it."""
+    return (status.phase is Phase.DEFUNCT or not status.phase.is_active) and status.state is not State.SUCCEEDED
 
 
 def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
