@@ -156,7 +156,7 @@ class UpdateEngine(StepEngine):
             if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
                 raise _not_applied("it passes a closure to `optimizer.step`")
             if add_terms is not None:
-                _unscale(stepping)
+                unscale(stepping)
                 add_terms()
 
         rates.set(scales[0])
@@ -199,7 +199,7 @@ class UpdateEngine(StepEngine):
 
 
 @torch.no_grad()
-def _unscale(optimizer: Any) -> None:
+def unscale(optimizer: Any) -> None:
     """Divide the gradients by the loss scale, which a GradScaler otherwise leaves to a fused optimizer's kernel."""
     if (scale := getattr(optimizer, "grad_scale", None)) is not None:
         for parameter in (each for group in optimizer.param_groups for each in group["params"]):

@@ -23,7 +23,7 @@ from kuiper.boundary.state import replace_tensors
 from kuiper.data.source import Batch, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner import Batches
-from kuiper.learner.engines.user import label_counts
+from kuiper.learner.engines.user import label_counts, unscale
 from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
@@ -144,6 +144,7 @@ class _Loop:
             self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
             self._arguments["optimizer"] = self._optimizers[0]
             if self._updates:
+                innermost(self._optimizers[0]).register_step_pre_hook(lambda optimizer, *_: unscale(optimizer))
                 innermost(self._optimizers[0]).register_step_pre_hook(lambda *_: self._clip())
         for buffer, initial in self.unkept:
             buffer.copy_(initial)

@@ -22,7 +22,7 @@ TERMS = {
 
 def job(terms, fused, **function):
     optimizer = {"_target_": "torch.optim.SGD", "lr": 0.05, "fused": fused}
-    common = {"num_workers": 2, "model": own("mlp"), "self_check": False, "task": "classification"}
+    common = {"num_workers": 2, "model": own("mlp"), "task": "classification"}
     return common | TERMS[terms] | {"optimizer": optimizer, "local_update": own("scaling", **function)}
 
 
