@@ -20,13 +20,13 @@ def retry(
     from kuiper.cli.submit import show
     from kuiper.cluster.restart.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.watch.background import watching_accepted
+    from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.display.progress import progress
     from kuiper.files.artifact_manifest import refuse_unneeded
 
     found = find(job)
     refuse_unneeded(allow, found[0].project.folder)
-    with watching_accepted(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
         if any(one.is_from_artifact for one in found):
             from kuiper.artifact import rerun
 

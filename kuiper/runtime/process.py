@@ -103,7 +103,10 @@ class Process:
         self.rollback = Rollback(registry.restarts(config), start.restarts_used, at_any_loss, self.folder)
         recover, own_limit = config["job"].get("recover"), "on_failure.hang" in config["job"].get("settings", {})
         self._pulse = Pulse(Path(os.environ[PULSE]) if os.environ.get(PULSE) else None, adapts=not own_limit)
-        self._errors = RepeatedErrors(self.folder if recover else None)
+        is_new = not (resume or attempt)
+        self._errors = RepeatedErrors(
+            self.folder if recover else None, is_new and bool(recover or registry.restarts(config))
+        )
         self.pool, self._earlier_modules = pool, set(sys.modules)
         self.queued = queued
         announce(self.folder, "importing your modules, loading data and building the model")
@@ -342,6 +345,7 @@ class Process:
                     await algorithm.share_verdict(link, job.checkpoints.step)
             self.rollback.at_any_loss = self.rolls_back
             self._start_clocks()
+            self._errors.needs_files = False
             with self._errors.watched():
                 await (algorithm.serve(link) if serves else algorithm.work(link))
             if self._start.recovers:  # a rollback needs every process: none leaves before rank 0 has finished
