@@ -350,6 +350,11 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.autocast, "__init__", lambda self, device_type, *args, **more: autocast(self, "cpu", *args, **more))
         patch.setattr(torch.cuda, "get_device_name", lambda: "emulated")
         patch.setattr(torch.cuda, "get_device_capability", lambda: (8, 0))
+        generator = torch.Generator()  # It is seeded and restored as CUDA's is, and nothing draws from it.
+        patch.setattr(torch.cuda, "is_initialized", lambda: True)
+        patch.setattr(torch.cuda, "manual_seed", generator.manual_seed)
+        patch.setattr(torch.cuda, "get_rng_state", lambda device=None: generator.get_state())
+        patch.setattr(torch.cuda, "set_rng_state", lambda state, device=None: generator.set_state(state))
         patch.setattr(torch.cuda, "current_device", lambda: 0)
         patch.setattr(torch.cuda, "Stream", lambda device=None: SimpleNamespace(synchronize=lambda: _wait("synchronize")))
         patch.setattr(torch.cuda, "synchronize", lambda device=None: _wait("synchronize"))

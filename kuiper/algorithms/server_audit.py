@@ -65,6 +65,7 @@ class ServerAudit:
         self._compares = bool(job.parameters and (job.attack or job.aggregation or job.stepping))
         self._warned: set[str] = set()
         self._without_step: Outcome | None = None
+        self._with_step: Outcome | None = None
         self._is_changed = False
         self.state = {}
 
@@ -108,7 +109,8 @@ class ServerAudit:
                     if not _same_outcome(call(stepped), call(stepped), before):
                         self._found.add("does not repeat")
             if self._is_due(step):
-                with suppress(Exception):
+                with suppress(Exception), exact_kernels(before.device):
+                    self._with_step = None if before.is_cpu else call(stepped)  # The real call may round otherwise.
                     self._without_step = call(before)
                 self._verdicts[step] = 1
 
@@ -143,10 +145,11 @@ class ServerAudit:
             self._found.add("changes model")
         if (other := self._without_step) is None:
             return
-        self._without_step = None
+        real, real_kept = self._with_step or (result, kept())
+        self._without_step = self._with_step = None
         if not self._is_changed or torch.equal(result[:count], before[:count]):  # Undoing a bad step is a use of it.
             self._verdicts[step] = 1 if self._is_changed else -1
-        elif _same_outcome((other[0][:count], other[1]), (result[:count], kept()), before[:count]):
+        elif _same_outcome((other[0][:count], other[1]), (real[:count], real_kept), before[:count]):
             self._verdicts[step] = 0
             if self._job.averages_statistics and torch.equal(result[count:].nan_to_num(), stepped[count:].nan_to_num()):
                 self._found.add("leaves statistics")

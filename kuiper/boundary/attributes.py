@@ -37,12 +37,18 @@ class Attributes:
         self._requires_grad = {path: each.requires_grad for path, each in self._held_tensors(instance).items()}
         layers = self._layer_attributes(instance)
         self._layer_fingerprints = {path: _fingerprint(each, set()) for path, each in layers.items()}
+        self._versions: Any = None
 
     def changed(self, instance: Any) -> list[str]:
         """Return the names of the attributes that have other values now, in the instance or in a copy of it."""
         return [
             name for name, each in _of(instance).items() if _fingerprint(each, set()) != self._fingerprints.get(name)
         ]
+
+    def is_touched(self, instance: Any) -> bool:
+        """Return False if nothing has changed since the last call. Of GPU tensors, only version counters are read."""
+        before, self._versions = self._versions, _fingerprint(instance, set(), by_version=True)
+        return bool(self._versions != before)
 
     def saved(self, instance: Any) -> Any:
         """Return the instance's own `state_dict()`, or else its changed attributes.
@@ -194,11 +200,13 @@ def _of(instance: Any) -> dict[str, Any]:
     )
 
 
-def _fingerprint(value: Any, seen: set[int]) -> Any:
+def _fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
     """Return a value that is equal for deep copies of an object, and changes whenever its contents do."""
     if value is None or isinstance(value, int | float | str | bytes | np.generic):
         return repr(value)
     if isinstance(value, Tensor):
+        if by_version and not (value.is_cpu or value.is_inference()):
+            return id(value), value._version
         dense = value.detach().to_dense().cpu().flatten().clone(memory_format=torch.contiguous_format)
         return value.shape, zlib.crc32(dense.view(torch.uint8).numpy().data)
     if isinstance(value, np.ndarray):
@@ -213,6 +221,6 @@ def _fingerprint(value: Any, seen: set[int]) -> Any:
     if isinstance(value, set | frozenset):
         return frozenset(map(repr, value))
     if isinstance(value, list | tuple | deque):
-        return [_fingerprint(each, seen) for each in value]
+        return [_fingerprint(each, seen, by_version) for each in value]
     entries = value if isinstance(value, Mapping) else _of(value)
-    return [(_fingerprint(name, seen), _fingerprint(each, seen)) for name, each in entries.items()]
+    return [(_fingerprint(name, seen), _fingerprint(each, seen, by_version)) for name, each in entries.items()]

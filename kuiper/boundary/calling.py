@@ -17,7 +17,7 @@ from kuiper import random
 from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.attributes import Attributes
-from kuiper.boundary.guard import is_sampled
+from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
 from kuiper.errors import JobFailed
@@ -94,7 +94,9 @@ class UserFunction:
         result = call_user(self.key, self.function, *args, *self._args, **given)
         if self._shared and self._attributes is not None:
             self._calls += 1
-            if is_sampled(self._calls) and (names := self._attributes.changed(self.function)):
+            # The first calls compare all values, since a write through `.data` leaves the version counter as it is.
+            is_due = is_sampled(self._calls) and (self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function))
+            if is_due and (names := self._attributes.changed(self.function)):
                 message = f"it changed self.{names[0]}, which would carry over to unrelated calls of this one instance"
                 raise JobFailed(message, f"set attributes only in __init__; {self._shared}", key=self.key)
         return result

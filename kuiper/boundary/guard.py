@@ -15,7 +15,7 @@ _SAMPLED = 16
 """Values of each frozen parameter that are compared at every check."""
 _THOROUGH_EVERY = 64
 """Checks between two that read all values."""
-_SAMPLE_EVERY = 13
+SAMPLE_EVERY = 13
 """A prime, so that the sampled calls are not always those of the same node."""
 _COMPARED_AS_BYTES = 1 << 16  # up to this size, two copies and a memcmp are faster than a comparison of arrays
 _ROUNDING = 1e-4
@@ -26,7 +26,7 @@ _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 
 def is_sampled(call: int) -> bool:
     """Return True for the calls, counted from 1, after which a check runs that is too slow for every call."""
-    return call <= _SAMPLE_EVERY or call % _SAMPLE_EVERY == 1
+    return call <= SAMPLE_EVERY or call % SAMPLE_EVERY == 1
 
 
 class WeightGuard:
@@ -64,6 +64,11 @@ class FrozenGuard:
         self._parameters = {name: each for name, each in watched.items() if isinstance(each, nn.Parameter)}
         buffers = {name: each for name, each in watched.items() if name not in self._parameters}
         self._values = {name: each.clone() for name, each in buffers.items()} if by_value else {}
+        self._on_gpu: dict[tuple[torch.device, torch.dtype], list[Tensor]] = {}
+        for each in (buffers[name] for name in self._values):
+            if not each.is_cpu and each.layout is torch.strided:
+                self._on_gpu.setdefault((each.device, each.dtype), []).append(each)
+        self._joined = [_joined(tensors) for tensors in self._on_gpu.values()]
         self._checksums = _Checksums(self._parameters if by_value else {})
         self._with_gradient: list[str] = []
         for name, parameter in self._parameters.items():
@@ -94,11 +99,18 @@ class FrozenGuard:
         )
 
     def _written(self) -> str:
+        # Each comparison waits for the GPU, so its buffers are compared together first.
+        are_same = all(map(same_values, map(_joined, self._on_gpu.values()), self._joined))
         for name, layer, attribute, tensor, version in self._watched:
             written = getattr(layer, attribute) is not tensor or tensor._version != version
-            if written or (name in self._values and not same_values(tensor, self._values[name])):
+            is_open = name in self._values and (tensor.is_cpu or tensor.layout is not torch.strided or not are_same)
+            if written or (is_open and not same_values(tensor, self._values[name])):
                 return name
         return ""
+
+
+def _joined(tensors: list[Tensor]) -> Tensor:
+    return torch.cat([each.detach().flatten() for each in tensors])
 
 
 def _note(name: str, names: list[str], parameter: Tensor) -> None:

@@ -61,8 +61,7 @@ def test_states_stay_on_the_gpu_up_to_the_limit_and_checkpoints_hold_the_same(tm
         assert all(torch.equal(each.clone(), plain.state[node].clone()) for node, each in states.state.items())
 
 
-def test_a_cpu_tensor_in_the_state_of_a_function_stays_there_after_a_resume_on_a_gpu(monkeypatch):
-    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
+def test_a_cpu_tensor_in_the_state_of_a_function_stays_there_after_a_resume_on_a_gpu():
     with emulated_gpu():
         stored = to_tensors({"counts": torch.ones(2), "mean": torch.ones(2, device="cuda")})
         state = from_tensors({name: each.to("cuda") for name, each in stored.items()})
