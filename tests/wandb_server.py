@@ -33,6 +33,7 @@ class Run:
     exit_code: int | None = None
     tags: list[str] = field(default_factory=list)
     group: str | None = None
+    name: str | None = None
 
     def points(self, name: str) -> list[tuple[int, float]]:
         """Step and value of each row that has a metric."""
@@ -82,6 +83,7 @@ class WandbServer(ThreadingHTTPServer):
             entity, project, run_id = path.split("/")
             run = self.runs.setdefault(path, Run())
             run.group = given.get("groupName") or run.group
+            run.name = given.get("displayName") or run.name
             if given.get("tags") is not None:
                 run.tags = given["tags"]
             return {"upsertBucket": {"bucket": {

@@ -40,7 +40,7 @@ def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any
 @contextmanager
 def trial_calls() -> Iterator[None]:
     """Let `breakpoint()` do nothing, while kuiper calls the user's code only to learn about it or to warm it up."""
-    hook, sys.breakpointhook = sys.breakpointhook, lambda *args, **kwargs: None
+    hook, sys.breakpointhook = sys.breakpointhook, _skip_breakpoint
     try:
         yield
     except Exception as error:
@@ -49,6 +49,15 @@ def trial_calls() -> Iterator[None]:
         raise
     finally:
         sys.breakpointhook = hook
+
+
+def _skip_breakpoint(*args: Any, **kwargs: Any) -> None:
+    pass
+
+
+def is_trial_call() -> bool:
+    """Return True within `trial_calls`."""
+    return sys.breakpointhook is _skip_breakpoint
 
 
 def failed_call(error: BaseException) -> str:

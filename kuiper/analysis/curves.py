@@ -23,6 +23,7 @@ from kuiper.errors import UsageError
 from kuiper.files.caveats import counted_labels
 
 CONFIDENCE = 0.95
+SAME = 0.02  # share of a panel's width by which two horizontal axes may differ and still give the same picture
 ONE_TASK = (
     "select one task: submit the spec with `-o dataset=NAME -o job_name=PART`, which reuses the runs, and name PART; "
     "in Python, use kuiper.load(STUDY).where({'dataset': NAME})"
@@ -165,11 +166,17 @@ def average(loaded: Sequence[Run]) -> list[Curve]:
     names = labels([curve.config for curve in curves])
     settings = [without_seed(cell) for cell in cells([curve.config for curve in curves])]
     more = distinctions(groups, settings)
-    shown = ("hosts", "code", "variant") if len(set(names)) < len(names) else ("hosts", "code")
+    shown = ("hosts", "inputs", "code", *(["variant"] if len(set(names)) < len(names) else []))
     return [
         replace(curve, label=", ".join([name, *(f"{axis}={axes[axis]}" for axis in shown if axis in axes)]))
         for curve, name, axes in zip(curves, names, more, strict=True)
     ]
+
+
+def repeats(curves: Sequence[Curve], x: X, other: X) -> bool:
+    """Return True if one axis only rescales the other, as time and bytes do when all steps cost the same."""
+    first, second = (np.concatenate([curve.along(axis) for curve in curves]) for axis in (x, other))
+    return bool(np.abs(first * second.max() - second * first.max()).max() <= SAME * first.max() * second.max())
 
 
 def runs_of(curves: Sequence[Curve]) -> list[Run]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from kuiper.analysis.bands import BANDS
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.clocks import time_axis
-from kuiper.analysis.curves import Curve, average, mean_curve, runs_of, shared_score
+from kuiper.analysis.curves import Curve, average, mean_curve, repeats, runs_of, shared_score
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.labels import differing_keys
@@ -23,15 +24,17 @@ from kuiper.analysis.outcomes import parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
-from kuiper.analysis.study import Cell, Runs
+from kuiper.analysis.study import Cell, Runs, figure_names
 from kuiper.analysis.style import SIZES, Width, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
+from kuiper.files.display_names import DisplayNames
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 X_AXES = {x.value: x for x in X if x is not X.TRAIN} | {"time": X.TRAIN, "clock": X.TIME, "step": X.ROUND}
+ATTACK = "attack"
 
 
 class Drawing(NamedTuple):
@@ -60,10 +63,11 @@ def plot(
     """Plot learning curves as the `plot` subcommand does, and return the Matplotlib figure.
 
     Args:
-        x: time, clock, step, round, wall, bytes, epoch or epsilon. By default steps, and time too if there is room.
-            Time is `train_clock` if all runs have it, and otherwise `clock`.
+        x: time, clock, step, round, wall, bytes, epoch or epsilon. By default steps, and time too if it shows
+            something else and there is room. Time is `train_clock` if all runs have it, else `clock`.
         y: one or more recorded metrics. By default the primary metric.
-        panels: an axis of the runs. Each of its values gets a panel.
+        panels: an axis of the runs. Each of its values gets a panel. By default the attacks do, if methods are
+            compared under several.
         target: the value at which to draw a horizontal line, in percent for an accuracy.
         best_so_far: plot each run's best value up to each evaluation.
         xlim, ylim: (low, high), either of which may be None. Time is in seconds and traffic in bytes.
@@ -142,13 +146,17 @@ def draw_comparison(
         notes = notes or ["Only the chosen values of tuned keys are shown."]
     differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in numbers[0]])}
     derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}  # defaults that follow an axis
-    if by_axes := bool(notes or panels or runs.display_names.labels or derived):
-        numbers = [with_names(sorted(curves, key=position), shown, panels) for curves in numbers]
+    by_axes = bool(notes or panels or runs.display_names.labels or derived)
+    xs = [x] if x else [X.ROUND] if panels or len(numbers) > 1 else _distinct_axes(numbers[0], time, width)
+    per_attack = Counter(cells[curve.runs[0].folder.resolve()].get(ATTACK) for curve in numbers[0])
+    if not panels and sum(count > 1 for count in per_attack.values()) > 1:
+        panels = ATTACK
+    if by_axes or panels:
+        numbers = [with_names(sorted(each, key=position), shown, panels, figure_names(shown)) for each in numbers]
     numbers = [curves for curves in numbers if curves]
     if best_so_far:
         numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
     opaque = output is not None and output.suffix.lower() == ".eps"
-    xs = [x] if x else [X.ROUND] if panels or len(numbers) > 1 else default_axes(time, width)
     view = view.of(numbers[0], xs)
     with styled(SIZES[width]):
         if panels or width or len(numbers) > 1 or view.xlim != (None, None):
@@ -162,13 +170,22 @@ def draw_comparison(
     return Drawing(figure, " ".join([caption(numbers[0], measured, view), *notes[:1]]), notes, by_axes)
 
 
-def with_names(curves: Sequence[Curve], runs: Runs, panels: str | None = None) -> list[Curve]:
+def _distinct_axes(curves: Sequence[Curve], time: X, width: Width | None) -> list[X]:
+    """Return the default horizontal axes, without time if it would show the same comparison as steps."""
+    xs = default_axes(time, width)
+    return [X.ROUND] if len(xs) > 1 and len(curves) > 1 and repeats(curves, *xs) else xs
+
+
+def with_names(
+    curves: Sequence[Curve], runs: Runs, panels: str | None = None, names: DisplayNames | None = None
+) -> list[Curve]:
     """Name curves by their values on the axes of `runs`, with the spec's labels.
 
     Args:
         panels: an axis that the names leave out, with those that it determines.
+        names: in place of those of `runs`.
     """
-    names, cells = runs.display_names, _cells(runs)
+    names, cells = names or runs.display_names, _cells(runs)
     groups = len({cell.get(panels or "") for cell in cells.values()})
     axes = [
         axis
@@ -223,8 +240,8 @@ def _panels(
     numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X], view: View
 ) -> tuple[list[Panel], list[str]]:
     """Return the panels and the entries of the legend. Curves with one name have the same style in all panels."""
-    cells = _cells(runs)
-    titles = {value: runs.display_names.setting(axis, value) for value in runs.axes[axis]} if axis else {"": ""}
+    cells, names = _cells(runs), figure_names(runs)
+    titles = {value: names.setting(axis, value) for value in runs.axes[axis]} if axis else {"": ""}
     styles = list(dict.fromkeys(curve.label for curves in numbers for curve in curves))
     remarks: dict[str, list[str]] = {label: [] for label in styles}
     panels = []
@@ -237,6 +254,8 @@ def _panels(
                 plain = replace(curve, label="", runs=tuple(replace(run, early_end=None) for run in curve.runs))
                 if remark := named(plain, curves, view).strip(" ,").replace("(", "").replace(")", ""):
                     remarks[curve.label].append(f"{title}: {remark}" if title else remark)
+    if axis:
+        panels.sort(key=lambda panel: xs.index(panel.x))
     return panels, [f"{label} ({'; '.join(said)})".lstrip() if said else label for label, said in remarks.items()]
 
 

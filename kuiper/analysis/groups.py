@@ -9,6 +9,7 @@ from itertools import combinations
 from typing import Any
 
 from kuiper import registry
+from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version, stale_notes
 from kuiper.compat.keys import with_defaults
@@ -29,6 +30,7 @@ class _Identity:
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
+        self.inputs = input_versions(run)
         self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
 
     @cached_property
@@ -42,7 +44,7 @@ class _Identity:
 
     def is_other_seed(self, other: _Identity) -> bool:
         """Return True if both runs belong in one mean."""
-        if self.seed == other.seed:
+        if self.seed == other.seed or changed_inputs([self.inputs, other.inputs]):
             return False
         together = self.submitted_as and self.submitted_as == other.submitted_as
         if together and self.extended_to == other.extended_to:  # settings may refer to ${seed}
@@ -70,7 +72,7 @@ def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
 
 
 def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> list[dict[str, str]]:
-    """Return more axes that tell groups with equal names apart: `fork`, `hosts`, `code`, and a number, `variant`."""
+    """Return more axes that tell groups with equal names apart: `fork`, `hosts`, `inputs`, `code` and `variant`."""
     found: list[dict[str, str]] = [{} for _ in groups]
 
     def alike() -> Iterable[tuple[Sequence[Run], Sequence[Run]]]:
@@ -81,6 +83,8 @@ def distinctions(groups: Sequence[Sequence[Run]], names: Sequence[Hashable]) -> 
         found = [{"fork": _origin(group[0])} for group in groups]
     if any(_hosts(one) != _hosts(other) for one, other in alike()):
         found = [{**axes, "hosts": _hosts(group)} for axes, group in zip(found, groups, strict=True)]
+    if any(input_axes([one[0], other[0]])[0] for one, other in alike()):
+        found = [axes | more for axes, more in zip(found, input_axes([group[0] for group in groups]), strict=True)]
     if any(_differing_files([*one, *other]) for one, other in alike()):
         digests = [str(read_json(group[0].folder / "code.json").get("digest", "unknown")) for group in groups]
         found = [{**axes, "code": digest[:8]} for axes, digest in zip(found, digests, strict=True)]

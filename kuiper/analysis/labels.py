@@ -13,6 +13,8 @@ OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
 _FUNCTIONS = ("train_step", "local_update", "server_update", "server_message")  # named only by the runs that have one
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
+_NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
+"""Choices that, like `none`, do not tell a run from one whose algorithm lacks the group."""
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
 
@@ -132,7 +134,11 @@ def _differing(settings: Sequence[dict[str, _Setting]]) -> list[str]:
         group = key.partition(".")[0]
         values: dict[Any, set[Any]] = {}
         for each in settings:
-            values.setdefault(each.get(group) if group in found else None, set()).add(each.get(key))
+            if key != group and group not in each and group not in found:
+                continue
+            is_off = each.get(key) in (_Setting(f"no {key}", True), _Setting(_NEUTRAL.get(key, ""), True))
+            value = None if is_off else each.get(key)
+            values.setdefault(each.get(group) if group in found else None, set()).add(value)
         if any(len(some) > 1 for some in values.values()):
             found.append(key)
     causes = [tuple(each.get(key) for key in _SETS_ENGINE) for each in settings]

@@ -13,20 +13,14 @@ from typing import TYPE_CHECKING, Any, overload
 from kuiper._base.score import Score
 from kuiper._base.score.names import TRAINING_LOSS
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
+from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.curves import ONE_TASK
-from kuiper.analysis.environments import environment_notes
-from kuiper.analysis.groups import (
-    by_configuration,
-    caveat_notes,
-    code_notes,
-    compression_notes,
-    distinctions,
-    fork_notes,
-    length_axes,
-)
+from kuiper.analysis.groups import by_configuration, caveat_notes, distinctions, length_axes
+from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
-from kuiper.analysis.privacy import TUNING_NOT_COVERED, privacy_notes
+from kuiper.analysis.notes import MethodsNote, narrowed, run_notes
+from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
 from kuiper.errors import RecordError, UsageError
 from kuiper.files.caveats import CaveatWarning, counted_labels
@@ -42,7 +36,7 @@ if TYPE_CHECKING:
 
 Cell = Mapping[str, str]
 """axis -> short value."""
-_SAME_SEEDS = "The reported seeds also made the choice."
+_SAME_SEEDS = "The same seeds were used for tuning and for the reported results."
 _NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out"}
 
 
@@ -124,7 +118,8 @@ class Runs(Sequence[Run]):
     @property
     def display_names(self) -> DisplayNames:
         """The `labels` of the runs' specs. Where these disagree, the earlier run decides."""
-        return DisplayNames({key: text for run in self._runs[::-1] for key, text in run.display_names.labels.items()})
+        labelled = any(run.display_names.labels for run in self)
+        return DisplayNames(figure_names(self).labels if labelled else {})
 
     @property
     def tuned_keys(self) -> list[str]:
@@ -170,7 +165,9 @@ class Runs(Sequence[Run]):
             return all(cell.get(name) in some for name, some in wanted.items())
 
         runs = [run for run in self if fits(self.cell(run))]
-        return self.having(runs, [gap for gap in self.gaps if fits(gap)], notes)
+        some, every = self.having(runs, [gap for gap in self.gaps if fits(gap)]), [*self._cells.values(), *self.gaps]
+        some.notes = (*narrowed(self.notes, runs, [*filter(fits, every)], every), *notes)
+        return some
 
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
@@ -250,6 +247,12 @@ class Runs(Sequence[Run]):
 
     def _axes_of(self, run: Run, row: dict[str, Any]) -> dict[str, Any]:
         return {f"job_conf.{name}" if name in row else name: self.cell(run).get(name) for name in self.axes} | row
+
+
+def figure_names(runs: Runs) -> DisplayNames:
+    """Return the labels of some runs, with the parameters of their choices spelled out for figures."""
+    labels = {key: text for run in reversed(runs) for key, text in run.display_names.labels.items()}
+    return with_choices(DisplayNames(labels), ((runs.cell(run), run.config["conf"]) for run in runs))
 
 
 def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
@@ -333,16 +336,15 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
-    chosen = [
-        f"{search.title(method, names)} with "
-        + ", ".join(
-            f"{names.key(key)} {names.value(key, texts[standing.chosen])}" for key, texts in search.labels.items()
-        )
-        for method, standing in search.standings.items()
-        if standing.chosen is not None
-    ]
-    how = f"Chosen for each {_each(names, search.search.methods)} by {search.score.label}"
-    return [f"{how}: {'; '.join(chosen) or 'nothing'}. {_SAME_SEEDS}", *search.warnings()]
+    chosen, doubts, general = [], list[str](), search.warnings(methods=())
+    for method, standing in search.standings.items():
+        cell = dict(zip(search.search.methods, method.split(", "), strict=False))
+        doubts += [MethodsNote.of([(cell, line)]) for line in search.warnings([method]) if line not in general]
+        if (at := standing.chosen) is not None:
+            values = (f"{names.words(key)} {names.value(key, texts[at])}" for key, texts in search.labels.items())
+            chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}"))
+    how = f"Chosen for each {_each(names, search.search.methods)} by {search.score.label}: "
+    return [MethodsNote.of(chosen or [({}, "nothing")], how, f". {_SAME_SEEDS}"), *doubts, *general]
 
 
 def choice_note(names: DisplayNames, key: str, by: Score, per: Collection[str], on_validation: bool) -> str:
@@ -352,11 +354,12 @@ def choice_note(names: DisplayNames, key: str, by: Score, per: Collection[str], 
         per: the axes whose values each got a choice of their own.
     """
     how = f"by {by.label}" if on_validation else f"on the test set, by {by.label}: these scores are optimistic"
-    return f"{names.key(key)} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
+    subject = names.key(key) if names.key(key) != key else f"The {names.words(key)}"
+    return f"{subject} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
 
 
 def _each(names: DisplayNames, axes: Collection[str]) -> str:
-    return " and each ".join(["method", *(names.key(axis) for axis in axes if axis in CONDITIONS)])
+    return " and each ".join(["method", *(names.words(axis) for axis in axes if axis in CONDITIONS)])
 
 
 def compared(
@@ -370,10 +373,7 @@ def compared(
         study: the record of the study that all of them belong to.
         tuned: the keys whose values were chosen, by run directory, for runs of several studies.
     """
-    notes = environment_notes([read_json(run.folder / "environment.json") for run in runs])
-    notes += privacy_notes([(run.config["conf"], run.evaluations) for run in runs])
-    notes += code_notes(runs) + fork_notes(runs) + compression_notes(runs)
-    recorded = _recorded(runs, study)
+    notes, recorded = run_notes(runs), _recorded(runs, study)
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
         if tuned or not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):
             return _by_settings(runs, notes, tuned)
@@ -381,7 +381,7 @@ def compared(
     there = {tuple(cell.values()) for cell in recorded}
     named = [_parsed(name, study) for name in study.get("cells", ())]
     gaps = [cell for cell in named if cell and tuple(cell.values()) not in there]
-    lengths = length_axes(runs, recorded[0])
+    lengths = [one | other for one, other in zip(length_axes(runs, recorded[0]), input_axes(runs), strict=True)]
     recorded = [{**cell, **length} for cell, length in zip(recorded, lengths, strict=True)]
     gaps = [{**lengths[0], **gap} for gap in gaps]
     shown = {axis for length in lengths for axis in length}
@@ -400,7 +400,9 @@ def _by_settings(runs: Sequence[Run], notes: Sequence[str], tuned: Mapping[Path,
         untuned = [run for run in made if axis not in keys.get(run.folder, ())]
         fixed = {made.axis(run, axis) for run in untuned} - {show(None)}
         if len(fixed) == 1:
-            said = f"Runs that were not tuned over {names.key(axis)} have the value {names.value(axis, min(fixed))}."
+            said = (
+                f"Runs that were not tuned over the {names.words(axis)} have the value {names.value(axis, min(fixed))}."
+            )
             made.notes += (said,)
         if len(fixed) <= 1:  # A difference that tuning does not explain stays visible.
             chosen.append(axis)

@@ -84,7 +84,7 @@ class Table:
         if not every:
             return "No seed is complete."
         counts = sorted({entry.count for entry in every if entry.mean is not None} or {every[0].count})
-        worst = f", the worst over {self._names.key(self.worst_over)}" if self.worst_over else ""
+        worst = f", the worst over {self._names.words(self.worst_over)}" if self.worst_over else ""
         unit = f" ({self._scale[1]})" if self.score.unit else ""
         baseline = ", ".join(self._names.setting(*each) for each in self._baseline.items())
         speedup = f" In parentheses: the speed-up over {baseline}." if baseline else ""
@@ -273,7 +273,9 @@ def table(
     if any(TARGET_LOST in labels for entry in found.values() for labels in entry.marks.values()):
         notes.append(f"Target lost: the last score misses the target by more than {TOLERANCE:.0%} of its value.")
     if worst_over and worst_over in runs._tuned_per:
-        notes.append(f"Each {runs.display_names.key(worst_over)} was tuned by itself, so the worst case is optimistic.")
+        notes.append(
+            f"Each {runs.display_names.words(worst_over)} was tuned by itself, so the worst case is optimistic."
+        )
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
     if any(entry.ended_early for entry in found.values()):
@@ -307,7 +309,7 @@ def table(
 def with_worst(made: Table, worst: Table) -> Table:
     """Return a table with the worst case over its columns, the only column of `worst`, as its last column."""
     name = "worst of all" if "worst" in made.column_values else "worst"
-    note = f"The last column is the worst {made._names.key(made.columns)} of each seed, then the mean over the seeds."
+    note = f"The last column is the worst {made._names.words(made.columns)} of each seed, then the mean over the seeds."
     return replace(
         made,
         column_values=[*made.column_values, name],

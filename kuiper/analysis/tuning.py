@@ -15,6 +15,7 @@ from kuiper._base.score.names import VALIDATION, deciding_target, has_direction,
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
+from kuiper.analysis.notes import MethodsNote
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED, privacy_notes
 from kuiper.analysis.runs import Run
@@ -211,4 +212,4 @@ def _remarks(choice: Choice, score: Score, names: DisplayNames) -> list[str]:
     with suppress(ValueError):  # the values are no numbers
         said.append(edge_warning(over, float(choice.chosen), [*map(float, choice.tried)]) if choice.decided else "")
     method = ", ".join(names.setting(*each) for each in choice.method.items()) or "all runs"
-    return [f"{method}: {line}" for line in said if line]
+    return [MethodsNote.of([(choice.method, f"{method}: {line}")]) for line in said if line]

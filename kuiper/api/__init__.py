@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.runs.states import JobStatus
     from kuiper.cluster.watch.watcher import Watcher
+    from kuiper.spec.job import Spec as ReadSpec
 
 __all__ = ["Submitted", "check", "fork", "load", "plot", "simulate", "submit", "table"]
 
@@ -112,6 +113,23 @@ class Submitted:
         return load(self.name)
 
 
+def _warn(line: str, host: str = "") -> None:
+    """Print a line of progress if it is a warning."""
+    from kuiper.display.output import note
+
+    if line.startswith("warning"):
+        note(line)
+
+
+def _read(spec: Spec, simulate: bool) -> ReadSpec:
+    from kuiper.config.load import load as read
+
+    whole = read(spec, simulate=simulate)
+    for line in whole.notes:
+        _warn(line)
+    return whole
+
+
 def check(spec: Spec, simulate: bool = False) -> list[dict[str, Any]]:
     """Check a spec, and start nothing.
 
@@ -126,9 +144,8 @@ def check(spec: Spec, simulate: bool = False) -> list[dict[str, Any]]:
     """
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.preflight import check_ports
-    from kuiper.config.load import load as read
 
-    configs = [config for _, config in composed(read(spec, simulate=simulate), simulate)]
+    configs = [config for _, config in composed(_read(spec, simulate), simulate, _warn)]
     check_ports(configs[0], len(configs))
     return configs
 
@@ -156,19 +173,18 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.background import start_watcher, watching_accepted
-    from kuiper.config.load import load as read
 
-    whole = read(spec, simulate=simulate)
+    whole = _read(spec, simulate)
     simulate = whole.mode == "simulate"
     with watching_accepted():
         if whole.study is None:
-            jobs = submit_jobs(whole, simulate)
+            jobs = submit_jobs(whole, simulate, _warn)
         elif whole.study.search:
-            jobs = submit_search(whole)
+            jobs = submit_search(whole, _warn)
         else:
             left, reused = reuse.remaining(whole, reuse.search(composed(whole, simulate)))
             if left is not None:
-                submit_jobs(left, simulate, reused=reused)
+                submit_jobs(left, simulate, _warn, reused)
             elif study := of_spec(whole, reused):
                 record_study(study, absolute(whole.log_path))
             jobs = ledger.find(whole.job_name, Project.of_spec(whole))
@@ -217,11 +233,9 @@ def simulate(spec: Spec, in_process: bool = False) -> Runs:
         return submit(spec, simulate=True)._follow()
     from kuiper.api.in_process.job import run, stage
     from kuiper.cluster.runs.studies import save_labels
-    from kuiper.config.load import load as read
-    from kuiper.display.output import note
 
-    whole = read(spec, simulate=True)
-    job = stage(whole, lambda line, host="": note(line) if line.startswith("warning") else None)
+    whole = _read(spec, simulate=True)
+    job = stage(whole, _warn)
     save_labels(whole)
     run(job, whole.path.parent)
     return Submitted(whole.job_name, [job])._results()

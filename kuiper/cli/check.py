@@ -51,14 +51,11 @@ def check(
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.memory import check_memory, known_capacities
     from kuiper.cluster.prepare.preflight import check_ports, oversubscription
-    from kuiper.cluster.prepare.trial_build import BuildFailed, build_once, weights_fit
-    from kuiper.config.bounds.own_step import unused_optimizer
+    from kuiper.cluster.prepare.trial_build import BuildFailed, build_once
     from kuiper.config.bounds.privacy import budget
     from kuiper.config.load import load
     from kuiper.config.memory.sizes import Sizes
     from kuiper.config.nccl import nccl_hint
-    from kuiper.config.unused import unused_values
-    from kuiper.config.warnings import warnings
 
     notes: list[str] = []
     build = build or labels is not None
@@ -71,12 +68,9 @@ def check(
             spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
             specs = spec.each()
-            jobs = composed(spec, simulate)
+            jobs = composed(spec, simulate, lambda line, host="": notes.append(line))
         configs = [config for _, config in jobs]
-        notes += [f"warning: {line}" for line in unused_values(spec, jobs)]
-        notes += oversubscription(configs[0]) + nccl_hint(specs[0], configs[0])
-        notes += [f"warning: {line}" for line in (*warnings(configs[0]["conf"]), *weights_fit(specs[0], configs[0]))]
-        notes += [f"warning: {line}" for line in unused_optimizer(specs[0], configs[0]["conf"])]
+        notes += dict.fromkeys(line for one, each in jobs for line in oversubscription(each) + nccl_hint(one, each))
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)

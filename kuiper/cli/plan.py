@@ -66,7 +66,9 @@ def plan(
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
         note(line)
-    jobs = planned.plan(spec, simulate or spec.mode == "simulate", ask, measure)
+    jobs = planned.plan(
+        spec, simulate or spec.mode == "simulate", ask, measure, lambda line, host="": None if quiet else note(line)
+    )
     reused: dict[str, str] = {}
     if spec.study or measure:
         fit = not any(job["memory"]["refused"] for job in jobs)  # else measuring would run out of memory

@@ -48,7 +48,7 @@ def plot(
         typer.Option(
             "--x",
             help="The x axis: time (train_clock if all jobs have it), the job's clock, steps or rounds, wall time, "
-            "bytes sent, epochs, or the epsilon spent. Default: both time and steps.",
+            "bytes sent, epochs, or the epsilon spent. Default: steps, and time if it shows something else.",
         ),
     ] = None,
     y: Annotated[
@@ -69,7 +69,12 @@ def plot(
     verbose: Verbose = False,
     include_degraded: IncludeDegraded = False,
     panels: Annotated[
-        str | None, typer.Option(metavar="AXIS", help="Draw one panel per value of this setting, such as partition.")
+        str | None,
+        typer.Option(
+            metavar="AXIS",
+            help="Draw one panel per value of this setting, such as partition. "
+            "Default: attack, if methods are compared under several.",
+        ),
     ] = None,
     best_so_far: Annotated[
         bool, typer.Option("--best-so-far", help="Plot each run's best value up to each evaluation.")

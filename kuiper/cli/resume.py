@@ -35,6 +35,7 @@ def resume(
     from kuiper.cli.submit import require_follow, show
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
+    from kuiper.cluster.restart.stored_spec import edited_files
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.balance import Balancer
@@ -60,6 +61,11 @@ def resume(
             resume_search(job, display, changes != UNCHANGED)
             if record_of(job, found)
             else resume_job(found, display, changes)
+        )
+    if resumed and not quiet and (edited := edited_files(resumed[0])):
+        note(
+            f"warning: {edited[0]} has changed since {job} was submitted, and the run keeps its earlier settings; "
+            f"`resume -o` changes its length or hosts, and `kuiper fork {resumed[0].run_id} -o KEY=VALUE` any other"
         )
     Balancer().observe(found)
     show(resumed, follow, as_json, quiet, warnings, checkpoints)

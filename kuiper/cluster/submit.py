@@ -64,7 +64,7 @@ def submit(
         progress(warning)
     remember(spec)
     secrets = secret_values(spec.secrets)
-    for note in oversubscription(configs[0]):
+    for note in dict.fromkeys(line for config in configs for line in oversubscription(config)):
         progress(f"note: {note}")
     skipped = {f"{spec.job_name}/{cell}" for cell in spec.skip if spec.launcher or record}  # they may still run
     project = Project.of_spec(spec)

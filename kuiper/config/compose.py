@@ -5,6 +5,7 @@ Processes start from what `compose` returns and never compose themselves. Nothin
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -23,16 +24,17 @@ from kuiper.config.bounds.rows import declared
 from kuiper.config.bounds.topology import read_edges
 from kuiper.config.choices import Catalogue, Choice
 from kuiper.config.metadata import CARRIED, MISSING
-from kuiper.config.named_files import resolve_named_files
+from kuiper.config.named_files import resolve_named_files, resolve_paths
 from kuiper.config.signatures import call_of
 from kuiper.errors import SpecError
+from kuiper.files.wandb_run import with_variables
 from kuiper.spec import schema
 from kuiper.spec.job import Recover, Spec
 from kuiper.spec.placement import assign_processes
 from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
 from kuiper.spec.validation import default_of
-from kuiper.spec.weights import weights_record
+from kuiper.spec.weights import beside_spec, weights_record
 
 FORMAT = formats.VERSIONS["config.yaml"]
 CHECKPOINT_SECONDS = 300.0
@@ -224,6 +226,8 @@ class _Composer:
         conf = self.compose(known, values)
         if conf is None:
             return {}
+        resolve_paths({key: conf[key] for key in self.good & conf.keys()}, self.spec.path.parent)
+        conf["init_from"] = beside_spec(conf["init_from"], self.spec.path.parent)
         cross_check(with_defaults(conf), self.good, self.spec, self.simulate, self.report)
         return conf if self.problems else self.settled(conf)
 
@@ -518,6 +522,8 @@ class _Composer:
             conf["num_servers"], conf["f_servers"] = registry.servers(conf), registry.f_servers(conf)
         names = [conf["tracker"]] if isinstance(conf["tracker"], str) else conf["tracker"]
         conf["tracker"] = [name for name in dict.fromkeys(names) if name != "none"]
+        if "wandb" in names and (options := with_variables(self.tracker_options.get("wandb", {}), os.environ)):
+            self.tracker_options["wandb"] = options  # Other hosts and a later `resume` lack these variables.
         if conf["quorum"] == "n-f":
             conf["quorum"] = conf["num_workers"] - conf["f"]
         conf["loss"] = conf["loss"] or next(iter(conf["task"]["_losses_"]), None)

@@ -1,22 +1,41 @@
-"""Files that a dataset names in its parameters: `_files_: {root: [["{train}", "{test}"]]}`."""
+"""Files that the parameters of a choice name, such as `_files_: {root: [["{train}", "{test}"]]}` of a dataset."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+
+
+def path_parameters(conf: Mapping[str, Any]) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield each choice of a job_conf with each of its parameters that holds a path.
+
+    These are the ones in `_files_`, and a `tokenizer`. The `name` of a built-in choice and an argument of an inline
+    object may be something else, so they must begin like a path.
+    """
+    for choice in (each for each in conf.values() if isinstance(each, dict)):
+        is_built_in = str(choice.get("_target_")).startswith("kuiper.")
+        for name, value in choice.items():
+            if value and isinstance(value, str) and not name.startswith("_"):
+                is_declared = name in choice.get("_files_", ()) or (is_built_in and name == "tokenizer")
+                may_be_path = choice.get("_inline_") or (is_built_in and name == "name")
+                if is_declared or (may_be_path and value.startswith(("./", "../", "/"))):
+                    yield choice, name
+
+
+def resolve_paths(conf: Mapping[str, Any], spec_folder: Path) -> None:
+    """Make the relative paths absolute that exist beside the spec."""
+    for choice, name in path_parameters(conf):
+        if not os.path.isabs(choice[name]) and os.path.exists(spec_folder / choice[name]):
+            choice[name] = os.path.normpath(spec_folder / choice[name])
 
 
 def resolve_named_files(dataset: dict[str, Any], spec_folder: Path) -> None:
     """Put the parameters' values into `_files_`, so that each host is checked for these files.
 
-    Without a `root`, relative files that are all beside the spec are read from there. So is a relative `root` or
-    `path` that exists beside the spec.
+    Without a `root`, relative files that are all beside the spec are read from there.
     """
-    for parameter in dataset.get("_files_", {}):
-        given = dataset.get(parameter)
-        if given and isinstance(given, str) and not os.path.isabs(given) and os.path.exists(spec_folder / given):
-            dataset[parameter] = os.path.normpath(spec_folder / given)
     named = {f"{{{key}}}": value for key, value in dataset.items() if isinstance(value, str)}
     for entry in dataset.get("_files_", {}).get("root", ()):
         if isinstance(entry, list) and all(path in named for path in entry):

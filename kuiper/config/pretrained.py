@@ -35,7 +35,7 @@ def check_pretrained(conf: Conf, spec: Spec, simulate: bool, report: Report) -> 
     if name.startswith(".") or (
         not is_path(name) and (not _REPOSITORY.fullmatch(name) or os.path.exists(beside / "config.json"))
     ):
-        remedy = f"write a folder as an absolute path, {os.path.abspath(beside)}, or a repository as owner/name"
+        remedy = "write a folder that exists beside the spec as ./NAME, or a repository as owner/name"
         report("model.name", f"is {schema.shown(name)}, which is a relative path or not a repository", remedy)
     fitting = {each: about["_target_"] for each, about in registry.table("dataset").items() if about.get("_raw_")}
     is_raw = dataset["_target_"] in fitting.values()

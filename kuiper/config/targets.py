@@ -17,6 +17,7 @@ from typing import Any
 from kuiper.config import modules
 from kuiper.config.signatures import Call, mismatch, unknown_keyword
 from kuiper.spec import schema
+from kuiper.spec.source import MOVE_TO_MODULE
 
 ALLOWED = ("kuiper.", "torch.optim.", "torch.nn.", "torchvision.models.", "torchvision.transforms.")
 
@@ -47,6 +48,8 @@ def refusal(
     prefixes = (*ALLOWED, *allow)
     if not isinstance(target, str) or not all(part.isidentifier() for part in target.split(".")):
         return f"is {schema.shown(target)}, and must be a dotted path", "write module.name"
+    if target.startswith("__main__.") and not (target.startswith(prefixes) and modules.find(["__main__"], folder)[0]):
+        return f"is {target!r}, which is defined in the running script or notebook", MOVE_TO_MODULE
     if not target.startswith(prefixes):
         remedy = (
             f"if you trust it, add {target.partition('.')[0]} to `allow:` in the spec; "

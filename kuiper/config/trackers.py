@@ -25,6 +25,9 @@ OPTIONS: dict[str, dict[str, Key]] = {
             null=True,
         ),
         "entity": Key("text", "the wandb team or user", pattern=r"[\w.@+-]+", shape="a team or user name", null=True),
+        "name": Key("text", "the name of the run; in a study, the values of the axes follow it", null=True),
+        "group": Key("text", "the group of the run; empty: the name of the job or study", null=True),
+        "tags": Key("list", "more tags", items="text", pattern=r".{1,64}", shape="1 to 64 characters", null=True),
     },
     "tensorboard": {},
 }

@@ -78,9 +78,15 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
     Raises:
         InvalidSpec: an override sets a parameter that another one in the file excludes.
     """
+    if spec.variants:
+        parts = (
+            (each, [job for job in jobs if spec.variant_of(job[0].cell) is each]) for each in spec.variants.values()
+        )
+        return list(dict.fromkeys(line for each, own in parts if own for line in unused_values(each, own)))
     known = catalogue(spec.path.parent)
     every = [_Job(one, config["conf"], _written(one, known)) for one, config in jobs]
-    replaced = [leaf for key, node in spec.document.replaced.items() for leaf in _leaves(key, node, known)]
+    settings = [*spec.document.dropped, *spec.document.replaced.items()]
+    replaced = [leaf for key, node in settings for leaf in _leaves(key, node, known)]
     base = {leaf.key: leaf for leaf in replaced} | _written(spec, known)
     found = [_dropped(leaf, every, known) for leaf in base.values()]
     keeping: dict[tuple[str, str], list[_Job]] = {}
@@ -130,6 +136,8 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
         if _COMMAND_LINE in map(first.precedence, (location, leaf.location)):
             form = "the trailing argument" if first.spec.cell else "-o"
             return leaf.problem(reason, f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}")
+        if not (first.spec.cell and leaf.group in first.spec.cell.settings):
+            return leaf.problem(reason, f"to keep it, add `{leaf.key}: {value}` there")
         return leaf.problem(reason, f"to keep it, add `{leaf.key}: [{value}]` to study.grid")
     if other := next(filter(None, (job.overwriting(leaf) for job in jobs)), None):
         if first.spec.cell and first.precedence(leaf.location) == first.precedence(other.location) == _COMMAND_LINE:
@@ -140,6 +148,7 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
         remedy = "change it there, or spell the key exactly as that axis does"
         return leaf.problem(f"{other.location} sets it too", remedy) if outranks else None
     is_deliberate = first.precedence(location) > first.precedence(leaf.location)
+    is_deliberate |= first.is_merged_after(replace(leaf, location=location), leaf)
     return None if is_deliberate else leaf.problem(reason, "remove it")
 
 

@@ -6,6 +6,7 @@ Letters: N training samples, n nodes, C clients.
 from __future__ import annotations
 
 import logging
+import re
 import unicodedata
 from collections import Counter
 from collections.abc import Mapping
@@ -80,7 +81,8 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
 
     Args:
         path: of the map, in full. A table with the columns client_id and sample_path, where clients are numbered
-            as they appear; or a pickle {sample name: client number}, of which nothing is run.
+            by their ids if these are integers, and otherwise as they appear;
+            or a pickle {sample name: client number}, of which nothing is run.
             A sample is found by its path below the training set, its file name, that without its suffix, or the part
             before `__`. Where a data set has no names, a column such as `sample_index` or `image_id` gives the
             position of each sample. Without one, row i of a table is sample i.
@@ -201,13 +203,16 @@ def _row(name: str, row_of: Mapping[str, int]) -> int:
 
 
 def _read_table(file: Path, with_names: bool) -> tuple[list[str], np.ndarray]:
-    """Names of samples, and their clients (rows,), numbered in the order of their appearance."""
+    """Names of samples, and their clients (rows,), numbered by integer id as in a trace, or else by appearance."""
     number: dict[str, int] = {}
     names, clients = [], []
     for batch in map_batches(file, with_names):
         names += batch.paths("sample_path") if with_names else []
         clients += [number.setdefault(client, len(number)) for client in batch.labels("client_id", allow_empty=True)]
     warn_of_similar(number, file, "client_id")
+    if all(re.fullmatch(r"-?[0-9]{1,18}", client) for client in number):
+        ranks = np.argsort(np.argsort([int(client) for client in number], kind="stable"))
+        return names, ranks[np.array(clients, np.int64)]
     return names, np.array(clients, np.int64)
 
 

@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 
 FILE = "display_names.json"
 """Holds {"labels": {...}} of the latest submit, in the folder of a job or study."""
+_WORDS = {
+    "lr": "learning rate", "num_byzantine": "number of Byzantine nodes", "num_workers": "number of nodes",
+}  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -15,17 +18,26 @@ class DisplayNames:
 
     Attributes:
         labels: the text for each `key` or `key=value`.
+        spelled: the text for a key and value without a label, such as `alie (z = 1.5)` for `alie.1.5`.
     """
 
     labels: Mapping[str, str] = field(default_factory=dict)
+    spelled: Mapping[tuple[str, str], str] = field(default_factory=dict)
 
     def key(self, key: str) -> str:
         """Return the label of a key, or else the key."""
         return self._find(key, None) or key
 
+    def words(self, key: str) -> str:
+        """Return the label of a key, or else the key in the words of a sentence: `learning rate` for `optimizer.lr`."""
+        group, _, name = key.partition(".")
+        name = name.rpartition(".")[2]
+        plain = _WORDS.get(name, name) if group in ("optimizer", "algorithm") and name else _WORDS.get(key)
+        return self._find(key, None) or (plain or f"{group} {_WORDS.get(name, name)}").replace("_", " ").strip()
+
     def value(self, key: str, value: str) -> str:
         """Return the label of a key's value, or else the value."""
-        return self._find(key, value) or value
+        return self._find(key, value) or self.spelled.get((key, value), value)
 
     def setting(self, key: str, value: str, short_key: str = "") -> str:
         """Return a value with as much of its key as a reader needs: `B=10`, `non-IID` or `no attack`.
@@ -62,6 +74,11 @@ def same_key(first: str, second: str) -> bool:
     """Return True for equal keys, of which one may name its choice: `optimizer.sgd.lr` and `optimizer.lr`."""
     short, long = sorted((first.split("."), second.split(".")), key=len)
     return short == long or (len(long) == 3 and short == long[::2])
+
+
+def names_value(label: str, value: str) -> bool:
+    """Return True if the value in a label is a value of an axis, or its choice: `alie` of `alie.1.5`."""
+    return same_value(label, value) or (label[:1].isalpha() and value.startswith(f"{label}."))
 
 
 def same_value(first: str, second: str) -> bool:

@@ -31,6 +31,20 @@ def trackers_of_job(config: Mapping[str, Any]) -> list[str]:
     return [name for name in names if not (name == "wandb" and is_forwarded(config))]
 
 
+def untracked(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a configuration whose job runs no tracker, and still lets the user's code call wandb if it could."""
+    names = [name for name in config["conf"].get("tracker") or () if name == "wandb"]
+    return {**config, "job": config["job"] | {"wandb": {"mode": FORWARD}}, "conf": config["conf"] | {"tracker": names}}
+
+
+def with_variables(options: Mapping[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
+    """Return the options of wandb with the name, group and tags of its variables. The options win, and tags add up."""
+    tags = [*options.get("tags", ()), *map(str.strip, environ.get("WANDB_TAGS", "").split(","))]
+    found = {"name": environ.get("WANDB_NAME"), "group": environ.get("WANDB_RUN_GROUP"), **options}
+    found["tags"] = list(dict.fromkeys(filter(None, tags)))
+    return {name: value for name, value in found.items() if value}
+
+
 def forwarded_bytes(folder: Path) -> int | None:
     """Return the size that metrics.jsonl in rank 0's folder had when all of it was forwarded; None before that."""
     try:

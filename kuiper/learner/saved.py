@@ -9,6 +9,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,8 @@ class ModelWriter:
         score: the one that leads.
         exporter: of a pretrained model.
         preprocessing: of the dataset, which is saved beside the model.
+        until_last: what becomes of the models of earlier evaluations if the last one is kept. The newest is held in
+            memory for `write_held` ('hold'), or written ('write'), or lost ('').
     """
 
     def __init__(
@@ -58,6 +61,7 @@ class ModelWriter:
         score: Score = ACCURACY,
         exporter: Exporter | None = None,
         preprocessing: Mapping[str, Any] | None = None,
+        until_last: str = "",
     ) -> None:
         self._folder = folder or Path()
         self.keep = keep
@@ -71,6 +75,8 @@ class ModelWriter:
         """Returns what the user's `server_update` holds beside the model."""
         self._exporter = exporter
         self._preprocessing = preprocessing
+        self._until_last = until_last
+        self._held: Callable[[], None] | None = None
 
     def saves(self, name: str) -> bool:
         """Tell whether a tensor of the state dict is saved."""
@@ -106,17 +112,31 @@ class ModelWriter:
                 _copy_model(self._folder, self._folder / _EARLIER_BEST)
             self._best = value
             about |= {"by": by, "best": value}
-        elif self.keep == "none" or not last:
+        elif self.keep == "none" or not (last or (step and self._until_last)):
             return
-        _write_tensors(self._folder / WEIGHTS, state())
-        if kept := {name: _storable(each) for name, each in self.server_tensors().items()}:
-            _write_tensors(self._folder / SERVER_TENSORS, kept)
+        about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
+        of_server = {name: _storable(each) for name, each in self.server_tensors().items()}
+        write = partial(self._write, state(), of_server, about)
+        self._held = write if self.keep == "last" and not last and self._until_last == "hold" else None
+        if not self._held:
+            write()
+
+    def write_held(self) -> bool:
+        """Write the model of the last evaluation, as a run is stopped. Return False if a model is lost instead."""
+        write, self._held = self._held, None
+        if write:
+            write()
+        return self.keep != "last" or bool(self._until_last or self.step)
+
+    def _write(self, state: dict[str, torch.Tensor], of_server: dict[str, torch.Tensor], about: dict[str, Any]) -> None:
+        _write_tensors(self._folder / WEIGHTS, state)
+        if of_server:
+            _write_tensors(self._folder / SERVER_TENSORS, of_server)
         if self._exporter is not None:
             _export(self._exporter, self._folder / EXPORT)
         if self._preprocessing:
             write_json(self._folder / PREPROCESSING, self._preprocessing)
-        self.step = step
-        about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
+        self.step = about["step"]
         write_json(self._folder / ABOUT, finite(plain({"format": FORMAT, **about})))
 
     def write_private(self, clients: Iterable[dict[str, torch.Tensor]]) -> None:
@@ -172,9 +192,9 @@ def _export(exporter: Exporter, folder: Path) -> None:
     """Write to a temporary folder first, so that no reader finds half a file."""
     try:
         folder.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=f".{folder.name}-", dir=folder.parent) as partial:
-            exporter.write(Path(partial))
-            for file in Path(partial).iterdir():
+        with tempfile.TemporaryDirectory(prefix=f".{folder.name}-", dir=folder.parent) as temporary:
+            exporter.write(Path(temporary))
+            for file in Path(temporary).iterdir():
                 if file.is_dir():  # further chat templates
                     shutil.rmtree(folder / file.name, ignore_errors=True)
                 file.replace(folder / file.name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Self
 
@@ -26,6 +26,7 @@ from kuiper.record.perf import TrainingPerf
 from kuiper.record.perf_file import PerfFile
 from kuiper.record.time_share import SLOW_EVALUATION, SLOW_READING, TimeShare
 from kuiper.record.trackers import Trackers
+from kuiper.record.trackers.user_log import logged
 from kuiper.record.train_clock import TrainClock
 from kuiper.record.weight_changes import WeightChanges
 
@@ -48,6 +49,7 @@ class Recorder:
         log: a logger whose JSON lines go to stderr, which the agent keeps as the process's log.
         metrics: for events that have no method here: `metrics.event("late", node=3)`.
         reading_advice: the remedy in the warning about slow reading; without one, there is no warning.
+        after_trackers: contexts that `close` ends once the trackers are closed.
 
     Raises:
         RecordError: from every method, when something cannot be written.
@@ -78,6 +80,7 @@ class Recorder:
         self.reading_advice = ""
         self._on_divergence = on_divergence
         self._trackers = Trackers((), folder, {}, self.log)
+        self.after_trackers = ExitStack()
         self._unit = unit
         self._ended = False
         self._on_progress: Callable[[], None] = lambda: None
@@ -221,7 +224,8 @@ class Recorder:
         diverges = self._diverges(step, values.get("loss"))
         before, self._cpu = self._cpu, time.process_time()
         with self._noting_absences():
-            self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **self._mark())
+            more = self._mark() | logged(step)
+            self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **more)
         self.train_clock.last_recorded = values.get("train_clock")
         self._ending.see_step(step, values | self._seconds)
         self._attack_totals.add(values)
@@ -310,7 +314,8 @@ class Recorder:
             scores["train_clock"] = train_clock
         diverges = self._diverges(step, loss, "test loss")
         self._note_misses()
-        self.metrics.event("evaluation", step=step, **scores, **self._mark(), digest=digest, score=self._score)
+        marks = self._mark() | logged(step)
+        self.metrics.event("evaluation", step=step, **scores, **marks, digest=digest, score=self._score)
         short = {name: value for name, value in scores.items() if name not in LONG}
         self.log.info("evaluation", extra={"step": step, "unit": self._unit, **short, **self._mark()})
         if self._perf is not None:
@@ -343,4 +348,5 @@ class Recorder:
     def close(self) -> None:
         """Close the trackers and metrics.jsonl; closing twice is fine."""
         self.close_trackers()
+        self.after_trackers.close()
         self.metrics.close()

@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,7 +23,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
-from kuiper.errors import FINAL, QuorumLost
+from kuiper.errors import FINAL, QuorumLost, RecordError
 from kuiper.files.caveats import BYPASSED, NO_EFFECT, UNCHECKED
 from kuiper.files.starting import announce
 from kuiper.files.wandb_run import trackers_of_job
@@ -30,6 +31,7 @@ from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.device import device_of, fallback_warning, name_of
+from kuiper.learner.saved import ModelWriter
 from kuiper.link import Link
 from kuiper.link.build import local_links
 from kuiper.link.placement import Placement
@@ -38,6 +40,7 @@ from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.inputs import recording_inputs
+from kuiper.record.trackers.user_log import capturing_wandb, logged
 from kuiper.record.train_clock import TrainClock
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
@@ -111,17 +114,22 @@ class Process:
         found = environment(running(), config["job"].get("git")) | {"device": name_of(self.device)}
         write_json((run_dir if rank == 0 else self.folder) / "environment.json", found)
         self.unit = registry.unit(self.conf)
-        self.builder = Builder(config)
+        with ExitStack() as stack:  # before the user's modules are imported, which may bind `wandb.log`
+            stack.enter_context(capturing_wandb(config, rank == 0 and "wandb" in trackers_of_job(config)))
+            self.builder = Builder(config)
+            score, capture = self.builder.leading, stack.pop_all()
         self.recorder = Recorder(
             self.folder,
             self.plan[rank]["name"],
             self.header() if rank == 0 else None,
             self.builder.values.on_divergence,
             self.unit,
-            self.builder.leading,
+            score,
         )
+        self.recorder.after_trackers.push(capture)
         self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._on_phase
         self._activity: WorkerActivity | None = None
+        self._saved = ModelWriter()
         if rank == 0:
             self.recorder.train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
         warning = fallback_warning() if (self.plan[rank]["device"], self.device) == ("auto", "cpu") else ""
@@ -194,7 +202,7 @@ class Process:
         self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
             write_label_counts(builder, learner, self.folder)
-        saved = builder.model_writer(learner.data, self.folder, learner.model.module)
+        saved = self._saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
         if self._start.parent:
             self._start.parent.set_model(job.theta)
@@ -263,6 +271,11 @@ class Process:
         """
 
         def end() -> None:
+            try:
+                if self.rank == 0 and not self._saved.write_held():
+                    self.recorder.log.warning("a stop saves a large or pretrained model only with `save_model: last`")
+            except RecordError as error:
+                self.recorder.log.warning("the model is not saved: %s", error.message)
             self.recorder.close_trackers()
             leave()
 
@@ -275,6 +288,7 @@ class Process:
             end()
 
     def _start_clocks(self) -> None:
+        logged(None)  # drops the values of checks and warm-up calls
         self._pulse.start()
         if self._timer:
             self._timer.start(self.checkpoints.step)

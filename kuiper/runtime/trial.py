@@ -37,6 +37,7 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
+from kuiper.record.trackers.user_log import capturing_wandb
 from kuiper.runtime.build import Builder, inferred
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
@@ -72,7 +73,7 @@ def trial(
     log.addHandler(kept)
     inferred.log.addHandler(announced := _Kept(logging.INFO))
     try:
-        with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
+        with capturing_wandb(config), tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
             tried = _Trial(config, Path(folder))
             tried.has_data = steps or tried.builder._keep_to_this_machine()
             tried.run_model() if only_model else tried.run()

@@ -15,6 +15,7 @@ import torch
 
 from kuiper import registry
 from kuiper.config.bounds.fragments import synchronization_period
+from kuiper.files.wandb_run import untracked
 from kuiper.record.metrics import read_metrics
 from kuiper.runtime.process import Process
 
@@ -43,11 +44,11 @@ def compute_limit(seconds: float) -> Iterator[None]:
 def first_round(config: Mapping[str, Any]) -> dict[str, int]:
     """Simulate the first round of a job with the user's server, and return `message_sizes`; {} if it takes too long."""
     job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": 1, "parent": None}
-    conf = config["conf"] | {"tracker": [], "pool": None, "save_model": "none", "eval_interval": 1, "stop_at": None}
+    conf = config["conf"] | {"pool": None, "save_model": "none", "eval_interval": 1, "stop_at": None}
     here = config["processes"][0] | {"device": "cpu", "nodes": []}
     with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
         Path(folder, here["name"]).mkdir()
-        process = Process({**config, "job": job, "conf": conf, "processes": [here]}, Path(folder), 0)
+        process = Process(untracked({**config, "job": job, "conf": conf, "processes": [here]}), Path(folder), 0)
         try:
             with process.recorder, compute_limit(ROUND_SECONDS):
                 process.run()
@@ -79,12 +80,12 @@ def _from_first(config: Mapping[str, Any], taken: int, steps: int) -> tuple[floa
     if period := synchronization_period(algorithm):  # too long to wait for: synchronize in every step
         taken, exchanges = max(taken, algorithm["fragments"]), math.ceil(steps / period)
         conf = conf | {"algorithm": algorithm | {"local_steps": algorithm["fragments"], "delay": 0}}
-    short: dict[str, Any] = {f"{registry.unit(conf)}s": taken, "epochs": None, "eval_interval": taken, "tracker": []}
+    short: dict[str, Any] = {f"{registry.unit(conf)}s": taken, "epochs": None, "eval_interval": taken}
     here = placed | {"device": placed["device"].partition(":")[0] if torch.cuda.is_available() else "cpu"}
     with tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
         Path(folder, here["name"]).mkdir()
         begun = time.time()
-        process = Process({**config, "conf": conf | short, "processes": [here]}, Path(folder), 0)
+        process = Process(untracked({**config, "conf": conf | short, "processes": [here]}), Path(folder), 0)
         with process.recorder:
             process.run()
         events = list(read_metrics(process.recorder.metrics.path))

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import itertools
+import math
 import os
+import re
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from hydra.core.override_parser.overrides_parser import OverridesParser
-from hydra.core.override_parser.types import Glob, Override, QuotedString, RangeSweep
+from hydra.core.override_parser.types import Glob, Override, OverrideType, QuotedString, RangeSweep, ValueType
 from hydra.errors import HydraException
 
 from kuiper.spec import schema
@@ -24,18 +27,26 @@ from kuiper.spec.study import MAX_CELLS
 
 def parse(
     arguments: Sequence[str], multirun: bool, document: Document, folder: Path, names: Names
-) -> tuple[list[Edit], list[Override]]:
-    """Return the edits of values, and the selections of files for the defaults list. Problems go to `document`."""
+) -> tuple[list[Edit], list[Override | Edit], list[str]]:
+    """Return the edits of values, the selections of files for the defaults list, and warnings.
+
+    A sweep over the files of a folder is among the selections, as an edit. Problems go to `document`.
+    """
     parser = OverridesParser.create()
-    edits, selections = [], []
+    edits, selections, warnings = [], list[Override | Edit](), list[str]()
     for text in arguments:
         location = f"{ARGUMENT}{text if text.isprintable() else repr(text)}`"
         try:
             override = parser.parse_override(text)
             is_folder = _selects_file(override, folder, names)
             if override.is_sweep_override():
-                _check_sweep(override, location, multirun, is_folder)
-            if is_folder:
+                _check_sweep(override, location, multirun)
+                warnings += [f"warning: {location}: {line}" for line in _range_warnings(override, text, parser)]
+            if is_folder and override.is_sweep_override():
+                files = sorted(path.stem for path in (folder / override.key_or_group).glob("*.y*ml"))
+                sweep = _edit(override, text, location, files)
+                selections.append(replace(sweep, value=[*map(str, sweep.value)]))
+            elif is_folder:
                 selections.append(override)
             else:
                 edits.append(_edit(override, text, location, _options(override, document, folder, names)))
@@ -45,7 +56,29 @@ def parse(
             reason = str(error).partition("\n")[0] or "unexpected character"
             remedy = "quote the value, as in \"key='a value'\", or give it as YAML with -o key=value"
             document.problems.append(Problem(location, "", f"is not in Hydra's override syntax: {reason}", remedy))
-    return edits, selections
+    return edits, selections, warnings
+
+
+def selection(sweep: Edit, name: str) -> Override:
+    """Return the selection of one of the files of a sweep."""
+    kind = OverrideType.ADD if sweep.prefix else OverrideType.CHANGE
+    return Override(kind, sweep.key, ValueType.ELEMENT, name, input_line=f"{sweep.prefix}{sweep.key}={name}")
+
+
+def _range_warnings(override: Override, text: str, parser: OverridesParser) -> list[str]:
+    """Warn if Hydra's rounding lets a range include its end, or if its `sort` gives other values than the range has."""
+    swept, written = override.value(), re.search(r"range\([^()]*\)", text)
+    if not (isinstance(swept, RangeSweep) and written) or re.search(r"(int|float)\(", text):
+        return []
+    plain: Any = parser.parse_override(f"key={written[0]}").value()
+    before_end = (each for each in plain.range() if abs(each - plain.stop) > 1e-9 * abs(plain.step))
+    digits = 9 - math.floor(math.log10(abs(plain.step)))
+    expected, values = (sorted(round(each, digits) for each in some) for some in (before_end, swept.range()))
+    if values == expected:
+        return []
+    cause = "has other values after `sort`" if "sort(" in text else "includes its end"
+    shown, meant = (",".join(map(str, some)) for some in (values, expected))
+    return [f"as in Hydra, the range {cause}: {shown}; to avoid that, write {override.get_key_element()}={meant}"]
 
 
 def _selects_file(override: Override, folder: Path, names: Names) -> bool:
@@ -60,11 +93,11 @@ def _selects_file(override: Override, folder: Path, names: Names) -> bool:
     return True
 
 
-def _check_sweep(override: Override, location: str, multirun: bool, is_folder: bool) -> None:
+def _check_sweep(override: Override, location: str, multirun: bool) -> None:
     key, sweep = override.key_or_group, override.value()
     if not multirun:
         message, remedy = "has several values", "add -m to run one job per value; a key that takes a list needs [a,b]"
-    elif is_folder or override.is_delete() or key.removeprefix("job_conf.").partition(".")[0] in schema.SPEC:
+    elif override.is_delete() or key.removeprefix("job_conf.").partition(".")[0] in schema.SPEC:
         message, remedy = "cannot be swept: a study varies only values of job_conf", "submit once per value"
     elif override.is_interval_sweep():
         message, remedy = "is a continuous interval", "list the values, or write range(start,stop,step)"

@@ -66,7 +66,9 @@ def inherit(
     if options:
         merged, order = files.compose(selections, options)
     _replace_names(merged, settings)
-    document.locations, document.files = {}, order
+    document.locations, document.files, document.file_values = {}, order, settings
+    document.dropped = files.dropped[tuple(options.items())]
+    document.digests = {path: digest for each in files.documents.values() for path, digest in each.digests.items()}
     document.data = Node(merged.value, document.name).plain(document.locations)
     document.locations.update({edit.path: edit.location for edit in selecting.values()})  # This fixes a grid's axis.
     for added in (selection for selection in selections if selection.key_or_group in files.keys):
@@ -78,6 +80,14 @@ def inherit(
         if edit not in replacing or edit.path not in (one.path for one in selecting.values())
     ]
     return remaining, [warning for warning in unread if warning]
+
+
+def _dropped_by(new: Node, old: Node, names: Names) -> list[tuple[str, Node]]:
+    """Return the settings of `old` for the groups of which `new` names another choice, without giving a mapping."""
+    before, after = (spec.children.get("job_conf", Node(None, "")).children for spec in (old, new))
+    chosen = {group: node.value for group, node in after.items() if group in names and isinstance(node.value, str)}
+    changed = {group for group, name in chosen.items() if choice_of(old, group, names) not in (None, name)}
+    return [(key, deepcopy(node)) for key, node in before.items() if key.partition(".")[0] in changed]
 
 
 def _study_parts(spec: Node, name: str) -> list[Node]:
@@ -125,6 +135,8 @@ class _Files:
         self.keys = folder_keys(folder, names)
         self.groups = self.keys & names.keys()
         self.documents = {PRIMARY: spec}
+        self.dropped: dict[tuple[tuple[str, str], ...], list[tuple[str, Node]]] = {}
+        """By the options of a composition, see `Document.dropped`."""
         self.absent = ""
         """The latest config path that was not found."""
 
@@ -140,7 +152,9 @@ class _Files:
         nodes = [self.content(entry.config_path or "", entry.package or "", entry.parent) for entry in entries]
         nodes = [self.with_choice(path, node, nodes) for path, node in zip(paths, nodes, strict=True)]
         merged = Node({}, self.spec.location())
+        dropped = self.dropped[tuple(options.items())] = []
         for node in nodes:
+            dropped += _dropped_by(node, merged, self.names)
             merged = merge(merged, deepcopy(node), self.names)
         for key, option in options.items():  # A later file may set parameters, but may not undo an override's choice.
             node = dict(zip(paths, nodes, strict=True)).get(f"{key}/{option}", merged)

@@ -129,6 +129,7 @@ class Spec:
         host_files: contents of the host files for "servers" and "workers".
         smoke_test: True if the job was shortened to two steps or rounds.
         parent: of a fork, what config.yaml records as `job.parent`.
+        variants: if the study sweeps files such as `+experiment=a,b`, the spec with each (folder, file) selected.
     """
 
     job_name: str = declare(
@@ -216,6 +217,7 @@ class Spec:
     host_files: dict[str, bytes] = field(default_factory=dict, repr=False, compare=False)
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
+    variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
 
     def location(self, *path: str | int) -> str:
         """Return the location of a key, such as "conf.yml:12", or that of the enclosing block."""
@@ -260,8 +262,18 @@ class Spec:
         """Return the spec with its spare hosts among the workers, for commands that prepare hosts."""
         return replace(self, worker_ips=[*self.worker_ips, *self.recover.spares]) if self.recover else self
 
+    def variant_of(self, cell: Cell | None) -> Spec:
+        """Return the spec with the files that a cell selects; this one if the study sweeps none."""
+        folders = [folder for folder, _ in next(iter(self.variants), ())]
+        return self.variants[tuple((each, cell.settings[each]) for each in folders)] if cell and folders else self
+
     def _of(self, cell: Cell) -> Spec:
         """Return the spec of one cell, in which errors name the line of its values in the study."""
+        if self.variants:
+            variant, folders = self.variant_of(cell), dict(next(iter(self.variants)))
+            settings = {key: value for key, value in cell.settings.items() if key not in folders}
+            selected = replace(self, job_conf=variant.job_conf, document=variant.document, variants={})
+            return replace(selected._of(replace(cell, settings=settings)), cell=cell)
         moved = {
             ("job_conf", key, *path[len(origin) :]): location
             for key, origin in cell.origin.items()
@@ -289,7 +301,8 @@ class Spec:
         lengths = [key for key in LENGTHS if self.job_conf.get(key) is not None]
         if len(lengths) == 1:  # if not, composing says what is wrong
             conf["rounds" if lengths == ["rounds"] else "steps"] = 2
-        return replace(self, job_conf=conf, smoke_test=True)
+        variants = {files: variant.smoke() for files, variant in self.variants.items()}
+        return replace(self, job_conf=conf, smoke_test=True, variants=variants)
 
     @property
     def here(self) -> Address:

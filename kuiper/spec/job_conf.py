@@ -209,7 +209,8 @@ class JobConf:
         "time without any traffic after which a host counts as lost", default=30, low=3, high=3600
     )
     tracker: list[str] = declare(
-        "experiment trackers beside metrics.jsonl; {wandb: {mode: online, project: NAME, entity: NAME}} uploads",
+        "experiment trackers beside metrics.jsonl; {wandb: {mode: online, project: NAME, entity: NAME}} uploads; "
+        "it also takes name, group and tags",
         default="none",
         literals=("none", *TRACKERS),
         pattern="none|" + "|".join(TRACKERS),

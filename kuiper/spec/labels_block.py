@@ -8,13 +8,13 @@ from typing import Any
 
 import yaml
 
-from kuiper.files.display_names import DisplayNames, same_key, same_value
+from kuiper.files.display_names import DisplayNames, names_value, same_key
 from kuiper.spec import schema
 from kuiper.spec.launcher_block import Reader
 from kuiper.spec.study import Study
 
 BLOCK = "labels"
-EXTRA_AXES = ("mode", "fork", "hosts", "code", "variant")
+EXTRA_AXES = ("mode", "fork", "hosts", "inputs", "code", "variant")
 """Axes of a comparison that are no keys of job_conf."""
 
 
@@ -35,7 +35,7 @@ def read(reader: Reader, block: Mapping[Any, Any], study: Study | None, job_conf
         else:
             labels[f"{key}{equals}{value}"] = text if isinstance(text, str) else _as_typed(reader, entry, text)
             values = next((each for axis, each in axes.items() if same_key(axis, key)), None)
-            if study and (values is None or (equals and not any(same_value(value, one) for one in values))):
+            if study and (values is None or (equals and not any(names_value(value, one) for one in values))):
                 has = f"{key} has the values {', '.join(values)}" if values else f"its keys are {', '.join(axes)}"
                 reader.notes.append(f"warning: the label of {entry} matches nothing in this study: {has}")
     names = DisplayNames(labels)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,9 +16,10 @@ from kuiper.spec import entries, hostfile, kuiper_conf, labels_block, launcher_b
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Recover, Spec, Worker
 from kuiper.spec.merge import Names
-from kuiper.spec.overrides import apply, axis, option
+from kuiper.spec.overrides import Edit, apply, axis, option
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
+from kuiper.spec.study import MAX_CELLS
 from kuiper.spec.validation import default_of
 
 Advise = Callable[[str, Mapping[str, Any]], str]
@@ -33,6 +37,7 @@ def read(
     advise: Advise,
     arguments: Sequence[str] = (),
     multirun: bool = False,
+    selected: Mapping[str, str] | None = None,
 ) -> tuple[Spec, list[Problem], set[str]]:
     """Read conf.yml, be it Kuiper's own or ours, and lay `key=value` options over it.
 
@@ -44,6 +49,7 @@ def read(
         host_files: "servers", "workers" -> a host file instead of ps_ip, worker_ips.
         choices: returns the choices of each group; called only where they are needed.
         arguments: overrides in Hydra's syntax, applied last. They may be sweeps if `multirun` is set.
+        selected: for each folder whose files are swept, the one to read; None reads all as `Spec.variants`.
 
     Returns:
         The spec, everything that is wrong in it outside of job_conf, and the keys of groups whose choice in
@@ -54,6 +60,7 @@ def read(
         UsageError: an option is not of the form key=value.
     """
     document.require_mapping()
+    written = deepcopy(document) if multirun else document
     reader = _Reader(document, advise)
     theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     document.flatten_job_conf()
@@ -63,15 +70,23 @@ def read(
             with reader.collecting():
                 edits.append(parse(text))
     if arguments or "defaults" in document.data:
-        from kuiper.spec.arguments import parse as parse_arguments  # these two import Hydra
+        from kuiper.spec.arguments import parse as parse_arguments  # these import Hydra
+        from kuiper.spec.arguments import selection
         from kuiper.spec.inheritance import inherit
 
-        trailing, selections = parse_arguments(arguments, multirun, document, path.parent, choices())
+        trailing, files, reader.notes = parse_arguments(arguments, multirun, document, path.parent, choices())
+        sweeps = [each for each in files if isinstance(each, Edit)]
+        if sweeps and selected is None:
+            again = (overrides, axes, simulate, host_files, choices, advise, arguments, multirun)
+            return _with_variants(sweeps, lambda selected: read(path, deepcopy(written), *again, selected))
+        selections = [selection(one, (selected or {})[one.key]) if isinstance(one, Edit) else one for one in files]
         edits += trailing
         appends = any(edit.is_sweep and edit.prefix == "+" and (path.parent / edit.key).is_dir() for edit in trailing)
         if selections or appends or "defaults" in document.data:
-            edits, reader.notes = inherit(document, path.parent, choices(), selections, edits)
+            edits, unread = inherit(document, path.parent, choices(), selections, edits)
+            reader.notes += unread
             theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
+        edits += [replace(sweep, prefix="") for sweep in sweeps]
     if theirs:
         replaced = [edit.key for edit in edits if edit.prefix != "~"]
         notes, reader.unresolved = kuiper_conf.translate(document, choices(), replaced)
@@ -82,6 +97,27 @@ def read(
         with reader.collecting():
             apply(edit, document, choices)
     return reader.spec(path, simulate), reader.problems, {f"job_conf.{group}" for group in reader.unresolved}
+
+
+def _with_variants(
+    sweeps: Sequence[Edit], read_with: Callable[[Mapping[str, str]], tuple[Spec, list[Problem], set[str]]]
+) -> tuple[Spec, list[Problem], set[str]]:
+    """Read a spec once for each combination of the files that are swept. These may differ only in job_conf."""
+    if not 0 < (count := math.prod(len(sweep.value) for sweep in sweeps)) <= MAX_CELLS:
+        message, remedy = f"selects {count} files", f"name 1 to {MAX_CELLS:,} files of that folder"
+        raise InvalidSpec([Problem(sweeps[0].location, sweeps[0].key, message, remedy)])
+    combinations = itertools.product(*([(sweep.key, name) for name in sweep.value] for sweep in sweeps))
+    found = {files: read_with(dict(files)) for files in combinations}
+    variants = {files: spec for files, (spec, _, _) in found.items()}
+    first, _, unresolved = next(iter(found.values()))
+    problems = [problem for _, some, _ in found.values() for problem in some]
+    for files, spec in variants.items():
+        data = [{**each.document.data, "job_conf": None, "study": each.study} for each in (first, spec)]
+        if key := next((key for key in data[0] | data[1] if data[0].get(key) != data[1].get(key)), None):
+            message = f"cannot be swept: selecting {' and '.join(name for _, name in files)} also changes {key}"
+            problems.append(Problem(sweeps[0].location, sweeps[0].key, message, "submit once per value"))
+    notes = list(dict.fromkeys(note for spec in variants.values() for note in spec.notes))
+    return replace(first, variants=variants if first.study else {}, notes=notes), problems, unresolved
 
 
 class _Reader:

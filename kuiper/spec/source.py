@@ -7,6 +7,7 @@ are text. Tags, duplicate keys and documents that expand without bound are refus
 from __future__ import annotations
 
 import difflib
+import hashlib
 import os
 import re
 import reprlib
@@ -32,6 +33,10 @@ KeyPath = tuple[str | int, ...]
 ARGUMENT = "argument `"
 OVERRIDES = ("-o ", ARGUMENT)
 """Prefixes of the location of a value from the command line: an option, or a trailing argument."""
+MOVE_TO_MODULE = (
+    "a job imports its code by name: move it into a module such as mine.py, "
+    "write {'_target_': 'mine.NAME'}, and add 'mine' to `allow`"
+)
 
 
 @dataclass
@@ -47,6 +52,9 @@ class Document:
         words: "group.parameter" -> its name in a file with words of its own, as Kuiper's.
         replaced: key of job_conf -> the `Node` that it held before an override named a choice.
         files: the names of the files that a defaults list merged into it, in that order.
+        dropped: each key of job_conf and its `Node` that one of these files dropped by naming another choice.
+        file_values: key of job_conf -> the name of each file that the study names -> the value in it.
+        digests: of the settings in each file that was read for it, by absolute path. Comments do not count.
     """
 
     name: str
@@ -57,6 +65,9 @@ class Document:
     words: dict[str, str] = field(default_factory=dict)
     replaced: dict[str, Any] = field(default_factory=dict)
     files: list[str] = field(default_factory=list)
+    dropped: list[tuple[str, Any]] = field(default_factory=list)
+    file_values: dict[str, dict[str, Any]] = field(default_factory=dict)
+    digests: dict[str, str] = field(default_factory=dict)
 
     def location(self, *path: str | int) -> str:
         """Return the location of the key at `path`, or of its nearest ancestor that has one."""
@@ -161,16 +172,29 @@ def written(data: Mapping[str, Any], name: str) -> Document:
     Raises:
         InvalidSpec: it holds something that YAML has no plain form for, or itself.
     """
-    try:
-        text = dump(data)
-    except yaml.representer.RepresenterError as error:
-        odd = error.args[-1]
-        raise _invalid(
-            name, f"holds {reprlib.repr(odd)} of type {type(odd).__name__}", "give text, numbers, lists and dicts"
-        ) from None
-    except RecursionError:
-        raise _invalid(name, f"nests deeper than {MAX_DEPTH} levels", "write it flatter") from None
-    return parse(text, name, lines=False)
+    return parse(dump(_builtin(data, name, ())), name, lines=False)
+
+
+def _builtin(value: Any, name: str, path: KeyPath) -> Any:
+    """Return a value in builtin types. NumPy's numbers become Python's, and arrays and ranges become lists."""
+    if len(path) > MAX_DEPTH:
+        raise _invalid(name, f"nests deeper than {MAX_DEPTH} levels", "write it flatter")
+    if type(value).__module__ == "numpy" and hasattr(value, "tolist"):
+        value = value.tolist()
+    if isinstance(value, Mapping):
+        return {_builtin(key, name, path): _builtin(item, name, (*path, key)) for key, item in value.items()}
+    if isinstance(value, list | tuple | range):
+        items = [_builtin(item, name, (*path, index)) for index, item in enumerate(value[: MAX_NODES + 1])]
+        return tuple(items) if isinstance(value, tuple) else items
+    if type(value) in (str, int, float, bool, type(None)):
+        return value
+    remedy = "give text, numbers, lists and dicts"
+    if callable(value):
+        module, function = getattr(value, "__module__", "__main__"), getattr(value, "__qualname__", "")
+        is_importable = module != "__main__" and function.isidentifier()
+        remedy = f"name it as text: {{'_target_': '{module}.{function}'}}" if is_importable else MOVE_TO_MODULE
+    message = f"is {reprlib.repr(value)} of type {type(value).__name__}"
+    raise _invalid(name, message, remedy, ".".join(map(str, path)))
 
 
 def load(path: str | Path) -> Document:
@@ -199,6 +223,7 @@ def load(path: str | Path) -> Document:
     document = parse(text, name)
     if document.data is None:
         raise _invalid(name, "is empty", "`kuiper init --local 2 other.yml` writes a first one")
+    document.digests[os.path.abspath(path)] = hashlib.sha256(repr(document.data).encode()).hexdigest()[:16]
     return document
 
 

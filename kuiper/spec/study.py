@@ -110,6 +110,7 @@ class Study:
         search: its candidates are one of the axes; None without one.
         parallel: runs at once on a host; None: as many as fit.
         on_workers: whether each job is a simulation on a host of the workers, instead of on this machine.
+        file_values: see `Document`. A value from a file is called by the file's name.
     """
 
     axes: tuple[Axis, ...]
@@ -119,6 +120,7 @@ class Study:
     parallel: int | None = None
     on_workers: bool = False
     search: Search | None = None
+    file_values: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
     cells: tuple[Cell, ...] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -136,7 +138,15 @@ class Study:
 
     def labels(self) -> dict[str, list[str]]:
         """Return the short text of every value of each key."""
-        return {key: short_values(axis.values[key]) for axis in self.axes for key in axis.values}
+        return {key: self._texts(key, axis.values[key]) for axis in self.axes for key in axis.values}
+
+    def _texts(self, key: str, values: Sequence[Any]) -> list[str]:
+        texts, files = short_values(values), self.file_values.get(key, {})
+        named = [
+            next((name for name in files if files[name] == value), text)
+            for value, text in zip(values, texts, strict=True)
+        ]
+        return named if len(set(named)) >= len(set(texts)) else texts
 
     def excluding(self, rule: Mapping[str, Any]) -> int:
         """Return how many combinations a part of `exclude` matches."""

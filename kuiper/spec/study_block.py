@@ -43,7 +43,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
         if block and not given and not reader.document.problems:
             reader.problem((BLOCK,), "has no grid", "add what to compare: `grid: {aggregator: [median, multi_krum]}`")
         return None
-    study = Study(tuple(axes), only=only)
+    study = Study(tuple(axes), only=only, file_values=reader.document.file_values)
     if study.size > MAX_CELLS:
         lengths = " x ".join(f"{len(axis)} {'+'.join(axis.values)}" for axis in axes)
         longest = max(axes, key=len)

@@ -21,6 +21,12 @@ SAVED = Path("ps", "model.safetensors")
 """The trained model in a run directory."""
 
 
+def beside_spec(given: Any, spec_folder: Path) -> Any:
+    """Return a relative `init_from` in full if it exists beside the spec, and not in the working directory."""
+    is_beside = isinstance(given, str) and not os.path.exists(given) and os.path.exists(spec_folder / given)
+    return os.path.normpath(spec_folder / given) if is_beside else given
+
+
 def weights_path(given: str) -> Path:
     """Return the file in full that `init_from` names: a file, or a run directory that has a trained model."""
     path = Path(expanded(given)).absolute()
@@ -54,7 +60,7 @@ def staged_name(record: Mapping[str, str]) -> str:
 
 def staged_weights(specs: Sequence[Spec]) -> dict[str, Path]:
     """Return the files that some jobs start from, by their names in a snapshot."""
-    records = [weights_record(spec.job_conf.get("init_from")) for spec in specs]
+    records = [weights_record(beside_spec(spec.job_conf.get("init_from"), spec.path.parent)) for spec in specs]
     files = {staged_name(record): Path(record["file"]) for record in records if record}
     beside = {str(Path(name).with_name(PREPROCESSING)): preprocessing_file(file) for name, file in files.items()}
     parents = [spec.parent for spec in specs if spec.parent]

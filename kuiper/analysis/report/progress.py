@@ -12,7 +12,7 @@ import numpy as np
 from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import TIMES, disturbance_notes, time_axis, time_text
-from kuiper.analysis.curves import Curve, mean_curve
+from kuiper.analysis.curves import Curve, mean_curve, repeats
 from kuiper.analysis.entries import cost_named, entries
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.groups import compression_notes, fork_notes
@@ -21,7 +21,7 @@ from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.study import Runs
+from kuiper.analysis.study import Runs, figure_names
 from kuiper.analysis.style import Width
 from kuiper.analysis.tables import combinations
 from kuiper.analysis.units import duration, number, size
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page heavy
 MOST_LINES = 14  # of a panel; more cannot be told apart
 MOST_PANELS = 12
-SAME = 0.02  # share of a panel's width by which two horizontal axes may differ and still give the same picture
 
 
 @dataclass(frozen=True)
@@ -48,11 +47,6 @@ class _Facet:
 
     title: str
     curves: dict[str, Curve]
-
-    def repeats(self, x: X, other: X) -> bool:
-        """Return True if one axis only rescales the other, as time and bytes do when all steps cost the same."""
-        first, second = (np.concatenate([curve.along(axis) for curve in self.curves.values()]) for axis in (x, other))
-        return bool(np.abs(first * second.max() - second * first.max()).max() <= SAME * first.max() * second.max())
 
     def panel(self, x: X, names: Sequence[str], title: str) -> Panel:
         """Return the panel of the curves that have these names, each with the style of its name."""
@@ -85,7 +79,7 @@ def _pictures(
     axes: list[X] = []
     for x in (X.ROUND, time_axis(every), X.BYTES):
         recorded = all(run.along(x) for run in every) and all(any(run.along(x)) for run in runs)
-        if recorded and not any(all(facet.repeats(x, shown) for facet in facets) for shown in axes):
+        if recorded and not any(all(repeats([*facet.curves.values()], x, shown) for facet in facets) for shown in axes):
             axes.append(x)
     axes = axes or [X.ROUND]  # a run has only its first evaluation
     most = max((len(curve.runs) for curve in curves), default=0)
@@ -110,7 +104,7 @@ def _pictures(
         yield Picture(name, caption, partial(_draw, panels, names))
         return
     for x in axes if facets else ():
-        each = " and ".join(map(every[0].display_names.key, axis_names(layout.columns)))
+        each = " and ".join(map(every[0].display_names.words, axis_names(layout.columns)))
         panels = [facet.panel(x, names, facet.title) for facet in facets]
         caption = f"{before}{measured} against {_spent(x, runs)}, a panel for each {each}: {seeds}.{marks}"
         drawing = partial(_draw, [panel for panel in panels if panel.curves], names)
@@ -134,7 +128,7 @@ def _draw(panels: Sequence[Panel], names: Sequence[str], width: Width) -> Figure
 
 def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
     """Return the curves of each column, in the order of the rows."""
-    facets, names = [], runs.display_names
+    facets, names = [], figure_names(runs)
     for column, values in combinations(runs, layout.columns).items():
         part = [run for run in runs if joined(runs.cell(run), layout.columns) == column]
         curves: dict[str, Curve] = {}

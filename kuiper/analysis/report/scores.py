@@ -84,11 +84,11 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
                 *tried,
             ]
         )
-    worst = f", the worst over {names.key(first.worst_over)}" if first.worst_over else ""
+    worst = f", the worst over {names.words(first.worst_over)}" if first.worst_over else ""
     by = " or ".join(dict.fromkeys(choice.by.label for choice in choices))
     counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
     caption = (
-        f"{names.key(first.over)} with the best {by}{worst}, mean over {counts[-1]} "
+        f"{names.words(first.over)} with the best {by}{worst}, mean over {counts[-1]} "
         f"seed{'s' if counts[-1] != 1 else ''}; and what the other values gave. Bold: chosen."
     )
     header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]

@@ -29,6 +29,7 @@ from kuiper.compat.configs import upgraded_config
 from kuiper.config import targets
 from kuiper.errors import SpecError, UsageError
 from kuiper.files.degraded import absences
+from kuiper.files.wandb_run import untracked
 from kuiper.identity.environment import drift, environment
 from kuiper.run import read_config
 from kuiper.spec.placement import FIRST, PlacedProcess
@@ -159,7 +160,7 @@ def replay(run: str | Path, step: int, allow: Sequence[str] = (), tell: Tell = l
         (folder / FIRST).mkdir()
         final = state.events("end")
         first = state.copy_checkpoint(min(step, final[-1]["step"] - 1) if final else step, config, folder)
-        config = _as_simulation(config, paths, on_gpu)
+        config = untracked(_as_simulation(config, paths, on_gpu))
         config["job"] |= {"allow": allowed, "spec_folder": str(beside)}
         config["job"]["replay"] = {"folder": temporary, "step": first} if first else None
         first = first or config["job"].get("parent", {}).get("step", 0)
@@ -199,9 +200,9 @@ def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str]) -> None:
 
 
 def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> dict[str, Any]:
-    """Return a run's configuration for one process on this machine that keeps and uploads nothing."""
+    """Return a run's configuration for one process on this machine that keeps nothing."""
     job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": None}
-    conf = config["conf"] | {"tracker": [], "pool": None, "checkpoint_interval": None, "save_model": "none"}
+    conf = config["conf"] | {"pool": None, "checkpoint_interval": None, "save_model": "none"}
     if conf.get("central_dp", {}).get("randomness") == "system":
         conf["central_dp"] = conf["central_dp"] | {"randomness": "seed"}
     if job.get("weights") and not os.path.exists(job["weights"]["file"]):

@@ -22,6 +22,7 @@ from kuiper.cluster.prepare.run_dirs import draft_jobs, refuse_duplicates
 from kuiper.cluster.prepare.run_files import File
 from kuiper.cluster.prepare.survey import unguarded
 from kuiper.cluster.prepare.trial_build import build_once
+from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
@@ -41,12 +42,15 @@ _SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation")
 """Keys on which the time of a step and its memory depend: jobs that agree in them are measured once."""
 
 
-def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False) -> list[dict[str, Any]]:
+def plan(
+    spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False, progress: Progress = silent
+) -> list[dict[str, Any]]:
     """Return the actions of a submit as plain data, one entry per job.
 
     Args:
         ask: ask the hosts for what only they know; otherwise no host is contacted.
         measure: build each job once on this machine, and time some steps of its model.
+        progress: receives the warnings about the spec.
 
     Returns:
         Per job: job_name, run_dir, mode, position (in the order of start), at_once (how many run
@@ -65,7 +69,7 @@ def plan(spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = 
         HostError: hosts that were asked cannot be reached, or are not fit for the spec.
     """
     values = secret_values(spec.secrets)
-    configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate)]
+    configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate, progress)]
     check_ports(configs[0], len(configs))
     if ask:
         refuse_duplicates([spec.job_name], project=Project.of_spec(spec))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -86,6 +87,7 @@ def job_files(
     files = attempt_files(job, config, orders, hosts, secrets, snapshot.record, written)
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel")}
     if registry.keeps_checkpoints(config):  # as YAML, because JSON would turn numeric keys into text
+        about["files"] = {os.path.relpath(path, spec.path.parent): each for path, each in spec.document.digests.items()}
         about["job_conf"] = source.dump(spec.job_conf)
         about["options"] = [key for key in spec.job_conf if spec.location("job_conf", key).startswith(source.OVERRIDES)]
     return [*files, setup_file(job, spec, about)]

@@ -83,7 +83,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
     for line in unused_values(spec, [*both, *((one, compose(one, simulate)) for one in reused)]):
-        progress(f"warning: {line}")
+        once(f"warning: {line}")
     return both
 
 

@@ -24,6 +24,7 @@ from kuiper.cluster.hosts.parallel import Session, in_batches, in_parallel
 from kuiper.cluster.prepare.findings import Finding
 from kuiper.cluster.prepare.preflight import missing_data
 from kuiper.cluster.prepare.survey import ask, ask_after_setup
+from kuiper.config.named_files import path_parameters
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError, SpecError, Unreachable
@@ -270,17 +271,17 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
 
 
 def follow_copies(spec: Spec, config: Mapping[str, Any]) -> None:
-    """Point a dataset that was found beside the spec at its copies, which are below each host's own home."""
+    """Point the files that were found beside the spec at their copies, which are below each host's own home."""
     dataset, beside = config["conf"]["dataset"], portable(spec.path.parent)
     is_copied = any(f"{path}/".startswith(f"{beside}/") or beside.startswith(f"{path}/") for path in spec.data)
     if is_copied and "_files_" in dataset and dataset.get("root") == str(spec.path.parent):
         dataset["root"] = beside
-    for parameter in dataset.get("_files_", {}):
-        given = dataset[parameter]
-        if isinstance(given, str) and Path(given).is_absolute() and given not in str(spec.job_conf):
+    for choice, parameter in path_parameters(config["conf"]):
+        given = choice[parameter]
+        if Path(given).is_absolute() and given not in str(spec.job_conf):
             path = Path(portable(Path(given)))
             if Path(given).is_relative_to(spec.path.parent) and any(map(path.is_relative_to, spec.data)):
-                dataset[parameter] = str(path)
+                choice[parameter] = str(path)
 
 
 def data_findings(host: Host, sources: Sequence[Source]) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -104,3 +105,13 @@ def whole_spec(job: Job, config: Mapping[str, Any], overrides: Sequence[str] = (
         document.forget(("job_conf", key))
         document.locations["job_conf", key] = f"-o {key}"
     return load(Path(setup["path"]), overrides, simulate, document=document)
+
+
+def edited_files(job: Job) -> list[str]:
+    """Return the files of a run's spec whose settings have changed since it was submitted."""
+    edited = []
+    for name, digest in (read_json(job.paths.setup) or {}).get("files", {}).items():
+        path = Path(setup_of(job)["path"]).parent / name
+        with suppress(InvalidSpec):  # It is gone, or is being edited.
+            edited += [name] if digest not in source.load(path).digests.values() else []
+    return edited

@@ -73,6 +73,7 @@ class Forwarder:
             if fetched or status.settled:
                 clean = status.state is State.SUCCEEDED or is_paused(status.early_end)
                 order = {"config": str(job.paths.config), "score": status.evaluation.get("score"), "limit": limit}
+                order["stopped"] = not clean and status.state is State.STOPPED
                 orders[str(first.folder)] = {**order, "failed": not clean if status.settled else None}
         if self._process and (self._process.poll() is not None or not running):
             self._close()

@@ -1,8 +1,8 @@
 """The process on the submitter that sends fetched metrics to wandb; see kuiper/cluster/watch/forwarder.py.
 
 Each line of its input is {rank 0's folder: order}. An order has `config`, the path of config.yaml; `score`; `limit`,
-the bytes of metrics.jsonl to send; and `failed`, which is null until the job has ended. It ends with its input, or with
-the first error, whose text is its last line.
+the bytes of metrics.jsonl to send; `failed`, which is null until the job has ended; and `stopped`. It ends with its
+input, or with the first error, whose text is its last line.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ class _Upload:
             self._lock = stack.pop_all()
         self.reader = PointReader.of(folder, config)
 
-    def close(self, failed: bool) -> None:
+    def close(self, failed: bool, stopped: bool = False) -> None:
         with self._lock:
-            self.tracker.finish(failed)
+            self.tracker.finish(failed, stopped)
 
 
 def _follow(folder: Path, order: Mapping[str, Any], uploads: dict[Path, _Upload]) -> None:
@@ -60,7 +60,7 @@ def _follow(folder: Path, order: Mapping[str, Any], uploads: dict[Path, _Upload]
     for point in uploads[folder].reader.new(order["limit"]):
         uploads[folder].tracker.log(*point)
     if order["failed"] is not None:
-        uploads.pop(folder).close(order["failed"])
+        uploads.pop(folder).close(order["failed"], order["stopped"])
         write_json(folder / STATE, {**json.loads((folder / STATE).read_bytes()), "forwarded": order["limit"]})
 
 

@@ -15,6 +15,7 @@ from kuiper.files.phases import PHASES
 _TRAFFIC = ("bytes_in", "bytes_out", "rows", "late")
 _COMPUTE = "seconds/compute"
 _LINES_AHEAD = 64
+_RESERVED = ("train/", "test/", "validation/", "traffic/", "seconds/", "by_time/", "_")
 _NO_METRICS = ("step", "time", "cpu", "diverged", formats.KEY)
 
 
@@ -128,7 +129,13 @@ class PointReader:
 def _point(event: Mapping[str, Any]) -> Point:
     name = _step_name if event["event"] == "step" else _evaluation_name
     numbers = {key: value for key, value in event.items() if isinstance(value, int | float) and key not in _NO_METRICS}
-    return Point(event["step"], {name(key): value for key, value in numbers.items()}, event["time"])
+    own = {users_name(key): value for key, value in event.get("logged", {}).items() if isinstance(value, int | float)}
+    return Point(event["step"], own | {name(key): value for key, value in numbers.items()}, event["time"])
+
+
+def users_name(key: str) -> str:
+    """Return the name of a value that the user has logged. It gets a prefix where it could replace one of kuiper's."""
+    return f"user/{key}" if key == "step" or key.startswith(_RESERVED) else key
 
 
 def _step_name(key: str) -> str:

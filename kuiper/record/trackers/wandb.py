@@ -26,15 +26,17 @@ from typing import Any
 import wandb
 
 from kuiper._base.score import Score
+from kuiper.agent.files import read
 from kuiper.files import degraded
 from kuiper.files.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.files.early_end import early_end_in, early_end_text, is_paused
-from kuiper.files.wandb_run import OFFLINE_RUNS, STATE, WandbRun
+from kuiper.files.wandb_run import OFFLINE_RUNS, STATE, WandbRun, with_variables
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
 from kuiper.record.privacy import epsilon_note
 from kuiper.record.trackers.ast_race import retry_interrupted_parses
-from kuiper.record.trackers.points import PointReader
+from kuiper.record.trackers.points import PointReader, users_name
+from kuiper.record.trackers.user_log import UserLog
 from kuiper.record.trackers.wandb_log import repair_all
 from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 
@@ -73,6 +75,8 @@ class Wandb:
             with self._optional("continue a run after a resume"):
                 first_step = repair_all(self._folder, run_id)
         self._run = run = _init(self._folder, self._config, self._chosen, run_id, **self._settings)
+        self._log_row = run.log
+        _share(run)
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
         if self._chosen.uploads:
             with self._optional("continue a run after a resume"):
@@ -116,7 +120,10 @@ class Wandb:
                 self._define_time_axis("test/train_clock" if "test/train_clock" in values else "test/clock")
             by_time = {} if score is None else {f"{_BY_TIME}/{self._score.name}": score}
             self._sent.add(step, evaluated, results)
-            self._run.log({"step": step, **values, **by_time, "_timestamp": time}, step=step, commit=evaluated)
+            if media := UserLog.active and UserLog.active.media.pop(step, None):
+                with self._optional("take a value of your `wandb.log`"):
+                    self._log_row({users_name(name): each for name, each in media.items()}, step=step, commit=False)
+            self._log_row({"step": step, **values, **by_time, "_timestamp": time}, step=step, commit=evaluated)
             self._first_step = step + evaluated  # after a rollback, the submitter reads the record again
             if evaluated:
                 with self._optional("tag the run"):
@@ -128,6 +135,7 @@ class Wandb:
     def _supersede(self, last_step: int) -> None:
         """End the run, which has steps that the job has discarded, and send the record up to a step to a new one."""
         run_id, successor = run_ids(self._folder, self._first_id)
+        _share(None)
         self._run.finish()
         self._sent.close()
         with self._optional(f"mark the run {run_id} as superseded"):
@@ -170,8 +178,8 @@ class Wandb:
         if present != (name in tags):
             self._run.tags = (*tags, name) if present else tuple(tag for tag in tags if tag != name)
 
-    def finish(self, failed: bool) -> None:
-        """Upload what is left, and end this run alone."""
+    def finish(self, failed: bool, stopped: bool = False) -> None:
+        """Upload what is left, and end this run alone. One that was stopped gets a tag, and has not failed."""
         for end in self._events("end"):
             if end["step"] + 1 < self._first_step:  # an earlier attempt got further
                 self._supersede(end["step"])
@@ -179,12 +187,21 @@ class Wandb:
             self._mark_degraded()
             self._mark_caveats()
             self._mark_early_end()
+            self._tag("stopped", stopped)
         self._sent.close()
-        self._run.finish(exit_code=int(failed))
+        _share(None)
+        self._run.finish(exit_code=int(failed and not stopped))
 
     def close(self, failed: bool) -> None:
-        self.finish(failed)
+        request = read(str(self._folder), "stop")  # `again` is a scheduler's preemption
+        self.finish(failed, stopped=failed and request is not None and not request.get("again"))
         wandb.teardown()  # its helper process ends with the run, not some time after it
+
+
+def _share(run: wandb.Run | None) -> None:
+    """Let the user's code reach a run, or none. This must come before a run ends, or wandb would disable its calls."""
+    if UserLog.active:
+        UserLog.active.use_run(run)
 
 
 def start(folder: Path, config: Mapping[str, Any]) -> Wandb:
@@ -200,7 +217,7 @@ def start(folder: Path, config: Mapping[str, Any]) -> Wandb:
 def start_forwarded(folder: Path, config: Mapping[str, Any]) -> Wandb:
     """Open a job's run on the submitter, beside other runs, and without the submitter's own hardware statistics."""
     chosen = WandbRun.of(config, os.environ)._replace(mode="online")
-    own = {"reinit": "create_new", "x_disable_stats": True, "x_disable_meta": True, "disable_git": True}
+    own = {"x_disable_stats": True, "x_disable_meta": True, "disable_git": True}
     known = {name: value for name, value in own.items() if _has_setting(name)}
     return Wandb(folder, config, chosen, config["job"]["run_id"], **known)
 
@@ -212,6 +229,7 @@ def fall_back(folder: Path, config: Mapping[str, Any], error: Exception) -> Wand
         raise error
     reason = " ".join(str(error).split()) or type(error).__name__
     log.warning("wandb cannot upload and logs offline; `kuiper collect` shows how to upload later: %s", reason)
+    _share(None)
     with suppress(Exception, SystemExit):  # its helper process may have died
         wandb.teardown(exit_code=1)
     write_json(folder / STATE, {**_state(folder), "offline": reason})
@@ -262,10 +280,13 @@ def _init(
     cell: Mapping[str, str] = job.get("cell") or {}
     values = [f"{axis}={value}" for axis, value in cell.items()]
     tags = [job["mode"], *(conf[group]["_name_"] for group in _TAGGED if group in conf), *values]
+    options = with_variables(job.get("wandb", {}), os.environ)
+    name = " ".join(filter(None, [options.get("name"), ",".join(values)])) or f"{job['job_name']} {job['run_id']}"
+    tags += options.get("tags", [])
     tags += ["fork"] if job.get("parent") else []
     tags += ["superseded"] if superseded else []
     suffix = " (superseded)" if superseded else ""
-    settings: dict[str, Any] = {"mode": chosen.mode, "silent": True, "console": "off", **more}
+    settings: dict[str, Any] = {"mode": chosen.mode, "silent": True, "console": "off", "reinit": "create_new", **more}
     if "WANDB_INIT_TIMEOUT" not in os.environ:
         settings["init_timeout"] = _TIMEOUT
     if chosen.uploads and _has_setting("finish_timeout_raises"):  # from wandb 0.27
@@ -277,8 +298,8 @@ def _init(
     return wandb.init(
         project=chosen.project,
         entity=chosen.entity,
-        group="superseded" if superseded else job.get("series") or job["job_name"],
-        name=(",".join(values) or f"{job['job_name']} {job['run_id']}") + suffix,
+        group="superseded" if superseded else options.get("group") or job.get("series") or job["job_name"],
+        name=name + suffix,
         id=run_id,
         resume="allow",
         dir=str(folder),

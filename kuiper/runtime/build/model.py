@@ -11,6 +11,7 @@ from typing import Any
 import torch
 
 from kuiper import random, registry
+from kuiper._base.memory.pieces import is_large
 from kuiper._base.score import Score
 from kuiper.boundary.facts import TRAIN_STEP
 from kuiper.boundary.seeding import seed_globals
@@ -193,7 +194,10 @@ class ModelBuilder(DataBuilder):
         if module is not None and (sources := source_digests(module, conf["model"]["_target_"])):
             about["sources"] = sources
         exporter = Exporter(module, self.preprocessor, data.names) if self.preprocessor and module else None
-        return ModelWriter(folder, keep, about, self.task.leading, exporter, preprocessing_of(data, about["dataset"]))
+        is_costly = exporter or module is None or is_large(sum(each.numel() for each in module.parameters()))
+        until_last = "hold" if not is_costly else "write" if self.values.save_model else ""
+        preprocessing = preprocessing_of(data, about["dataset"])
+        return ModelWriter(folder, keep, about, self.task.leading, exporter, preprocessing, until_last)
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.values.clip_grad_norm

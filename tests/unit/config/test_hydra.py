@@ -317,3 +317,49 @@ def test_a_file_of_a_group_outside_the_defaults_list_is_reported(rest, arguments
 def test_an_option_that_swept_files_replace_is_reported():
     output = checked(write_optimizer_files(), "-m", "optimizer=light,adam", "-o", "optimizer.lr=0.4")
     assert "add the trailing argument optimizer.lr=0.4" in output
+
+
+@pytest.mark.parametrize("defaults, sweep", [
+    ("[base, _self_]", "+experiment=a,b"), ("[base, _self_, {experiment: b}]", "experiment=glob(*)"),
+])
+def test_a_sweep_of_experiments_gives_the_jobs_that_hydra_composes(defaults, sweep, tmp_path):
+    os.rename("base.yml", "base.yaml")
+    write("experiment/a.yaml", "# @package _global_\njob_conf: {batch_size: 8, steps: 7}")
+    write("experiment/b.yaml", "# @package _global_\njob_conf: {batch_size: 64, f: 1}")
+    study = load(write("conf.yaml", f"defaults: {defaults}"), arguments=[sweep, "seed=1,2", "num_workers=9"], multirun=True)
+    cells = [(name, seed) for name in "ab" for seed in (1, 2)]
+    assert [job.job_name for job in study.each()] == [f"j/experiment={name},seed={seed}" for name, seed in cells]
+    with hydra.initialize_config_dir(str(tmp_path), version_base="1.3"):
+        for job, (name, seed) in zip(study.each(), cells, strict=True):
+            arguments = [f"{sweep.partition('=')[0]}={name}", f"+job_conf.seed={seed}", "job_conf.num_workers=9"]
+            assert job.job_conf == OmegaConf.to_container(hydra.compose("conf", arguments).job_conf)
+    assert {job.job_conf["steps"] for job in study.smoke().each()} == {2}
+
+
+def test_each_swept_file_is_checked_and_may_set_only_job_conf():
+    write("experiment/a.yaml", "job_conf: {batch_size: 8}")
+    write("experiment/b.yaml", "job_conf: {optimizer: adam}")
+    write("experiment/c.yaml", "limits: {duration: 5}")
+    assert checked(spec("optimizer: {sgd: {lr: 0.5}}"), "-m", "+experiment=a,b").count("optimizer.lr is 0.5") == 1
+    [problem] = problems("conf.yml", "+experiment=a,c", multirun=True)
+    assert problem.key == "experiment" and "c also changes limits" in problem.message
+
+
+def test_jobs_are_named_after_the_files_of_their_values():
+    jobs = load(write_optimizer_files(), arguments=["optimizer=light,adam,rmsprop"], multirun=True).each()
+    assert [job.cell.name for job in jobs] == ["optimizer=light", "optimizer=adam", "optimizer=rmsprop"]
+
+
+@pytest.mark.parametrize("sweep, values, meant", [
+    ("range(0.1,0.4,0.1)", [0.1, 0.2, 0.30000000000000004, 0.4], "=0.1,0.2,0.3"), ("sort(range(1.3,0,-0.5))", [0.5, 1, 1.5], "=0.3,0.8,1.3"),
+    ("range(0.25,1,0.25)", [0.25, 0.5, 0.75], None), ("sort(range(3,0,-1))", [1, 2, 3], None),
+])
+def test_a_range_has_hydras_values_and_a_warning_if_they_surprise(sweep, values, meant):
+    study = load("base.yml", arguments=[f"optimizer.lr={sweep}"], multirun=True)
+    assert [job.job_conf["optimizer.lr"] for job in study.each()] == values
+    assert [note[note.rindex("="):] for note in study.notes] == ([meant] if meant else [])
+
+
+def test_a_function_of_the_running_script_must_move_into_a_module():
+    [problem] = problems(spec("train_step: {_target_: __main__.step}"))
+    assert "train_step" in problem.key and "into a module" in problem.remedy

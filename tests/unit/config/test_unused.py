@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+import kuiper
 from kuiper import registry
 from kuiper.cli.app import app
 from kuiper.cluster.prepare.compose import composed
@@ -117,3 +118,31 @@ def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
     for name, conf in registry.table("algorithm").items():
         if {"local_steps", "local_epochs"} <= conf.keys():
             assert conf["_only_with_"]["local_steps"] == {"local_epochs": None}, name
+
+
+@pytest.mark.parametrize("setting", [FOUR, "algorithm.clients_per_round: 4"])
+def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting):
+    write(setting, name="base.yml")
+    Path("conf.yml").write_text("defaults: [base]\njob_conf:\n  algorithm: fedprox\n")
+    [note] = check()["notes"]
+    assert "base.yml:2: algorithm.clients_per_round is 4" in note and "conf.yml:3" in note
+    Path("conf.yml").write_text(Path("conf.yml").read_text() + "  " + re.search("`(.*)`", note)[1])
+    result = check()
+    assert not result["notes"] and result["config"]["conf"]["algorithm"]["clients_per_round"] == 4
+
+
+def test_a_file_may_replace_an_inherited_choice_that_has_other_parameters():
+    write("optimizer: {sgd: {momentum: 0.5}}", name="base.yml")
+    Path("adam.yml").write_text("job_conf: {optimizer: adam}")
+    Path("conf.yml").write_text("defaults: [base, adam]")
+    assert not check()["notes"]
+
+
+@pytest.mark.parametrize("route", ["check", "plan", "python"])
+def test_a_warning_of_a_later_job_appears_once_on_every_route(route, capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    write("threads: 1", "batch_size: [8, 500], seed: [1, 2]")
+    if route == "python":
+        kuiper.check("conf.yml")
+    output = capsys.readouterr().err if route == "python" else CliRunner().invoke(app, [route, "conf.yml"]).stderr
+    assert output.count("warning: batch_size is 500") == 1

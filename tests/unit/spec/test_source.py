@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -113,3 +114,16 @@ def test_a_mapping_is_read_as_it_was(data):
 def test_a_mapping_with_objects_is_refused():
     with pytest.raises(InvalidSpec, match="of type PosixPath"):
         source.written({"log_path": Path("/")}, "spec")
+
+
+def test_numpy_values_and_ranges_are_read_as_builtins():
+    data = {"lr": np.float64(0.1), "n": np.int32(3), "on": np.True_, "seed": range(1, 3), "grid": {np.str_("a"): np.array([0.5, 2])}}
+    assert repr(source.written(data, "spec").data) == repr({"lr": 0.1, "n": 3, "on": True, "seed": [1, 2], "grid": {"a": [0.5, 2.0]}})
+
+
+@pytest.mark.parametrize("value, remedy", [({1}, "lists"), (lambda: 0, "into a module"), (source.dump, "kuiper.spec.source.dump")])
+def test_an_object_is_refused_under_its_key(value, remedy):
+    with pytest.raises(InvalidSpec) as caught:
+        source.written({"job_conf": {"train_step": {"_target_": value}}}, "spec")
+    [problem] = caught.value.problems
+    assert problem.key == "job_conf.train_step._target_" and remedy in problem.remedy

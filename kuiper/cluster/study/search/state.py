@@ -164,11 +164,11 @@ class SearchState:
         """Return the values of a candidate as text."""
         return ", ".join(f"{key} {labels[candidate]}" for key, labels in self.labels.items())
 
-    def warnings(self) -> list[str]:
-        """Return a sentence for each method without a winner, or with a reason to doubt its winner."""
+    def warnings(self, methods: Sequence[str] | None = None) -> list[str]:
+        """Return a sentence for each method, by default of all, without a winner or with a reason to doubt it."""
         lines: list[str] = []
-        for method, standing in self.standings.items():
-            said = []
+        for method in self.standings if methods is None else methods:
+            standing, said = self.standings[method], []
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
                 job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))

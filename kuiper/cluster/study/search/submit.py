@@ -16,6 +16,7 @@ from kuiper.cluster.study import reuse
 from kuiper.cluster.study.reuse import Need
 from kuiper.cluster.study.search.drive import advance, release
 from kuiper.cluster.submit import submit
+from kuiper.files.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -31,8 +32,9 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     search, simulate = spec.study.search, spec.mode == "simulate"
     found = reuse.search(composed(spec, simulate), accept_code, partial=True)
     changed = sorted({name for one in found for name in (*one.files, *one.inputs)})
-    if changed:
-        progress(f"warning: {changed[0]} has changed since earlier runs, so these start again")
+    if outdated := [one for one in found if (one.files or one.inputs) and _has_trained(one)]:
+        name, count = min([*outdated[0].files, *outdated[0].inputs]), len(outdated)
+        progress(f"warning: {name} has changed, so {count} earlier run{'s are' if count > 1 else ' is'} not reused")
     own = [one for one in found if one.job and one.job.job_name == one.spec.job_name]
     kept = [one for one in found if one.need in (Need.DONE, Need.PAUSED)]
     kept += [one for one in own if one.need is Need.RUNNING and not changed]
@@ -41,8 +43,8 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     record = replace(
         record, continued={one.job.run_id: one.job.resumes for one in kept if one.job and one.need is Need.PAUSED}
     )
-    if kept:
-        progress(f"note: {len(kept)} of {len(found)} runs are reused")
+    if reused := sum(map(_has_trained, kept)):
+        progress(f"note: {reused} of {len(found)} runs are reused")
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
         submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=search.race)
@@ -53,3 +55,8 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     if search.race or len(kept) == len(found):
         advance(spec.job_name, progress, project=project)
     return ledger.find(spec.job_name, project)
+
+
+def _has_trained(found: reuse.Finding) -> bool:
+    """Return False for a run that a race has held and never needed."""
+    return found.job is not None and not is_held((found.job.final or {}).get("early_end"))

@@ -5,7 +5,7 @@ _files_: {path: [.]}
 _types_: {path: str, clock_factor: float, server_kbit_per_s: float}
 _choices_: {variant: [fedscale, oort]}
 _bounds_: {clock_factor: [1.0e-9, null], latency: [0, null], server_kbit_per_s: [0.001, null]}
-# of the file, in full
+# of the file
 path: ???
 # the formula for a client's time; oort divides by the milliseconds, and moves 65536 kbit whatever the model
 variant: fedscale

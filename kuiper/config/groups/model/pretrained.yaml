@@ -7,7 +7,7 @@ _requires_: {transformers: pretrained, peft: pretrained, timm: pretrained}
 _losses_: [cross_entropy, mse, bce]
 _choices_: {pooling: [model, mean], frozen_dtype: [float32, bfloat16]}
 _types_: {name: str, revision: str, lora: dict}
-# a repository on the Hub, or the absolute path of a folder
+# a repository on the Hub, or a folder such as ./bert
 name: ???
 # a branch, tag or commit of the repository
 revision: null

@@ -7,7 +7,7 @@ _beside_: [path]
 _files_: {path: [.]}
 _types_: {path: str, max_samples: int}
 _bounds_: {min_samples: [1, null], max_samples: [1, null]}
-# in full: a CSV of client_id,sample_path,label_name,label_id, or a pickle {sample name: client number}
+# a CSV of client_id,sample_path,label_name,label_id, or a pickle {sample name: client number}
 path: ???
 min_samples: 1
 max_samples: null

@@ -43,6 +43,7 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     assert "| 1 of 4 |" in (tmp_path / "report.md").read_text()
     needs = [job["need"] for job in json.loads(manager("plan", spec, "--json", "-o", "study.search.race=false").stdout)]
     assert sorted(needs) == ["done"] * 5 + ["paused"] * 3
+    assert "5 of 8 runs are reused" in manager("submit", spec).stderr
 
 
 def test_a_search_says_when_noise_chose_the_values_of_a_method_that_an_attack_defeats(tmp_path: Path) -> None:
@@ -53,3 +54,16 @@ def test_a_search_says_when_noise_chose_the_values_of_a_method_that_an_attack_de
     said = " ".join(done.stdout.split())
     assert done.returncode == 0 and "average: no candidate learns under its worst attack" in said, done.stdout + done.stderr
     assert "median: no candidate learns" not in said
+    notes = " ".join(kuiper.load("s").where({"aggregator": "median"}).notes)
+    assert "median with learning rate" in notes and "average" not in notes
+
+
+def test_after_a_revert_the_submit_speaks_only_of_runs_that_have_trained(tmp_path: Path) -> None:
+    study = {"grid": {"seed": [1, 2]}, "search": {"space": {"optimizer.lr": [1e-6, 0.3]}, "race": True, "by": "validation_loss"}}
+    spec = str(write_spec(tmp_path, "s", {**CONF, "steps": 4, "schedule": "paced"}, 0, mode="simulate", study=study))
+    code, said = tmp_path / "paced.py", []
+    for text in (first := code.read_text(), first.replace("1.0", "0.5"), first):
+        code.write_text(text)
+        said.append(manager("submit", spec, "--follow").stderr)
+    assert "paced.py has changed, so 3 earlier runs" in said[1]
+    assert "has changed" not in said[2] and "3 of 4 runs are reused" in said[2], said[2]

@@ -51,7 +51,7 @@ def test_the_winner_is_an_ordinary_run_and_pruned_runs_are_no_results(tmp_path: 
     runs = load("s")
     assert [run.folder.parent for run in runs] == winners and list(runs.axes) == ["attack"]
     succeed("report", "s", "-o", str(tmp_path / "report.md"))
-    assert f"optimizer.lr {alive[0]}" in (tmp_path / "report.md").read_text()
+    assert f"learning rate {alive[0]}" in (tmp_path / "report.md").read_text()
 
 
 def test_the_same_submit_continues_a_search_that_was_stopped(tmp_path: Path) -> None:

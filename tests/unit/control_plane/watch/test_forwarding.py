@@ -75,3 +75,18 @@ def test_without_a_login_the_watch_warns_and_ends(job: Job, server: WandbServer)
     watcher = Watcher([job], tell=told.append)
     wait_for(lambda: watcher.refresh() and not watcher.busy)
     assert list(tracker_lines([job], observe([job]))) == [f"wandb: {server.url}/ann/kuiper/runs/{job.run_id}"]
+
+
+def test_a_stopped_job_is_forwarded_with_its_own_values_and_not_as_a_failure(job: Job, server: WandbServer) -> None:
+    log_in(server)
+    record(job, 2, time=1.0)
+    first = job.at(job.processes[0])
+    first.metrics.write_text(first.metrics.read_text().replace('"step": 2,', '"step": 2, "logged": {"mine": 7.0},'))
+    end(job)
+    exit_file = first.folder / "exit.json"
+    exit_file.write_text(json.dumps(json.loads(exit_file.read_text()) | {"reason": "stopped", "code": 143}))
+    (first.folder / "stop").write_text("{}")
+    watcher = Watcher([job])
+    wait_for(lambda: watcher.refresh() and not watcher.busy)
+    [run] = server.runs.values()
+    assert (run.exit_code, run.points("mine"), len(run.points("train/loss"))) == (0, [(2, 7)], 2) and "stopped" in run.tags

@@ -1,0 +1,115 @@
+"""The user's own `wandb.log` in a job with `tracker: wandb`.
+
+wandb advances its step at every such call, and then drops the tracker's rows as out of date. So these calls never reach
+wandb. Their numbers go into the next line of metrics.jsonl, and the tracker sends them with that step.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from numbers import Real
+from typing import Any
+
+from kuiper._base.user_code import is_trial_call
+
+log = logging.getLogger(__name__)
+
+_OF_THE_RUN = (
+    "log", "config", "summary", "save", "watch", "unwatch", "define_metric", "alert", "log_artifact", "use_artifact",
+    "log_model", "use_model", "link_model", "mark_preempting",
+)  # fmt: skip
+"""Attributes of the module `wandb` that stand for those of `wandb.run`."""
+_MOST_STEPS = 256
+"""Steps whose media are kept for a tracker that has fallen behind."""
+
+
+class UserLog:
+    """Collects the values that the user's code logs.
+
+    Attributes:
+        active: the instance of the job that is running, if it has one.
+        media: by step, the values that are not numbers, such as images, until the tracker takes them.
+    """
+
+    active: UserLog | None = None
+
+    def __init__(self, wandb: Any, sends_media: bool) -> None:
+        self._wandb, self._sends_media, self._has_warned = wandb, sends_media, False
+        self._numbers: dict[str, list[float]] = {}
+        self._others: dict[str, Any] = {}
+        self.media: dict[int, dict[str, Any]] = {}
+        self._run = self._disabled = wandb.init(mode="disabled")
+        self.use_run(None)
+
+    def use_run(self, run: Any) -> None:
+        """Make the tracker's run `wandb.run`, or with None a disabled one. A run of the user's own keeps its place."""
+        run = self._disabled if run is None else run
+        run.log = self.log
+        if self._wandb.run in (None, self._run, run):
+            vars(self._wandb).update({name: getattr(run, name) for name in _OF_THE_RUN}, run=run)
+        self._run = run
+
+    def log(self, data: Mapping[str, Any], *args: Any, **kwargs: Any) -> None:
+        """Replace `wandb.log`. Its `step` and `commit` are ignored."""
+        _ = self._run.id  # At any use of a run, a worker of the pool hands its task back to the first process.
+        if is_trial_call():
+            return
+        for name, value in data.items():
+            if isinstance(value, Mapping):
+                self.log({f"{name}.{key}": each for key, each in value.items()})
+                continue
+            if hasattr(value, "detach"):
+                value = value.detach().cpu().clone()
+            if getattr(value, "shape", None) in ((), (1,)):
+                value = value.item()
+            if isinstance(value, Real):
+                self._numbers.setdefault(str(name), []).append(float(value))
+            elif self._sends_media:
+                self._others[str(name)] = value
+            elif not self._has_warned:
+                self._has_warned = True
+                log.warning("wandb.log: %r is dropped, because this process records only numbers", name)
+
+    def take(self, step: int | None) -> dict[str, float]:
+        """Return the mean of each number since the last call, and keep the media for a step; None drops them."""
+        numbers, others, self._numbers, self._others = self._numbers, self._others, {}, {}
+        if others and step is not None:
+            self.media[step] = self.media.get(step, {}) | others
+            for old in list(self.media)[:-_MOST_STEPS]:
+                self.media.pop(old, None)
+        return {name: sum(values) / len(values) for name, values in numbers.items()}
+
+
+@contextmanager
+def capturing_wandb(config: Mapping[str, Any], sends_media: bool = False) -> Iterator[None]:
+    """Let the user's code call wandb within a `with` block, if the job has that tracker and such code.
+
+    Args:
+        sends_media: True if this process has the tracker.
+    """
+    before = {}
+    if "wandb" in (config["conf"].get("tracker") or ()) and config["job"].get("allow"):
+        os.environ.setdefault("WANDB_ERROR_REPORTING", "false")
+        with suppress(Exception):  # The tracker reports a wandb that is missing or broken.
+            import wandb
+
+            if wandb.run is None:
+                before = {name: value for name, value in vars(wandb).items() if name in ("run", *_OF_THE_RUN)}
+                UserLog.active = UserLog(wandb, sends_media)
+    try:
+        yield
+    finally:
+        if before:
+            UserLog.active = None
+            with suppress(Exception):
+                wandb.teardown()  # Otherwise a later `wandb.init` would keep the present environment's settings.
+            vars(wandb).update(before)
+
+
+def logged(step: int | None) -> dict[str, dict[str, float]]:
+    """Return the entry of a line of metrics.jsonl with the numbers that were logged since the last call, if any."""
+    numbers = UserLog.active.take(step) if UserLog.active else {}
+    return {"logged": numbers} if numbers else {}

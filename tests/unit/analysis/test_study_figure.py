@@ -1,0 +1,84 @@
+"""The default figure of a study, the names in it, and the notes and means of its runs."""
+
+import itertools
+import json
+from dataclasses import replace
+
+import pytest
+
+import kuiper
+from kuiper.analysis.curves import average
+from kuiper.analysis.labels import labels
+from kuiper.analysis.study import compared
+from kuiper.analysis.tuning import choose
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from tests.support.run_dirs import write_run
+
+ATTACKS = {"alie.1.5": {"_name_": "alie", "z": 1.5, "a": 1, "b": 5}, "alie.3": {"_name_": "alie", "z": 3.0}, "ipm.10": {"_name_": "ipm", "eps": 10.0}}
+
+
+def study(folder, names=None):
+    return kuiper.load(*(
+        write_run(folder / f"{rule}-{attack}", 90.0, rule=rule, attack=ATTACKS[attack], job={"settings": {"labels": names or {}}},
+                  record={"series": "s", "cell": {"aggregator": rule, "attack": attack}})
+        for rule, attack in itertools.product(("median", "krum"), ATTACKS)
+    ))
+
+
+def test_attacks_get_panels_and_a_method_keeps_its_style(tmp_path):
+    runs = study(tmp_path)
+    figure = kuiper.plot(runs)
+    assert [axes.get_title("left") for axes in figure.axes] == ["alie (z = 1.5)", "alie (z = 3)", "ipm (eps = 10)"]
+    assert [text.get_text() for text in figure.legends[0].get_texts()] == ["median", "krum"]
+    styles = [(line.get_color(), line.get_marker()) for line in figure.legends[0].legend_handles]
+    assert all([(line.get_color(), line.get_marker()) for line in axes.lines] == styles for axes in figure.axes)
+    assert len(set(styles)) == 2 and runs.axes["attack"] == list(ATTACKS)
+
+
+def test_the_label_of_a_choice_matches_it_with_any_parameters(tmp_path):
+    names = study(tmp_path, {"attack=alie": "ALIE", "attack=ipm": "IPM"}).display_names
+    assert [names.value("attack", each) for each in ATTACKS] == ["ALIE (z = 1.5)", "ALIE (z = 3)", "IPM"]
+    assert not load({"job_name": "j", "mode": "simulate", "labels": {"attack=alie": "ALIE"}, "job_conf": {"seed": 1},
+                     "study": {"grid": {"attack": [{"alie": {"z": 1.5}}, "none"]}}}).notes
+
+
+@pytest.mark.parametrize("speed, panels", [(1.0, 1), (2.0, 2)])
+def test_time_is_drawn_only_if_it_shows_something_else_than_steps(speed, panels, tmp_path):
+    first, second = kuiper.load(*(write_run(tmp_path / rule, 90.0, rule=rule) for rule in ("median", "krum")))
+    runs = compared([first, replace(second, clock=tuple(speed * each for each in second.clock))])
+    assert len(kuiper.plot(runs).axes) == panels
+
+
+@pytest.mark.parametrize("of_study", [False, True])
+@pytest.mark.parametrize("digests, means", [("aaa", [80]), ("aab", [75, 90])])
+def test_runs_that_read_different_versions_of_a_trace_share_no_mean(of_study, digests, means, tmp_path):
+    devices = {"_name_": "trace", "_files_": {"path": ["."]}, "path": "/p/devices.csv"}
+    for seed, digest in enumerate(digests):
+        folder = write_run(tmp_path / str(seed), 70.0 + 10 * seed, seed=seed, devices=devices, record={"series": "s", "first": "0", "cell": {"seed": str(seed)}})
+        (folder / "ps" / "inputs.json").write_text(json.dumps({"devices.path": {"digest": digest}}))
+    runs = compared(kuiper.load(*sorted(tmp_path.iterdir())), {"axes": {"seed": ["0", "1", "2"]}} if of_study else {})
+    curves = average(runs)
+    assert [curve.values[-1] for curve in curves] == [entry.mean for entry in kuiper.table(runs).cells.values()] == means
+    assert len({curve.label for curve in curves}) == len(means)
+    assert any("devices.csv" in note for note in runs.notes) == (len(means) > 1)
+    assert not runs.where({"seed": [0, 1]}).notes
+
+
+def test_a_selection_keeps_only_the_notes_of_its_methods(tmp_path):
+    runs = kuiper.load(*(
+        write_run(tmp_path / f"{rule}{lr}", 90.0 + lr, rule=rule, optimizer={"_name_": "sgd", "lr": lr})
+        for rule in ("median", "krum") for lr in (1.0, 2.0, 3.0)
+    ))
+    chosen = choose(runs, {"over": "optimizer.lr", "by": "top_1"})[0]
+    assert "learning rate" in chosen.notes[0] and "optimizer.lr" not in chosen.notes[0]
+    assert [note.partition(":")[0] for note in chosen.notes[1:]] == ["median", "krum"]
+    assert chosen.where({"aggregator": "krum"}).notes == (chosen.notes[0], chosen.notes[2])
+
+
+def test_a_group_that_is_off_does_not_name_a_run_beside_one_without_that_group():
+    shared = {"num_workers": 10, "dataset": "digits", "model": "mlp"}
+    confs = {"algorithm": "fedavg", "rounds": 2}, {"algorithm": "parameter_server", "steps": 2}
+    names = labels([compose(load({"job_name": "j", "job_conf": shared | conf}, simulate=True)) for conf in confs])
+    assert [name.split(", ")[0] for name in names] == ["fedavg", "parameter_server"]
+    assert not any(word in names[0] for word in ("no ", "always", "random")), names
