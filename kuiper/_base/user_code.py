@@ -60,6 +60,12 @@ def is_trial_call() -> bool:
     return sys.breakpointhook is _skip_breakpoint
 
 
+def running_keys() -> list[str]:
+    """Return the spec keys of the calls of `call_user` that are in progress in this thread."""
+    frames = traceback.walk_stack(sys._getframe())
+    return [frame.f_locals["key"] for frame, _ in frames if frame.f_code is call_user.__code__]
+
+
 def failed_call(error: BaseException) -> str:
     """Return the innermost `call_user` that an exception passed through, as "key: name(arguments)", or ""."""
     notes = getattr(error, "__notes__", ())

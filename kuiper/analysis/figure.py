@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.analysis.bands import BANDS
 from kuiper.analysis.cells import SEED
-from kuiper.analysis.clocks import time_axis
+from kuiper.analysis.clocks import time_axis, time_marks
 from kuiper.analysis.curves import Curve, average, mean_curve, repeats, runs_of, shared_score
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
@@ -173,7 +173,9 @@ def draw_comparison(
 def _distinct_axes(curves: Sequence[Curve], time: X, width: Width | None) -> list[X]:
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
     xs = default_axes(time, width)
-    return [X.ROUND] if len(xs) > 1 and len(curves) > 1 and repeats(curves, *xs) else xs
+    if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):
+        return xs
+    return [X.ROUND] if repeats(curves, *xs) else xs
 
 
 def with_names(

@@ -314,7 +314,7 @@ class Recorder:
             scores["train_clock"] = train_clock
         diverges = self._diverges(step, loss, "test loss")
         self._note_misses()
-        marks = self._mark() | logged(step)
+        marks = self._mark() | logged(step, is_evaluation=True)
         self.metrics.event("evaluation", step=step, **scores, **marks, digest=digest, score=self._score)
         short = {name: value for name, value in scores.items() if name not in LONG}
         self.log.info("evaluation", extra={"step": step, "unit": self._unit, **short, **self._mark()})

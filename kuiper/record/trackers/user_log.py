@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from numbers import Real
 from typing import Any
 
-from kuiper._base.user_code import is_trial_call
+from kuiper._base.user_code import is_trial_call, running_keys
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +40,7 @@ class UserLog:
         self._wandb, self._sends_media, self._has_warned = wandb, sends_media, False
         self._numbers: dict[str, list[float]] = {}
         self._others: dict[str, Any] = {}
+        self._of_training: set[str] = set()
         self.media: dict[int, dict[str, Any]] = {}
         self._run = self._disabled = wandb.init(mode="disabled")
         self.use_run(None)
@@ -57,6 +58,8 @@ class UserLog:
         _ = self._run.id  # At any use of a run, a worker of the pool hands its task back to the first process.
         if is_trial_call():
             return
+        if not any(key.startswith(("evaluate", "metrics")) for key in running_keys()):
+            self._of_training.update(map(str, data))
         for name, value in data.items():
             if isinstance(value, Mapping):
                 self.log({f"{name}.{key}": each for key, each in value.items()})
@@ -73,9 +76,15 @@ class UserLog:
                 self._has_warned = True
                 log.warning("wandb.log: %r is dropped, because this process records only numbers", name)
 
-    def take(self, step: int | None) -> dict[str, float]:
-        """Return the mean of each number since the last call, and keep the media for a step; None drops them."""
-        numbers, others, self._numbers, self._others = self._numbers, self._others, {}, {}
+    def take(self, step: int | None, is_evaluation: bool) -> dict[str, float]:
+        """Return the mean of each number since the last call, and keep the media for a step; None drops them.
+
+        An evaluation may call the training step on test data. Those values must not replace the ones from training.
+        """
+        dropped = self._of_training if is_evaluation else ()
+        numbers = {name: values for name, values in self._numbers.items() if name not in dropped}
+        others = {name: value for name, value in self._others.items() if name not in dropped}
+        self._numbers, self._others = {}, {}
         if others and step is not None:
             self.media[step] = self.media.get(step, {}) | others
             for old in list(self.media)[:-_MOST_STEPS]:
@@ -109,7 +118,7 @@ def capturing_wandb(config: Mapping[str, Any], sends_media: bool = False) -> Ite
             vars(wandb).update(before)
 
 
-def logged(step: int | None) -> dict[str, dict[str, float]]:
+def logged(step: int | None, is_evaluation: bool = False) -> dict[str, dict[str, float]]:
     """Return the entry of a line of metrics.jsonl with the numbers that were logged since the last call, if any."""
-    numbers = UserLog.active.take(step) if UserLog.active else {}
+    numbers = UserLog.active.take(step, is_evaluation) if UserLog.active else {}
     return {"logged": numbers} if numbers else {}

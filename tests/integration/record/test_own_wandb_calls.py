@@ -26,10 +26,16 @@ def step(model, batch, node, step):
         wandb.run.log({"nested": {"text": f"of {step}"}}, step=1000)
     if step > 4 and "SLOW" in os.environ:
         time.sleep(0.05)
+    assert step != 5 or not os.path.exists(os.environ.get("FAIL", ""))
     return loss
+
+def scores(model, batches):
+    wandb.log({"scored": 1})
+    return {"one": 1.0}
 """
 CONF = {"algorithm": "parameter_server", "num_workers": 4, "dataset": "iris", "model": "softmax", "batch_size": 4, "steps": 6,
         "eval_interval": 2, "checkpoint_interval": 3, "task": "classification", "train_step": {"_target_": "mine.step"},
+        "evaluate": {"_target_": "mine.scores"}, "primary_metric": "top_1",
         "tracker": {"wandb": {"mode": "online"}}, "pool": None}
 MEANS = [(step, 10 * step + 1.5) for step in range(1, 7)]
 
@@ -58,14 +64,19 @@ def assert_has_the_record(run, run_dir):
 
 
 @pytest.mark.parametrize("pool", [None, 2])
-def test_both_kinds_of_rows_arrive_once_at_their_steps_also_after_a_resume(pool, tmp_path, server):
+def test_both_kinds_of_rows_arrive_once_at_their_steps_also_after_a_resume(pool, tmp_path, server, monkeypatch):
     log_in(server)
-    follow("submit", spec(tmp_path, pool=pool, steps=4), "--simulate")
-    run_dir = follow("resume", "own", "-o", "steps=6")
+    (tmp_path / "fail").touch()
+    monkeypatch.setenv("FAIL", str(tmp_path / "fail"))
+    assert manager("submit", str(spec(tmp_path, pool=pool)), "--simulate", "--follow").returncode
+    (tmp_path / "fail").unlink()
+    run_dir = follow("resume", "own")
+    assert [each["step"] for each in events(run_dir, "resumed")] == [3]
     [run] = server.runs.values()
     assert_has_the_record(run, run_dir)
     assert run.points("mine") == MEANS and run.points("user/train/loss") == [(step, -1) for step in range(1, 7)]
     assert run.points("nested.text") == [(step, f"of {step}") for step in range(1, 7)]
+    assert run.points("scored") == [(step, 1) for step in (0, 2, 4, 6)]
     assert ("calls wandb" in (run_dir / "ps" / "log").read_text()) == bool(pool)
 
 
@@ -75,7 +86,8 @@ def test_a_worker_process_keeps_its_numbers_in_its_record(tmp_path, server):
     [run] = server.runs.values()
     assert_has_the_record(run, run_dir)
     lines = map(json.loads, (run_dir / "worker_1" / "metrics.jsonl").read_text().splitlines())
-    assert [(line["step"], line["logged"]["mine"]) for line in lines if "logged" in line] == MEANS
+    logged = sorted((line["step"], line["logged"]["mine"]) for line in lines if "logged" in line)
+    assert logged == [(step, 10 * step + node) for step in range(1, 7) for node in range(4)]
 
 
 def test_a_forwarded_job_in_this_process_records_the_numbers_and_restores_wandb(tmp_path, server):

@@ -178,7 +178,7 @@ def test_methods_of_two_tuned_studies_are_compared_in_one_column(tmp_path: Path,
     made = tables.table(runs)
     assert {at: (entry.mean, entry.best) for at, entry in made.cells.items()} == {
         ("mine", ""): (91.5, True), ("median", ""): (71.5, False)}
-    assert "Runs that were not tuned over optimizer.lr have the value 0.7." in made.notes
+    assert "Runs that were not tuned over the learning rate have the value 0.7." in made.notes
     shown = tables.table(runs, "aggregator,optimizer.lr", target=50, baseline={"aggregator": "median"})
     assert {row: entry.speedup for (row, _), entry in shown.cells.items()} == {"mine, 0.7": 1, "median, 0.5": 1}
 
@@ -271,8 +271,8 @@ def test_total_time_is_shown_in_a_unit_that_suits_it(tmp_path: Path) -> None:
 def test_a_value_that_the_user_selected_is_not_called_chosen(tmp_path: Path) -> None:
     axes, tune = {"lr": ["0.1", "0.2"], "seed": ["1"]}, {"over": "lr", "by": "top_1"}
     runs = study(tmp_path, axes, lambda cell: {"top_1": 50 - float(cell["lr"])}, tune=tune)
-    assert "lr was chosen" in str(tables.table(runs))
-    assert "lr was chosen" not in str(tables.table(runs.where({"lr": 0.2})))
+    assert "learning rate was chosen" in str(tables.table(runs))
+    assert "was chosen" not in str(tables.table(runs.where({"lr": 0.2})))
 
 
 def test_the_training_loss_is_tabulated_at_the_last_step(tmp_path: Path) -> None:
