@@ -165,9 +165,9 @@ class Runs(Sequence[Run]):
             return all(cell.get(name) in some for name, some in wanted.items())
 
         runs = [run for run in self if fits(self.cell(run))]
-        some, every = self.having(runs, [gap for gap in self.gaps if fits(gap)]), [*self._cells.values(), *self.gaps]
-        some.notes = (*narrowed(self.notes, runs, [*filter(fits, every)], every), *notes)
-        return some
+        kept, every = self.having(runs, [gap for gap in self.gaps if fits(gap)]), [*self._cells.values(), *self.gaps]
+        kept.notes = (*narrowed(self.notes, runs, [*filter(fits, every)], every), *notes)
+        return kept
 
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""

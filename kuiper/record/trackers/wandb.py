@@ -120,7 +120,7 @@ class Wandb:
                 self._define_time_axis("test/train_clock" if "test/train_clock" in values else "test/clock")
             by_time = {} if score is None else {f"{_BY_TIME}/{self._score.name}": score}
             self._sent.add(step, evaluated, results)
-            if media := UserLog.active and UserLog.active.media.pop(step, None):
+            if (own := UserLog.active) and (media := own.media.pop(step, None)):
                 with self._optional("take a value of your `wandb.log`"):
                     self._log_row({users_name(name): each for name, each in media.items()}, step=step, commit=False)
             self._log_row({"step": step, **values, **by_time, "_timestamp": time}, step=step, commit=evaluated)
