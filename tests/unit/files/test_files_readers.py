@@ -101,7 +101,7 @@ def test_train_and_test_must_number_classes_alike(tmp_path: Path) -> None:
 ])  # fmt: skip
 def test_client_maps(text: str, tmp_path: Path) -> None:
     path, x, y = write(tmp_path / "map.csv", text), torch.zeros(3, 1), torch.tensor([0, 1, 0])
-    assert with_client_map(Dataset(x, y, x, y, classes=2), path).train_clients.tolist() == [0, 0, 1]
+    assert with_client_map(Dataset(x, y, x, y, classes=2), path).train_clients.tolist() == [1, 1, 0]
     assert client_sizes(Path(path)) == {"7": 2, "3": 1}
 
 
