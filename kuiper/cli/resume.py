@@ -36,6 +36,7 @@ def resume(
     from kuiper.cli.submit import require_follow, show
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
+    from kuiper.cluster.restart.stored_spec import edited_files
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe
@@ -68,5 +69,10 @@ def resume(
             resumed = resume_search(job, display, changes != UNCHANGED)
         else:
             resumed = resume_job(found, display, changes)
+    if resumed and not quiet and (edited := edited_files(resumed[0])):
+        note(
+            f"warning: {edited[0]} has changed since {job} was submitted, and the run keeps its earlier settings; "
+            f"`resume -o` changes its length or hosts, and `kuiper fork {resumed[0].run_id} -o KEY=VALUE` any other"
+        )
     Balancer().observe(found)
     show(resumed, follow, as_json, quiet, warnings, checkpoints)

@@ -29,6 +29,7 @@ from kuiper.config import targets
 from kuiper.errors import SpecError, UsageError
 from kuiper.files.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.files.degraded import absences
+from kuiper.files.wandb_run import untracked
 from kuiper.identity.environment import drift, environment
 from kuiper.run import read_config
 from kuiper.spec.placement import FIRST, PlacedProcess
@@ -103,7 +104,7 @@ def replay(
         (folder / FIRST).mkdir()
         final = state.events("end")
         first = state.copy_checkpoint(min(step, final[-1]["step"] - 1) if final else step, config, folder)
-        config = _as_simulation(config, paths, on_gpu)
+        config = untracked(_as_simulation(config, paths, on_gpu))
         config["job"] |= {"allow": allowed, "spec_folder": str(beside)}
         config["job"]["replay"] = {"folder": temporary, "step": first} if first else None
         first = first or config["job"].get("parent", {}).get("step", 0)
@@ -144,9 +145,9 @@ def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str], origin: s
 
 
 def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> dict[str, Any]:
-    """Return a run's configuration for one process on this machine that keeps and uploads nothing."""
+    """Return a run's configuration for one process on this machine that keeps nothing."""
     job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": None}
-    conf = config["conf"] | {"tracker": [], "pool": None, "checkpoint_interval": None, "save_model": "none"}
+    conf = config["conf"] | {"pool": None, "checkpoint_interval": None, "save_model": "none"}
     if conf.get("central_dp", {}).get("randomness") == "system":
         conf["central_dp"] = conf["central_dp"] | {"randomness": "seed"}
     if job.get("weights") and not os.path.exists(job["weights"]["file"]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -112,3 +113,13 @@ def whole_spec(
         document.locations["job_conf", key] = f"-o {key}"
     allow = allow if job.is_from_artifact else [*config["job"]["allow"], REMOTE_CODE]  # Its submit had consent.
     return load(Path(setup["path"]), overrides, simulate, document=document, allow=allow)
+
+
+def edited_files(job: Job) -> list[str]:
+    """Return the files of a run's spec whose settings have changed since it was submitted."""
+    edited = []
+    for name, digest in (read_json(job.paths.setup) or {}).get("files", {}).items():
+        path = Path(setup_of(job)["path"]).parent / name
+        with suppress(InvalidSpec):  # It is gone, or is being edited.
+            edited += [name] if digest not in source.load(path).digests.values() else []
+    return edited
