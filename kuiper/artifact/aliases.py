@@ -62,7 +62,7 @@ class Aliases:
 
     def conf(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return the job_conf of a resolved configuration, with paths below `ROOT`."""
-        conf = config["conf"] | {"tracker": [], "ports": None}
+        conf = config["conf"] | {"ports": None}
         if conf["dataset"]["_name_"] in PUBLIC_DATASETS and conf["dataset"].get("root"):
             self._public_roots.add(self.located(conf["dataset"]["root"]))
             conf["dataset"] = conf["dataset"] | {"root": None}

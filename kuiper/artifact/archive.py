@@ -76,7 +76,7 @@ def write_artifact(key: str, jobs: Sequence[Job], path: Path, checkpoints: bool 
     name = key if study else runs[0].name
     files |= sources.files | _study_files(name, study, runs, aliases)
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
-    files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"spec": sources.spec_name, "files": digests})
+    files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
     files["README.md"] = readme(name, runs, sources, _first_step(jobs)).encode()
     _write(path, name.partition("/")[0], files)
     found = findings(files, clues_of(runs, aliases.project))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from kuiper.artifact.records import RunRecords
@@ -13,7 +14,7 @@ from kuiper.files.artifact_manifest import REMOTE_CODE, allow_options
 _TEXT = """\
 # {name}
 
-This folder holds the results of {count}, with the spec `{spec}` and the code that was used. Run the commands here.
+This folder holds the results of {count}, with the spec and the code that were used. Run the commands here.
 
 ## Tables and figures
 
@@ -26,10 +27,10 @@ These commands read the records in `logs/` and run no code from this folder.
 ## Verify the results
 
 The first command repeats each run up to its first evaluation after the start, and compares the model and the scores
-with the record. Leave out `--until-step` to repeat whole runs, or name a single run. The second command trains new runs.
+with the record. Leave out `--until-step` to repeat whole runs, or name a single run. `submit` trains new runs.
 
     kuiper run {name} --from-step 0 --until-step {step}{allow}
-    kuiper submit {spec} --simulate --follow{allow}
+{submit}
 {consent}
 Results are bitwise identical with the same versions on the same kind of processor. Elsewhere the replay reports how far
 the scores differ.
@@ -50,15 +51,19 @@ def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: 
     Args:
         first_step: the step of the first evaluation after the start.
     """
-    modules = [*sources.spec.get("allow", ()), *(prefix for run in runs for prefix in run.config["job"]["allow"])]
+    modules = [name for spec in sources.specs.values() for name in spec.get("allow", ())]
+    modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
+    allow = allow_options(modules)
     missing = [f"    {path}    (for {key})" for path, key in sorted(sources.absent.items())]
     text = _TEXT.format(
         name=name,
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
-        spec=sources.spec_name,
+        submit="\n".join(
+            f"    kuiper submit {shlex.quote(spec)} --simulate -f{allow}" for spec in sorted(sources.specs)
+        ),
         step=first_step,
-        allow=allow_options(modules),
+        allow=allow,
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),
         environments="\n".join(sorted(set(filter(None, map(_environment, runs))))),
         data="\n".join(sorted(set(filter(None, map(_dataset, runs))))),
@@ -75,6 +80,8 @@ def _environment(run: RunRecords) -> str:
 
 def _dataset(run: RunRecords) -> str:
     name, held = run.conf["dataset"]["_name_"], (read_json(run.job.run_dir / "data.json") or {}).get("held", {})
-    source = f"`kuiper download {name}`" if name in PUBLIC_DATASETS else f"loaded by `{run.conf['dataset']['_target_']}`"
+    source = (
+        f"`kuiper download {name}`" if name in PUBLIC_DATASETS else f"loaded by `{run.conf['dataset']['_target_']}`"
+    )
     digests = ", ".join(f"{part} {digest}" for part, digest in held.get("ps", {}).items())
     return f"- `{name}` ({source}): {digests}" if digests else ""

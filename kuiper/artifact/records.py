@@ -165,7 +165,10 @@ class RunRecords:
         """Yield a process's saved model and its checkpoints."""
         names = [HISTORY, PREPROCESSING, *map(checkpoint_name, sorted(stored_steps(folder)))]
         patterns = "*.safetensors", "model.json", "pretrained/*"
-        for path in (*(folder / name for name in names), *sorted(one for each in patterns for one in folder.glob(each))):
+        for path in (
+            *(folder / name for name in names),
+            *sorted(one for each in patterns for one in folder.glob(each)),
+        ):
             name = path.relative_to(folder).as_posix()
             if path.name in ("model.json", "config.json", "adapter_config.json", "tokenizer_config.json"):
                 yield name, json.dumps(self._aliases.resolved(json.loads(path.read_bytes()))).encode()

@@ -14,19 +14,24 @@ from kuiper.cluster.submit import submit
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
 from kuiper.files.artifact_manifest import require_consent
+from kuiper.spec.job import Spec
 
 
 def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list[Job]:
     """Simulate the jobs again from the artifact's spec."""
-    spec = load(setup_of(jobs[0])["path"], simulate=True, allow=allow)
-    progress(f"the runs are from an artifact, so {spec.path.name} is simulated with the installed kuiper")
-    if spec.study is None:
-        return submit(spec, True, progress)
-    record = studies.load(jobs[0].paths.log_path / spec.job_name)
-    if len(jobs) == 1 and (others := {cell.name for cell in spec.study.cells if cell.labels != jobs[0].cell}):
+    progress("the runs are from an artifact, so its spec is simulated with the installed kuiper")
+    paths = dict.fromkeys(setup_of(job)["path"] for job in jobs)
+    specs = [load(path, simulate=True, allow=allow) for path in paths]
+    return [job for spec in specs for job in _submitted(spec, jobs, progress)]
+
+
+def _submitted(spec: Spec, jobs: Sequence[Job], progress: Progress) -> list[Job]:
+    cells = spec.study.cells if spec.study and len(jobs) == 1 else ()
+    if others := {cell.name for cell in cells if not cell.labels.items() <= jobs[0].cell.items()}:
+        record = studies.load(jobs[0].paths.log_path / spec.job_name)
         reused = {cell: run for cell, run in (record.reused if record else {}).items() if cell in others}
         return submit(spec.without(others), True, progress, reused)
-    return submit_search(spec, progress) if spec.study.search else submit(spec, True, progress)
+    return submit_search(spec, progress) if spec.study and spec.study.search else submit(spec, True, progress)
 
 
 def resume(jobs: Sequence[Job], overrides: Sequence[str], allow: Sequence[str], progress: Progress) -> list[Job]:

@@ -22,6 +22,8 @@ from kuiper.files.artifact_manifest import LOGS, ROOT
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.identity.code_digest import file_digest
 from kuiper.spec import source
+from kuiper.spec.schema import VALUES
+from kuiper.spec.study import folder_name
 from kuiper.spec.weights import staged_name
 
 SMALL_BYTES = 1 << 20
@@ -39,7 +41,7 @@ class Sources:
         files: those that lie beside the spec, and the copies of the code in `logs/.code`.
         absent: the keys or modules that need each file that is left out, by its name.
         warnings: for the author.
-        spec: the content of the artifact's spec.
+        specs: the content of each spec, by its name.
     """
 
     def __init__(self, runs: Sequence[RunRecords], aliases: Aliases, checkpoints: bool) -> None:
@@ -49,20 +51,20 @@ class Sources:
         self._aliases, self._checkpoints, self._compared = aliases, checkpoints, set[tuple[Path, str]]()
         self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
         self._of_kuiper = self._differing_in_kuiper()
-        self.spec_name = (recorded_spec(runs[0].job.paths) or Path("conf")).with_suffix(".yml").name
-        self.spec = self._spec(runs[0])
-        self.files[self.spec_name] = source.dump(self.spec).encode()
-        self._add_groups(runs[0])
+        self._stem = (recorded_spec(runs[0].job.paths) or Path("conf")).stem
+        self._newest = runs[0]
+        self.specs: dict[str, dict[str, Any]] = {}
 
     def of_run(self, run: RunRecords) -> Files:
         """Add the code and inputs of a run. Return the records that describe them, by their names in its folder."""
         self._add_inputs(run)
-        files: Files = {"spec.yml": self.files[self.spec_name]} | self._add_code(run)
+        name = self._add_spec(run)
+        files: Files = {"spec.yml": self.files[name]} | self._add_code(run)
         if setup := read_json(run.job.paths.setup):
-            spec = {key: value for key, value in self.spec.items() if key != "study"} | {"job_conf": {}}
-            kept = some(setup, ("parallel",)) | {"path": str(ROOT / self.spec_name), "spec": spec}
+            spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
+            kept = some(setup, ("parallel",)) | {"path": str(ROOT / name), "spec": spec}
             if "job_conf" in setup:
-                job_conf = self._written(run, source.parse(setup["job_conf"], self.spec_name).data, str(ROOT))
+                job_conf = self._written(run, source.parse(setup["job_conf"], name).data, str(ROOT)) | _trackers(run)
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
         return files
@@ -70,17 +72,34 @@ class Sources:
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
         return self._aliases.written(Relocation.of(run.job.run_dir).values(settings), folder)
 
-    def _spec(self, run: RunRecords) -> dict[str, Any]:
+    def _add_spec(self, run: RunRecords) -> str:
+        """Add the newest spec, and return its name. A sweep over files, as `+experiment=a,b`, has one for each."""
+        is_own = run.job.series == self._newest.job.series
+        swept = {axis: text for axis, text in run.job.cell.items() if is_own and _is_folder_axis(axis, run)}
+        suffix = "".join(f"-{folder_name(text)}" for text in swept.values())
+        if (name := f"{self._stem}{suffix}.yml") not in self.specs:
+            spec = self.specs[name] = self._spec(run if swept else self._newest, name)
+            spec["job_name"] += suffix
+            for axis in swept:
+                spec["study"]["grid"].pop(axis, None)
+            if swept and not any(spec["study"].values()):
+                del spec["study"]
+            self.files[name] = source.dump(spec).encode()
+            self._add_groups(run, spec)
+        return name
+
+    def _spec(self, run: RunRecords, name: str) -> dict[str, Any]:
         """Return the spec with its overrides applied, and with the aliases of its hosts."""
         setup, text = read_json(run.job.paths.setup) or {}, read_kept(run.job.paths.spec).decode(errors="replace")
         if "experiment" in setup:
-            data = setup["spec"] | source.parse(setup["experiment"], self.spec_name).data
+            data = setup["spec"] | source.parse(setup["experiment"], name).data
         else:
-            data = source.parse(text, self.spec_name).data
+            data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
-                self.warnings[f"{self.spec_name} lacks its overrides, which runs before 0.7.0 did not record"] = None
+                self.warnings[f"{name} lacks its overrides, which runs before 0.7.0 did not record"] = None
         spec = some(data, _KEYS) | {"mode": run.job.mode}
         spec |= {key: self._written(run, spec[key]) for key in ("job_conf", "study") if spec.get(key)}
+        spec["job_conf"] = spec["job_conf"] | _trackers(run) if isinstance(spec["job_conf"], dict) else spec["job_conf"]
         spec |= {"labels": self._aliases.labels(spec["labels"])} if spec.get("labels") else {}
         (spec.get("study") or {}).pop("on_workers", None)
         for key, is_worker in (("ps_ip", False), ("worker_ips", True)) if run.job.mode == "cluster" else ():
@@ -88,9 +107,9 @@ class Sources:
             spec[key] = [f"{self._aliases.host(host)}:{count}" for host, count in hosts.items()]
         return {key: spec[key] for key in (*_KEYS[:3], "ps_ip", "worker_ips", *_KEYS[3:]) if spec.get(key)}
 
-    def _add_groups(self, run: RunRecords) -> None:
+    def _add_groups(self, run: RunRecords, spec: Mapping[str, Any]) -> None:
         """Add the files of the user's choices that the spec names. Processes never read these."""
-        named = source.dump(some(self.spec, ("study", "job_conf")))
+        named = source.dump(some(spec, ("study", "job_conf")))
         for folder in (_snapshot(run) / SPEC, self._aliases.project):
             for path in sorted(folder.glob(f"{GROUPS}/*/*.y*ml")):
                 if path.parent.name not in ("launcher", "tracker") and path.stem in named:
@@ -159,3 +178,12 @@ class Sources:
 
 def _snapshot(run: RunRecords) -> Path:
     return code_folder(run.job.paths.log_path) / str((read_json(run.job.paths.code) or {}).get("digest", "unknown"))
+
+
+def _trackers(run: RunRecords) -> dict[str, list[str]]:
+    """Return the trackers without their options. The user's code may call wandb only in a job that has it."""
+    return {"tracker": run.conf["tracker"]} if run.conf.get("tracker") else {}
+
+
+def _is_folder_axis(axis: str, run: RunRecords) -> bool:
+    return axis not in run.conf and axis not in VALUES and (run.job.project.folder / axis).is_dir()

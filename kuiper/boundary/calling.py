@@ -95,7 +95,9 @@ class UserFunction:
         if self._shared and self._attributes is not None:
             self._calls += 1
             # The first calls compare all values, since a write through `.data` leaves the version counter as it is.
-            is_due = is_sampled(self._calls) and (self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function))
+            is_due = is_sampled(self._calls) and (
+                self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function)
+            )
             if is_due and (names := self._attributes.changed(self.function)):
                 message = f"it changed self.{names[0]}, which would carry over to unrelated calls of this one instance"
                 raise JobFailed(message, f"set attributes only in __init__; {self._shared}", key=self.key)

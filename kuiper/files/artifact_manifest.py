@@ -12,7 +12,7 @@ from kuiper.compat.formats import read_json
 from kuiper.errors import SpecError, UsageError
 
 FILE = "kuiper-artifact.json"
-"""It has the name of the `spec`, and in `files` the digest of every other file."""
+"""Its `files` has the digest of every other file."""
 ROOT = Path("/kuiper-artifact")
 """The project folder that an artifact's records name. Readers translate it as they do for any moved project."""
 LOGS = "logs"

@@ -168,6 +168,23 @@ def test_a_search_and_reused_runs_give_the_same_table(author, tmp_path, monkeypa
         says("report", name)
 
 
+def test_a_sweep_over_files_keeps_each_file_and_no_option_of_wandb(author, tmp_path, monkeypatch):
+    (author / "experiment").mkdir()
+    for name, size in (("small", 4), ("large", 16)):
+        (author / f"experiment/{name}.yaml").write_text(f"# @package _global_\njob_conf: {{batch_size: {size}}}\n")
+    tracker = {"wandb": {"mode": "offline", "entity": "entity-marker", "project": "project-marker"}}
+    monkeypatch.setenv("WANDB_ERROR_REPORTING", "false")
+    spec = {"job_name": "swept", "mode": "simulate", "job_conf": CONF | {"tracker": tracker}}
+    Path("swept.yml").write_text(yaml.safe_dump(spec))
+    says("submit", "swept.yml", "-m", "+experiment=small,large", "--follow")
+    digests = {events(run.folder, "evaluation")[-1]["digest"] for run in kuiper.load("swept")}
+    written("swept", tmp_path / "swept.zip")
+    assert not traces(tmp_path / "swept.zip", ["marker"])
+    unpacked(tmp_path / "swept.zip", tmp_path / "reviewer", monkeypatch)
+    jobs = json.loads(says("retry", "swept", "--follow", "--json").stdout)
+    assert len(digests) == 2 and {events(job["run_dir"], "evaluation")[-1]["digest"] for job in jobs} == digests
+
+
 def test_models_and_checkpoints_are_added_on_request(author, tmp_path, monkeypatch):
     submitted("start", {"steps": 2})
     [start] = author.glob("logs/start/*")
