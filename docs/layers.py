@@ -85,7 +85,8 @@ TABLE = {
 """The rows of the table in architecture.md. Packages with the same imports share a row."""
 EXCEPTIONS = {
     "analysis.saved_model": Layer(
-        "Loads saved models", "config.instantiate config.targets data files learner.saved models record.metrics"
+        "Loads saved models",
+        "config.artifact_manifest config.instantiate config.targets data files learner.saved models record.metrics",
     ),
     "config.instantiate": Layer("Builds objects from targets", "config.targets models._torchvision registry"),
     "compile_ahead": Layer("Compiles kernels at installation", "aggregation attacks cluster.prepare.code compression"),

@@ -257,7 +257,7 @@ class Algorithm(ABC):
         if self._subclass is not None:
             self._subclass.nodes, parts = nodes, {**parts, ATTRIBUTES: self._subclass}
         if role != "serve":
-            states = self._training_step.states or (self.job.peer_code and self.job.peer_code.states)
+            states = self._training_step.states or (self.job.peer_code.states if self.job.peer_code else None)
             return parts if states is None else {**parts, NODES: states}
         return {**parts, BUDGETS: self.budgets, **({} if self._root is None else {ROOT: self._root})}
 

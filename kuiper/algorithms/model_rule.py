@@ -62,9 +62,9 @@ def _conf_of(rule: Rule | SplitRule | None) -> Any:
 
 def _distance(rule: Rule, theta_d: Tensor, count: int, f: int, at_node: dict[str, Any]) -> float:
     """Return the relative distance of the result from a model of the size of theta; NaN if the rule gives none."""
-    generator = torch.Generator(theta_d.device).manual_seed(0)
+    generator = torch.Generator().manual_seed(0)
     scale = min(float(theta_d.norm()) / math.sqrt(len(theta_d)), _LARGEST_SCALE) or _LARGEST_SCALE
-    model_d = torch.empty_like(theta_d).normal_(0, scale, generator=generator)
+    model_d = torch.empty(len(theta_d)).normal_(0, scale, generator=generator).to(theta_d)
 
     def result(models_nd: Tensor) -> Tensor:
         other = rule.copy()
@@ -79,7 +79,7 @@ def _distance(rule: Rule, theta_d: Tensor, count: int, f: int, at_node: dict[str
     if (found := distance(result(model_d.expand(count, -1)))) <= _NEAR:  # These copies take no memory.
         return found
     # A rule may need distances that are not zero, and may add noise. Both calls draw the same noise, which cancels.
-    models_nd = model_d.new_empty(count, len(model_d)).normal_(0, _SPREAD * scale, generator=generator)
+    models_nd = torch.empty(count, len(model_d)).normal_(0, _SPREAD * scale, generator=generator).to(model_d)
     models_nd.addr_(models_nd @ model_d, model_d, alpha=-1 / float(model_d @ model_d))  # orthogonal to the model
     models_nd.sub_(models_nd.mean(0)).add_(model_d)
     return distance((result(models_nd.clone()) - result(-models_nd)) / 2)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dis
 import logging
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from functools import cache
 from types import CodeType, SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -68,7 +68,7 @@ class SubclassState:
             self._warn_once("", f"its workers change self.{names[0]}, which a resumed run begins without; {remedy}")
 
     def _own(self) -> SimpleNamespace:
-        ours, assigned = _names_in(type(self._algorithm))
+        ours, assigned = _names_in(cast(Hashable, type(self._algorithm)))
         return SimpleNamespace(**{
             name: value
             for name, value in vars(self._algorithm).items()

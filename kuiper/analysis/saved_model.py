@@ -14,12 +14,12 @@ from typing import Any
 import torch
 from safetensors import SafetensorError
 
+from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
 from kuiper.data.preprocessing import read_preprocessing
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import RecordError, SpecError
-from kuiper.files.artifact_manifest import REMOTE_CODE
 from kuiper.files.caveats import CaveatWarning, caveat_lines, caveats_in
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests

@@ -8,13 +8,14 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper.agent.inputs import PATH_STARTS
+from kuiper.cluster.paths import ARTIFACT
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
-from kuiper.files.artifact_manifest import LOGS, ROOT
 from kuiper.files.user_paths import expanded
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.study import folder_name
 from kuiper.spec.weights import staged_name
 
+LOGS = "logs"
 INPUTS = "inputs"
 """The folder of the files that were outside the project."""
 
@@ -61,7 +62,7 @@ class Aliases:
         return self.paths[path]
 
     def conf(self, config: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the job_conf of a resolved configuration, with paths below `ROOT`."""
+        """Return the job_conf of a resolved configuration, with paths below `ARTIFACT`."""
         conf = config["conf"] | {"ports": None}
         if conf["dataset"]["_name_"] in PUBLIC_DATASETS and conf["dataset"].get("root"):
             self._public_roots.add(self.located(conf["dataset"]["root"]))
@@ -72,12 +73,12 @@ class Aliases:
         return dict(self.resolved(conf))
 
     def resolved(self, value: Any) -> Any:
-        """Replace the paths in nested settings by paths below `ROOT`."""
+        """Replace the paths in nested settings by paths below `ARTIFACT`."""
         if isinstance(value, Mapping):
             return {key: self.resolved(each) for key, each in value.items()}
         if isinstance(value, list):
             return [self.resolved(each) for each in value]
-        return str(ROOT / self.path(value)) if is_path(value) else value
+        return str(ARTIFACT / self.path(value)) if is_path(value) else value
 
     def written(self, value: Any, folder: str, key: str = "") -> Any:
         """Return settings as a spec has them, with the aliases of paths below `folder`, and without trackers."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from kuiper.artifact.aliases import Aliases
+from kuiper.artifact.aliases import LOGS, Aliases
 from kuiper.artifact.clues import clues_of, findings
 from kuiper.artifact.readme import readme
 from kuiper.artifact.records import Files, RunRecords, encoded
@@ -20,9 +20,9 @@ from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of
+from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
-from kuiper.files import artifact_manifest, display_names
-from kuiper.files.artifact_manifest import LOGS
+from kuiper.files import display_names
 from kuiper.record.metrics import read_metrics
 
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from kuiper.artifact.records import RunRecords
 from kuiper.artifact.sources import Sources
 from kuiper.cluster.files import read_json
+from kuiper.config.artifact_manifest import REMOTE_CODE, allow_options
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
-from kuiper.files.artifact_manifest import REMOTE_CODE, allow_options
 
 _TEXT = """\
 # {name}

@@ -9,14 +9,14 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper.agent.fetch import HISTORY
-from kuiper.artifact.aliases import Aliases
+from kuiper.artifact.aliases import LOGS, Aliases
+from kuiper.cluster.paths import ARTIFACT
 from kuiper.cluster.runs.checkpoint_files import checkpoint_name, stored_steps
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.run_state import PARENT
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.compat import formats
 from kuiper.config.compose import dump
-from kuiper.files.artifact_manifest import LOGS, ROOT
 from kuiper.files.caveats import UNCHECKED
 from kuiper.files.phases import PHASES
 from kuiper.files.preprocessing import PREPROCESSING
@@ -105,23 +105,25 @@ class RunRecords:
 
     def _config(self) -> dict[str, Any]:
         job, aliases = self.config["job"], self._aliases
-        kept = {"job_name": self.name, "cell": aliases.labels(job.get("cell", {})), "spec_folder": str(ROOT)}
+        kept = {"job_name": self.name, "cell": aliases.labels(job.get("cell", {})), "spec_folder": str(ARTIFACT)}
         kept |= some(job, _JOB) | self._permitted(some(job, ("recover", "first_placement", "lost_state")))
         if labels := job.get("settings", {}).get("labels"):
             kept["settings"] = {"labels": aliases.labels(labels)}
         if weights := job.get("weights"):
-            kept["weights"] = some(weights, ("digest", "preprocessing")) | {"file": str(ROOT / staged_name(weights))}
+            kept["weights"] = some(weights, ("digest", "preprocessing")) | {
+                "file": str(ARTIFACT / staged_name(weights))
+            }
         if parent := job.get("parent"):
             kept["parent"] = some(parent, ("job_name", "run_id", "step", "changed", "byzantine", "spent")) | {
                 "configuration": aliases.numbered("parent", parent["configuration"]),  # a digest of paths and hosts
-                "folder": str(ROOT / self.folder / PARENT),
+                "folder": str(ARTIFACT / self.folder / PARENT),
             }
         processes = self._permitted(self.config["processes"])
         return some(self.config, ("format",)) | {"job": kept, "processes": processes, "conf": self.conf}
 
     def _ledger(self) -> dict[str, Any]:
         """Return job.json. It places every process on this machine, so that no command contacts an alias."""
-        job, status, run_dir = self.job, self._status, str(ROOT / self.folder)
+        job, status, run_dir = self.job, self._status, str(ARTIFACT / self.folder)
         results = {name: getattr(status, name) for name in ("evaluation", "diverged", "degraded", "early_end")}
         final = {"state": status.state.value, "reason": "", "causes": sorted(map(str, status.causes))}
         return some(vars(job), _LEDGER) | {

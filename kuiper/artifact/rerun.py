@@ -11,9 +11,9 @@ from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.study.search.submit import submit_search
 from kuiper.cluster.submit import submit
+from kuiper.config.artifact_manifest import require_consent
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
-from kuiper.files.artifact_manifest import require_consent
 from kuiper.spec.job import Spec
 
 

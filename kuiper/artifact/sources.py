@@ -9,16 +9,15 @@ from typing import Any
 
 from kuiper._base.roles import WORKER
 from kuiper.agent import inputs
-from kuiper.artifact.aliases import Aliases
+from kuiper.artifact.aliases import LOGS, Aliases
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.cluster.files import read_json
-from kuiper.cluster.paths import code_folder
+from kuiper.cluster.paths import ARTIFACT, code_folder
 from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.prepare.own_modules import GROUPS, SUFFIXES
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.ledger import read_kept
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
-from kuiper.files.artifact_manifest import LOGS, ROOT
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.identity.code_digest import file_digest
 from kuiper.spec import source
@@ -62,9 +61,11 @@ class Sources:
         files: Files = {"spec.yml": self.files[name]} | self._add_code(run)
         if setup := read_json(run.job.paths.setup):
             spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
-            kept = some(setup, ("parallel",)) | {"path": str(ROOT / name), "spec": spec}
+            kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
             if "job_conf" in setup:
-                job_conf = self._written(run, source.parse(setup["job_conf"], name).data, str(ROOT)) | _trackers(run)
+                job_conf = self._written(run, source.parse(setup["job_conf"], name).data, str(ARTIFACT)) | _trackers(
+                    run
+                )
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
         return files
@@ -140,7 +141,7 @@ class Sources:
                 is_newest &= self.files.setdefault(name, content) == content
         of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
         of_kuiper |= some((read_json(run.job.paths.code) or {}).get("files", {}), [_VERSION])
-        beside = str(ROOT if is_newest else ROOT / copy)
+        beside = str(ARTIFACT if is_newest else ARTIFACT / copy)
         record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
         return {
             "code.json": encoded("code.json", record),
@@ -162,12 +163,12 @@ class Sources:
                 self.files[name] = path
                 self._compare(name, given, recorded.get(key, {}).get("digest", inputs.UNKNOWN))
         if weights := run.config["job"].get("weights"):
-            name = PurePosixPath(staged_name(weights))
-            if self._checkpoints and (_snapshot(run) / name).is_file():
-                both = [name, *[name.with_name(PREPROCESSING)] * ("preprocessing" in weights)]
+            file = PurePosixPath(staged_name(weights))
+            if self._checkpoints and (_snapshot(run) / file).is_file():
+                both = [file, *[file.with_name(PREPROCESSING)] * ("preprocessing" in weights)]
                 self.files |= {str(each): _snapshot(run) / each for each in both}
             else:
-                self.absent[str(name)] = "init_from"
+                self.absent[str(file)] = "init_from"
 
     def _compare(self, name: str, given: Mapping[str, Any], digest: str) -> None:
         if digest != inputs.UNKNOWN and (given["path"], digest) not in self._compared:

@@ -44,10 +44,10 @@ def resume(
     from kuiper.cluster.study.search.drive import resume_search
     from kuiper.cluster.study.search.state import record_of
     from kuiper.cluster.watch.background import needs_new_watcher
+    from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.output import note
     from kuiper.display.progress import progress
-    from kuiper.files.artifact_manifest import refuse_unneeded
 
     require_follow(checkpoints, follow)
     changes, found = read_changes(override), find(job)

@@ -21,8 +21,8 @@ def retry(
     from kuiper.cluster.restart.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.start import cancelled_by_signals
+    from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.display.progress import progress
-    from kuiper.files.artifact_manifest import refuse_unneeded
 
     found = find(job)
     refuse_unneeded(allow, found[0].project.folder)

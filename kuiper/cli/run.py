@@ -51,12 +51,12 @@ def run(
     """
     from kuiper.api.in_process import job as in_process
     from kuiper.cluster.runs.watch import observe
+    from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
     from kuiper.display.output import exit_code_of, job_json, note, print_json
     from kuiper.display.progress import progress
     from kuiper.display.summary import job_summary
     from kuiper.errors import UsageError
-    from kuiper.files.artifact_manifest import refuse_unneeded
 
     gc.set_threshold(PYTHON_GC_THRESHOLD)  # the command line collects too rarely for a training loop
     if from_step is not None:

@@ -75,13 +75,13 @@ def submit(
     from kuiper.cluster.runs.studies import save_labels
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
+    from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
     from kuiper.display.called import program
     from kuiper.display.devices import DeviceWarnings
     from kuiper.display.output import note
     from kuiper.display.progress import progress
     from kuiper.errors import UsageError
-    from kuiper.files.artifact_manifest import refuse_unneeded
 
     if follow and detach:
         raise UsageError("--follow and --detach exclude each other", "give one; --detach is the default")

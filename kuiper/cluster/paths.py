@@ -14,6 +14,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}(/[A-Za-z0-9._=,+-]*=[A-Za-z
 CELL = "="
 """In the name of each folder of a study's cell, and in that of no job."""
 PACK = ".pack"
+ARTIFACT = Path("/kuiper-artifact")
+"""The project folder that an artifact's records name. Readers translate it as they do for any moved project."""
 
 
 def check_job_name(name: str) -> str:

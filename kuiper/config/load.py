@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.config import advice
+from kuiper.config.artifact_manifest import REMOTE_CODE, require_consent
 from kuiper.config.choices import catalogue
 from kuiper.errors import UsageError
-from kuiper.files.artifact_manifest import REMOTE_CODE, require_consent
 from kuiper.spec import source
 from kuiper.spec.job import Spec
 from kuiper.spec.reader import read

@@ -14,6 +14,7 @@ from kuiper.cluster.launchers import choice
 from kuiper.cluster.restart.earlier_run import read_orders, record_of
 from kuiper.cluster.runs import ledger
 from kuiper.compat.formats import VERSIONS
+from kuiper.config.artifact_manifest import edited_files
 from kuiper.data.preprocessing import read_preprocessing
 from kuiper.errors import NewerFormat, SpecError
 from kuiper.record.checkpoints import CheckpointManager
@@ -31,6 +32,7 @@ READERS = {
     "data.json": ("logs/finished/*", read_data),
     "environment.json": ("logs/finished/*", lambda path: kuiper.load("finished")),
     "job.json": ("logs/finished/*", lambda path: ledger.find("finished")),
+    "kuiper-artifact.json": ("specs", lambda path: edited_files(path.parent, path.parent)),
     "labels.json": ("logs/finished/*/ps", read_labels),
     "launchers.json": ("state/kuiper", lambda path: choice._known()),
     "metrics.jsonl": ("logs/finished/*/ps", lambda path: kuiper.load("finished").steps()),

@@ -16,7 +16,7 @@ import kuiper
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.restart.stored_spec import host_spec, whole_spec
 from kuiper.cluster.runs import ledger
-from kuiper.compat.keys import comparable
+from kuiper.compat.keys import comparable, fixed_pool
 from kuiper.data.datasets.synthetic import synthetic
 from kuiper.errors import RecordError
 from kuiper.record.checkpoints import CheckpointManager
@@ -90,7 +90,7 @@ def test_the_stored_spec_gives_the_stored_configuration(home: Path) -> None:
         [job] = ledger.find(name)
         config = read_config(job.run_dir)
         [(_, again)] = composed(whole_spec(job, config))
-        assert comparable(again["conf"]) == comparable(config["conf"]), name
+        assert comparable(again["conf"]) | {"pool": fixed_pool(again["conf"])} == comparable(config["conf"]), name
 
 
 def test_a_moved_run_knows_its_present_and_former_hosts(home: Path) -> None:

@@ -186,6 +186,13 @@ def overwriting(model, clients, step, how="mean", start=1, statistics=False):
         model.state_dict()[name].copy_(stacked.mean(0) if how == "mean" else stacked.quantile(0.5, 0))
 
 
+def overwriting_inexactly(model, clients, step):
+    """As a function does that trains with nondeterministic kernels: its calls differ unless these are turned off."""
+    overwriting(model, clients, step)
+    if not torch.are_deterministic_algorithms_enabled():
+        next(model.parameters()).data.mul_(1 + 0.1 * np.random.default_rng().uniform(0.5, 1))
+
+
 def aggregating(model, clients, aggregate):
     model.load_state_dict({name: 0.9 * aggregate([each.weights[name] for each in clients]) for name in clients[0].weights})
 

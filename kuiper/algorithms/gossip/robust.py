@@ -119,7 +119,7 @@ class RobustGossip(GossipMethod):
         rows = torch.cat([got.rows[:place], own[None], got.rows[place:]])
         weights = block.mixing.of(np.full(len(got.nodes), node), got.nodes)
         weights = np.insert(weights, place, 1 - weights.sum())
-        senders = {"nodes": np.insert(got.nodes, place, node)} if "nodes" in first.takes else {}
+        senders: dict[str, Any] = {"nodes": np.insert(got.nodes, place, node)} if "nodes" in first.takes else {}
         result = rule(rows, self.job.f, block.step, own=place, weights=weights, **senders)
         if self._rejection_columns:
             honest = self.honest(np.insert(got.nodes, place, node))

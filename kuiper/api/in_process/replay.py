@@ -26,8 +26,8 @@ from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.study.reuse import SHOWN
 from kuiper.compat.configs import upgraded_config
 from kuiper.config import targets
+from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.errors import SpecError, UsageError
-from kuiper.files.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.files.degraded import absences
 from kuiper.files.wandb_run import untracked
 from kuiper.identity.environment import drift, environment
@@ -66,8 +66,9 @@ def replay(
         UsageError: `run` is a study, or `step` is beyond its length.
         SpecError: the run has no record, or uses a module that is not allowed.
     """
-    job, *others = [run] if isinstance(run, Job) else jobs_of(run) or [None]
-    if job and others:
+    jobs = [run] if isinstance(run, Job) else jobs_of(run)
+    job = jobs[0] if jobs else None
+    if job and jobs[1:]:
         raise UsageError(f"{run} is a study, and a replay is of one run", f"name one job, such as {job.job_name}")
     run = run.job_name if isinstance(run, Job) else run
     paths = RunPaths(job.run_dir if job else Path(run).absolute())

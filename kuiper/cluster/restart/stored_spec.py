@@ -14,9 +14,9 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
+from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.files.artifact_manifest import REMOTE_CODE
 from kuiper.spec import reader, source
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS

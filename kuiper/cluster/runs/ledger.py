@@ -22,7 +22,7 @@ from kuiper.cluster.files import locked, read_json, records_locked, write_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.paths import ProcessPaths, RunPaths, absolute, state_folder
+from kuiper.cluster.paths import ARTIFACT, ProcessPaths, RunPaths, absolute, state_folder
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.project import Project, is_here, nearby_log_paths
 from kuiper.cluster.runs.relocation import origin_of, relocated_config
@@ -30,7 +30,6 @@ from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import KuiperError, NewerFormat, SpecError, UnknownJob, UsageError
-from kuiper.files import artifact_manifest
 from kuiper.files.messages import FileError, warn
 from kuiper.files.text import read_text
 from kuiper.spec.address import Address
@@ -154,7 +153,7 @@ class Job:
     @property
     def is_from_artifact(self) -> bool:
         """True if it was unpacked from an archive of `collect --artifact`."""
-        return self.origin is not None and self.origin.is_relative_to(artifact_manifest.ROOT)
+        return self.origin is not None and self.origin.is_relative_to(ARTIFACT)
 
     @property
     def paths(self) -> RunPaths:

@@ -81,4 +81,4 @@ def _row(value: Any, row: int) -> Any:
         return {key: _row(each, row) for key, each in value.items()}
     if isinstance(value, tuple | list) and all(isinstance(each, Tensor | Mapping | tuple | list) for each in value):
         return getattr(type(value), "_make", tuple)(_row(each, row) for each in value)
-    return value[row] if isinstance(value, tuple | list) or getattr(value, "ndim", 0) else value
+    return value[row] if isinstance(value, tuple | list) or getattr(value, "ndim", None) else value

@@ -4,6 +4,7 @@ import pytest
 import torch
 
 from kuiper.files.caveats import caveats_in
+from tests.emulated_gpu import emulated_gpu
 from tests.laws import own_servers as mine
 from tests.laws.own_jobs import own
 from tests.laws.own_server_jobs import ALLOW, BASE, fn
@@ -40,6 +41,12 @@ def rated(run_dir):
 def test_a_run_gets_exactly_the_caveats_that_apply(tmp_path, conf, expected):
     found = caveats_in(run(tmp_path, conf))
     assert found.keys() == expected.keys() and all(text in found[label] for label, text in expected.items()), found
+
+
+def test_nondeterministic_kernels_do_not_hide_a_discarded_aggregator(tmp_path):
+    with emulated_gpu():
+        run_dir = run(tmp_path, DEFENDED | {"server_update": fn("overwriting_inexactly"), "self_check": False})
+    assert "aggregator cge had no effect" in caveats_in(run_dir)["settings unused"]
 
 
 def test_a_defence_that_starts_late_loses_the_rates_from_then_on_also_after_a_resume(tmp_path):

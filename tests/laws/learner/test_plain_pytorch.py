@@ -276,7 +276,7 @@ def test_evaluation_keeps_to_its_batch_size_and_leaves_the_test_set_unchanged(tm
 def test_a_relative_path_gets_a_warning(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     [warning] = warnings(configure(tmp_path, dataset=own("data", kind="./images"))["conf"])
-    assert warning.startswith("dataset.kind") and warning.endswith(f"write {tmp_path / 'images'}")
+    assert warning.startswith("dataset.kind") and f"write {tmp_path / 'images'}," in warning
 
 
 def test_a_saved_inline_model_is_rebuilt_from_layers_only(tmp_path):

@@ -13,9 +13,6 @@ from kuiper.errors import SpecError, UsageError
 
 FILE = "kuiper-artifact.json"
 """Its `files` has the digest of every other file."""
-ROOT = Path("/kuiper-artifact")
-"""The project folder that an artifact's records name. Readers translate it as they do for any moved project."""
-LOGS = "logs"
 REMOTE_CODE = "transformers_modules."
 """The package into which transformers imports the code that comes with a model."""
 
