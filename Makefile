@@ -123,7 +123,8 @@ test-minimum: .venv-minimum/installed
 NEWEST := $(CURDIR)/.venv-newest
 NEWEST_TESTS := tests/integration/repository/test_libraries.py tests/integration/record/test_dashboards.py \
   tests/unit/record/test_trackers.py tests/unit/control_plane/watch/test_forwarding.py tests/cluster/test_wandb_login.py \
-  tests/laws/aggregation/test_rules_answers.py tests/laws/aggregation/test_wide_rows.py
+  tests/laws/aggregation/test_rules_answers.py tests/laws/aggregation/test_wide_rows.py \
+  tests/integration/record/test_own_wandb_calls.py
 
 # Install the newest releases of kuiper's requirements, of those of the extras $(1), and of the packages $(2).
 define install_newest

@@ -44,6 +44,9 @@ def clues_of(runs: Sequence[RunRecords], project: Path) -> dict[str, str]:
         records = [read_json(path) or {} for name in names for path in run.job.run_dir.glob(name)]
         found |= dict(_named([*records, run.config["job"], run.config["processes"]]))
         secrets.update(name for record in records for name in record.get("spec", {}).get("secrets") or ())
+        used = [read_json(path) or {} for path in run.job.run_dir.glob("*/used.json")]
+        modules = [entry for record in used for entry in record.get("outside", ())]
+        found |= {each["path"].removesuffix(f"/{each['name']}"): "the path" for each in modules}
         for path in run.job.run_dir.glob("*/secrets.json"):
             found |= dict.fromkeys((read_json(path) or {}).values(), SECRET)
     found |= {os.environ.get(name, ""): SECRET for name in secrets}

@@ -9,7 +9,7 @@ from typing import Any
 
 from kuiper._base.roles import WORKER
 from kuiper.agent import inputs
-from kuiper.artifact.aliases import LOGS, Aliases
+from kuiper.artifact.aliases import LOGS, Aliases, is_path
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT, code_folder
@@ -63,9 +63,8 @@ class Sources:
             spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
             kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
             if "job_conf" in setup:
-                job_conf = self._written(run, source.parse(setup["job_conf"], name).data, str(ARTIFACT)) | _trackers(
-                    run
-                )
+                written = source.parse(setup["job_conf"], name).data
+                job_conf = self._written(run, written, str(ARTIFACT)) | _trackers(run)
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
         return files
@@ -111,10 +110,13 @@ class Sources:
     def _add_groups(self, run: RunRecords, spec: Mapping[str, Any]) -> None:
         """Add the files of the user's choices that the spec names. Processes never read these."""
         named = source.dump(some(spec, ("study", "job_conf")))
-        for folder in (_snapshot(run) / SPEC, self._aliases.project):
-            for path in sorted(folder.glob(f"{GROUPS}/*/*.y*ml")):
-                if path.parent.name not in ("launcher", "tracker") and path.stem in named:
-                    self.files.setdefault(path.relative_to(folder).as_posix(), path)
+        folders = self._aliases.project, _snapshot(run) / SPEC
+        found = {path.relative_to(top): path for top in folders for path in sorted(top.glob(f"{GROUPS}/*/*.y*ml"))}
+        left = {name: path for name, path in found.items() if name.parent.name not in ("launcher", "tracker")}
+        while needed := [name for name in left if name.stem in named]:
+            for name in needed:
+                self.files.setdefault(name.as_posix(), left[name])
+                named += left.pop(name).read_text(errors="replace")  # Its `defaults` may name further files.
 
     def _differing_in_kuiper(self) -> set[str]:
         """Return the files of kuiper that tell the code of these runs apart."""
@@ -154,10 +156,14 @@ class Sources:
         conf, recorded = run.config["conf"], read_json(run.job.run_dir / "ps" / inputs.RECORD) or {}
         named = inputs.sources(conf) | {"topology.path": {"path": conf.get("topology", {}).get("path"), "below": []}}
         for key, given in named.items():
-            path = self._aliases.located(given["path"] or "/")
-            if not given["path"] or (name := self._aliases.paths.get(path)) is None:
+            group, path = key.partition(".")[0], self._aliases.located(given["path"] or "/")
+            name = self._aliases.paths.get(path) if given["path"] else None
+            if parts := [part for part in given["below"] if part in conf[group].values()]:  # as `train` of a table
+                root = PurePosixPath(name or "$KUIPER_DATA")
+                self.absent |= {self._aliases.path(one) if is_path(one) else str(root / one): group for one in parts}
+            elif name is None:
                 continue
-            if key.partition(".")[0] in _DATASETS or not path.is_file() or path.stat().st_size > SMALL_BYTES:
+            elif group in _DATASETS or not path.is_file() or path.stat().st_size > SMALL_BYTES:
                 self.absent[name] = key
             else:
                 self.files[name] = path

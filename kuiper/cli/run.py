@@ -115,11 +115,14 @@ def _replay(
 
 def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequence[str], as_json: bool) -> int:
     """Replay the runs that have trained, one after the other, and print a verdict for each."""
-    from kuiper.api.in_process.replay import WALL_CLOCK, replay
+    from kuiper.api.in_process.replay import WALL_CLOCK, refuse_untrusted, replay
+    from kuiper.cluster.runs.ledger import config_of
     from kuiper.cluster.runs.run_state import RunState
     from kuiper.display.output import print_json
     from kuiper.errors import JobFailed
 
+    for job in (job for job in jobs if job.is_from_artifact):  # before any run has taken its time
+        refuse_untrusted(config_of(job)["conf"], allow, is_artifact=True)
     results, verdicts = [], Counter[str]()
     for job in jobs:
         evaluated = [event["step"] for event in RunState(job.run_dir, job).events("evaluation")]

@@ -85,7 +85,7 @@ def replay(
     allowed = [prefix.rstrip(".") + "." for prefix in (*allow, *(config["job"]["allow"] if is_trusted else ()))]
     beside = Path.cwd()
     if not is_trusted:
-        _refuse_untrusted(config["conf"], allowed, "an artifact" if job else "a run directory")
+        refuse_untrusted(config["conf"], allowed, is_artifact=job is not None)
     if job and job.is_from_artifact and config["job"].get("parent") and not (paths.folder / PARENT).is_dir():
         remedy = "the author can add it with `collect --checkpoints`"
         raise SpecError(f"{run} is a fork, and the artifact lacks the checkpoint that it began from", remedy)
@@ -133,8 +133,9 @@ def replay(
     return result
 
 
-def _refuse_untrusted(conf: Mapping[str, Any], allowed: Sequence[str], origin: str) -> None:
+def refuse_untrusted(conf: Mapping[str, Any], allow: Sequence[str], is_artifact: bool) -> None:
     """Raise SpecError if a configuration from elsewhere would run code that the user has not allowed."""
+    allowed, origin = [f"{name.rstrip('.')}." for name in allow], "an artifact" if is_artifact else "a run directory"
     needed = [f"{target}" for target in targets.mentioned(dict(conf))]
     needed += [REMOTE_CODE] if conf["model"].get("trust_remote_code") else []
     if refused := [target for target in needed if not target.startswith((*targets.ALLOWED, *allowed))]:

@@ -142,6 +142,24 @@ def test_edits_are_detected_also_if_the_manifest_is_forged(author, tmp_path, mon
     assert (found["difference"], found["edited"]) == (None, ["one.yml"])
 
 
+def test_a_study_names_the_runs_that_raced_on_the_wall_clock(author):
+    submitted("raced", {}, "--set", "seed=1,2")
+    [config] = author.glob("logs/raced/seed=2/*/config.yaml")
+    replaced(config, "clock: virtual", "clock: wall")
+    replaced(config, "quorum: null", "quorum: 1")
+    said = says("run", "raced", "--from-step", "0", code=100).stdout
+    assert "seed=2: cannot be replayed" in said and "largest differences: " in said and said.endswith("1 identical, 1 cannot be replayed\n")
+
+
+def test_a_dataset_is_named_and_not_included(author, tmp_path):
+    for name in ("train", "test"):
+        (author / f"{name}.csv").write_text("a,b,label\n" + "".join(f"{row},{row % 3},{row % 2}\n" for row in range(70 + len(name))))
+    submitted("one", {"dataset": {"table": {"train": "train.csv", "test": "test.csv"}}})
+    assert written("one", tmp_path / "one.zip")["left_out"] == ["test.csv", "train.csv"]
+    files, [run] = contents(tmp_path / "one.zip"), kuiper.load("one")
+    assert "train.csv" not in files and events(run.folder, "start")[0]["data"]["train"].encode() in files["README.md"]
+
+
 def test_lines_that_identify_the_author_are_named(author, tmp_path):
     (author / "helper.py").write_text(f"# Name Marker\nSCALE = 0.5\nKEY = 'secret-marker'\nHERE = '{author}/x'\nURL = 'https://example.org/lab-marker/paper'\n")
     submitted("one", {"aggregator": OWN}, secrets=["TOKEN"])
