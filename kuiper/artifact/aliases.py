@@ -81,10 +81,9 @@ class Aliases:
         return str(ARTIFACT / self.path(value)) if is_path(value) else value
 
     def written(self, value: Any, folder: str, key: str = "") -> Any:
-        """Return settings as a spec has them, with the aliases of paths below `folder`, and without trackers."""
+        """Return settings as a spec has them, with the aliases of paths below `folder`."""
         if isinstance(value, Mapping):
-            kept = [name for name in value if str(name).partition(".")[0] not in ("tracker", "ports")]
-            return {name: self.written(value[name], folder, str(name)) for name in kept}
+            return {name: self.written(each, folder, str(name)) for name, each in value.items()}
         if isinstance(value, list):
             return [self.written(each, folder, key) for each in value]
         if isinstance(value, str) and key.endswith("root") and self.located(value) in self._public_roots:

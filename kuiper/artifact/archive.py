@@ -23,6 +23,7 @@ from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
 from kuiper.files import display_names
+from kuiper.identity.configuration import forked_at
 from kuiper.record.metrics import read_metrics
 
 
@@ -32,6 +33,7 @@ class Artifact:
 
     Attributes:
         findings: the lines that have a string which identifies the author.
+        included: the spec, and the files that were copied unchanged.
         left_out: the datasets and large files that a replay needs, by their names in the artifact.
     """
 
@@ -41,6 +43,7 @@ class Artifact:
     bytes: int
     findings: list[str]
     warnings: list[str]
+    included: list[str]
     left_out: list[str]
 
 
@@ -77,11 +80,13 @@ def write_artifact(key: str, jobs: Sequence[Job], path: Path, checkpoints: bool 
     files |= sources.files | _study_files(name, study, runs, aliases)
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
     files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
-    files["README.md"] = readme(name, runs, sources, _first_step(jobs)).encode()
+    step = max(map(_first_step, runs))
+    files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(name, runs, sources, step).encode()
     _write(path, name.partition("/")[0], files)
-    found = findings(files, clues_of(runs, aliases.project))
-    size, left_out = path.stat().st_size, sorted(sources.absent)
-    return Artifact(str(path.absolute()), len(runs), len(files), size, found, list(sources.warnings), left_out)
+    found = findings(files, clues_of(runs, aliases))
+    own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
+    size, warnings = path.stat().st_size, list(sources.warnings)
+    return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
 
 
 def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[RunRecords], aliases: Aliases) -> Files:
@@ -104,11 +109,11 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
     return files
 
 
-def _first_step(jobs: Sequence[Job]) -> int:
-    """Return the first step after the start at which the first run was evaluated."""
-    paths = (job.paths.process(job.processes[0].name).metrics for job in jobs)
-    events = (event for path in paths if path.exists() for event in read_metrics(path))
-    return next((event["step"] for event in events if event["event"] == "evaluation" and event["step"]), 0)
+def _first_step(run: RunRecords) -> int:
+    """Return the step of the first evaluation after a run's start; 0 without one."""
+    path, start = run.job.paths.process(run.job.processes[0].name).metrics, max(forked_at(run.config), 0)
+    events = read_metrics(path) if path.exists() else ()
+    return next((event["step"] for event in events if event["event"] == "evaluation" and event["step"] > start), 0)
 
 
 def _write(path: Path, folder: str, files: Files) -> None:

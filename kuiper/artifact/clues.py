@@ -11,12 +11,14 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from kuiper.artifact.aliases import Aliases
 from kuiper.artifact.records import Files, RunRecords
 from kuiper.cluster.files import read_json
 from kuiper.files.user_paths import user_name
 
 SECRET = "a secret"
 _ANYONES = {"localhost", "127.0.0.1", "0.0.0.0", "root", "user", "admin", "default", "main", "test", "/tmp"}
+_PERSONAL_FOLDERS = "/home", "/Users", "/scratch"
 _SHORTEST, _SHORTEST_IN_BINARY = 3, 6
 _SEARCHED_BYTES = 1 << 23
 """The part of a copied file that is searched. Models and checkpoints have their text at the start."""
@@ -33,10 +35,11 @@ _KINDS = {
 """What the records call identifying strings."""
 
 
-def clues_of(runs: Sequence[RunRecords], project: Path) -> dict[str, str]:
+def clues_of(runs: Sequence[RunRecords], aliases: Aliases) -> dict[str, str]:
     """Return the kind of each string that these runs, this machine or the project's repository give away."""
-    found = {user_name(): "the user name", platform.node(): "the host"}
-    found |= dict.fromkeys(map(str, (Path.home(), project)), "the path") | dict(_of_git(project))
+    found = {user_name(): "the user name", platform.node(): "the host"} | dict(_of_git(aliases.project))
+    outside = [path.parent for path in aliases.paths if not path.is_relative_to(aliases.project)]
+    found |= dict.fromkeys(map(str, (Path.home(), aliases.project, *outside, *_PERSONAL_FOLDERS)), "the path")
     found[os.environ.get("WANDB_ENTITY", "")] = _KINDS["entity"]
     secrets = {"WANDB_API_KEY"}
     for run in runs:
@@ -50,6 +53,7 @@ def clues_of(runs: Sequence[RunRecords], project: Path) -> dict[str, str]:
         for path in run.job.run_dir.glob("*/secrets.json"):
             found |= dict.fromkeys((read_json(path) or {}).values(), SECRET)
     found |= {os.environ.get(name, ""): SECRET for name in secrets}
+    found |= {text.partition(".")[0]: kind for text, kind in found.items() if kind == "the host" and text[:1].isalpha()}
     return {text: kind for text, kind in found.items() if len(text) >= _SHORTEST and text not in _ANYONES}
 
 
@@ -69,8 +73,8 @@ def _of_git(project: Path) -> Iterator[tuple[str, str]]:
     with suppress(OSError, subprocess.TimeoutExpired):
         for line in subprocess.run(command, capture_output=True, errors="replace", timeout=10).stdout.splitlines():
             key, _, value = line.partition(" ")
-            if key.startswith("remote."):  # Its owner and name also occur in URLs of another form.
-                yield "/".join(re.split("[:/]", value.removesuffix(".git"))[-2:]), "the git remote"
+            if key.startswith("remote."):  # Its owner also occurs in URLs of other forms.
+                yield from ((owner, "the git remote's owner") for owner in re.split("[:/]", value)[-2:-1])
             else:
                 yield value, "the git author"
 
@@ -92,7 +96,7 @@ def findings(files: Files, clues: Mapping[str, str]) -> list[str]:
                 if word in line if is_binary else pattern.search(line):
                     place = f"{name}:{number}" if number else name
                     is_record = name.count("/") > 2 and name.startswith("logs/") and "/.code/" not in name
-                    key = PurePosixPath(name).name, b"" if is_record else b"%d %s" % (number, line), text
+                    key = PurePosixPath(name).name, b"" if is_record else b"%d %s" % (number, line), kind
                     found.setdefault(key, f"{place} has {said}")
     return list(found.values())
 

@@ -26,8 +26,8 @@ These commands read the records in `logs/` and run no code from this folder.
 
 ## Verify the results
 
-The first command repeats each run up to its first evaluation after the start, and compares the model and the scores
-with the record. Leave out `--until-step` to repeat whole runs, or name a single run. `submit` trains new runs.
+The first command repeats the start of each run, and compares the model and the scores with the record.
+Leave out `--until-step` to repeat whole runs, or name a single run. Any `submit` command trains new runs.
 
     kuiper run {name} --from-step 0 --until-step {step}{allow}
 {submit}
@@ -49,23 +49,24 @@ def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: 
     """Return the README.
 
     Args:
-        first_step: the step of the first evaluation after the start.
+        first_step: a step by which every run has been evaluated after its start.
     """
     modules = [name for spec in sources.specs.values() for name in spec.get("allow", ())]
     modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
     allow = allow_options(modules)
+    specs = [] if runs[0].config["job"].get("parent") else sorted(sources.specs)  # A spec does not describe a fork.
+    environments = sorted(set(filter(None, map(_environment, runs))))
+    environments += [f"- further packages: {', '.join(sources.requirements)}"] * bool(sources.requirements)
     missing = [f"    {path}    (for {key})" for path, key in sorted(sources.absent.items())]
     text = _TEXT.format(
         name=name,
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
-        submit="\n".join(
-            f"    kuiper submit {shlex.quote(spec)} --simulate -f{allow}" for spec in sorted(sources.specs)
-        ),
+        submit="\n".join(f"    kuiper submit {shlex.quote(spec)} --simulate -f{allow}" for spec in specs),
         step=first_step,
         allow=allow,
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),
-        environments="\n".join(sorted(set(filter(None, map(_environment, runs))))),
+        environments="\n".join(environments),
         data="\n".join(sorted(set(filter(None, map(_dataset, runs))))),
     )
     return text + "\n".join(["", "A replay needs these files or folders here:", "", *missing, ""]) * bool(missing)

@@ -19,6 +19,9 @@ from kuiper.spec.job import Spec
 
 def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list[Job]:
     """Simulate the jobs again from the artifact's spec."""
+    if config_of(jobs[0])["job"].get("parent"):
+        remedy = f"repeat it with `kuiper run {jobs[0].job_name} --from-step 0`"
+        raise ConflictError(f"{jobs[0].job_name} is a fork, which the spec of its artifact does not describe", remedy)
     progress("the runs are from an artifact, so its spec is simulated with the installed kuiper")
     paths = dict.fromkeys(setup_of(job)["path"] for job in jobs)
     specs = [load(path, simulate=True, allow=allow) for path in paths]

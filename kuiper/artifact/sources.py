@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
@@ -40,6 +41,7 @@ class Sources:
         files: those that lie beside the spec, and the copies of the code in `logs/.code`.
         absent: the keys or modules that need each file that is left out, by its name.
         warnings: for the author.
+        requirements: the packages that the spec requires, without those that it names by URL or path.
         specs: the content of each spec, by its name.
     """
 
@@ -52,6 +54,8 @@ class Sources:
         self._of_kuiper = self._differing_in_kuiper()
         self._stem = (recorded_spec(runs[0].job.paths) or Path("conf")).stem
         self._newest = runs[0]
+        required = (read_json(runs[0].job.paths.setup) or {}).get("spec", {}).get("requirements") or ()
+        self.requirements = [each for each in required if not re.search(r"[/@:]|\.txt$", each)]
         self.specs: dict[str, dict[str, Any]] = {}
 
     def of_run(self, run: RunRecords) -> Files:
@@ -63,7 +67,7 @@ class Sources:
             spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
             kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
             if "job_conf" in setup:
-                written = source.parse(setup["job_conf"], name).data
+                written = _without_site(source.parse(setup["job_conf"], name).data)
                 job_conf = self._written(run, written, str(ARTIFACT)) | _trackers(run)
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
@@ -98,10 +102,14 @@ class Sources:
             if "\n# Submitted with\n" in text or "defaults" in data:
                 self.warnings[f"{name} lacks its overrides, which runs before 0.7.0 did not record"] = None
         spec = some(data, _KEYS) | {"mode": run.job.mode}
+        if isinstance(spec["job_conf"], dict):  # In the format of Oort's scripts it is a list.
+            spec["job_conf"] = _without_site(spec["job_conf"]) | _trackers(run)
+        if study := spec.get("study"):
+            spec["study"] = {key: value for key, value in study.items() if key != "on_workers"}
+            spec["study"] |= {"grid": _without_site(study["grid"])} if study.get("grid") else {}
+            spec["study"] |= {"together": [*map(_without_site, study["together"])]} if study.get("together") else {}
         spec |= {key: self._written(run, spec[key]) for key in ("job_conf", "study") if spec.get(key)}
-        spec["job_conf"] = spec["job_conf"] | _trackers(run) if isinstance(spec["job_conf"], dict) else spec["job_conf"]
         spec |= {"labels": self._aliases.labels(spec["labels"])} if spec.get("labels") else {}
-        (spec.get("study") or {}).pop("on_workers", None)
         for key, is_worker in (("ps_ip", False), ("worker_ips", True)) if run.job.mode == "cluster" else ():
             hosts = Counter(each["host"] for each in run.config["processes"] if (each["role"] == WORKER) == is_worker)
             spec[key] = [f"{self._aliases.host(host)}:{count}" for host, count in hosts.items()]
@@ -113,7 +121,7 @@ class Sources:
         folders = self._aliases.project, _snapshot(run) / SPEC
         found = {path.relative_to(top): path for top in folders for path in sorted(top.glob(f"{GROUPS}/*/*.y*ml"))}
         left = {name: path for name, path in found.items() if name.parent.name not in ("launcher", "tracker")}
-        while needed := [name for name in left if name.stem in named]:
+        while needed := [name for name in left if re.search(rf"(?<![\w-]){re.escape(name.stem)}(?![\w-])", named)]:
             for name in needed:
                 self.files.setdefault(name.as_posix(), left[name])
                 named += left.pop(name).read_text(errors="replace")  # Its `defaults` may name further files.
@@ -133,11 +141,15 @@ class Sources:
         used, copy = self._used[run.job.run_id], f"{LOGS}/.code/{_snapshot(run).name}/{SPEC}"
         digests, is_newest = {}, True
         for name, (digest, content) in used.own_files().items():
+            is_data = not name.endswith(SUFFIXES)
+            if is_data and (
+                any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
+            ):
+                self.absent.setdefault(name, "the code")
+                continue
             digests[f"{SPEC}/{name}"] = digest if content is None else file_digest(content)
             if content is None:
                 self.warnings[f"{name} is left out, because the version that the runs used is gone"] = None
-            elif len(content) > SMALL_BYTES and not name.endswith(SUFFIXES):
-                self.absent[name] = "the code"
             else:
                 self.files[f"{copy}/{name}"] = content
                 is_newest &= self.files.setdefault(name, content) == content
@@ -185,6 +197,11 @@ class Sources:
 
 def _snapshot(run: RunRecords) -> Path:
     return code_folder(run.job.paths.log_path) / str((read_json(run.job.paths.code) or {}).get("digest", "unknown"))
+
+
+def _without_site(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return keys of job_conf without those that describe the author's accounts and network."""
+    return {key: value for key, value in settings.items() if key.partition(".")[0] not in ("tracker", "ports")}
 
 
 def _trackers(run: RunRecords) -> dict[str, list[str]]:

@@ -66,7 +66,8 @@ class Watch:
         roots: by the names under which changes are reported.
         data: one more root, which may be too large to read at every check. Its long lists are compared item by item,
             but only some of the items are searched. Its arrays are watched by `sample`.
-        managed: objects that kuiper itself restores or loads before each use. They are not searched.
+        managed: objects that kuiper itself restores or loads before each use. Only the attributes of tensors
+            among them are searched.
         ignored: dicts, each with such a key.
         allow: the spec's `allow`, which adds installed packages to the user's modules.
 
@@ -79,7 +80,7 @@ class Watch:
         self,
         roots: Mapping[str, Any],
         data: Any,
-        managed: Iterable[Any] = (),
+        managed: Collection[Any] = (),
         ignored: Iterable[tuple[dict[str, Any], str]] = (),
         allow: Collection[str] = (),
     ) -> None:
@@ -101,6 +102,8 @@ class Watch:
             self._search([_Found(data, "the dataset", True, False)])
             self.sample("an array of the dataset", self._data_arrays)
             self._search(_Found(each, name, False, False) for name, each in roots.items())
+            attributes = [vars(each) for each in managed if isinstance(each, Tensor)]
+            self._search(_Found(each, "an attribute of a parameter", False, True) for each in attributes)
         except Exception as error:  # The user's classes decide which.
             self.obstacle = f"your objects cannot be inspected ({type(error).__name__}: {error})"
         for thread in threading.enumerate():

@@ -120,5 +120,6 @@ def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) ->
     else:
         runs = "1 run" if written.runs == 1 else f"{written.runs} runs"
         print(f"{path}: {runs}, {written.files} files, {written.bytes / 1e6:.2f} MB")
+        print(f"  your files: {', '.join(written.included)}")
         if written.left_out:
             print(f"  not included, and needed for a replay: {', '.join(written.left_out)}")

@@ -131,7 +131,7 @@ def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequ
             result = replay(job, min(step, evaluated[-1]), allow, until=evaluated[-1] if until is None else until)
             if result.difference:
                 verdict = "cannot be replayed" if WALL_CLOCK in result.caveats else "different"
-            elif result.edited or result.equal:
+            elif result.edited or any(result.equal):  # The initial model alone shows nothing.
                 verdict = "edited" if result.edited else "identical"
             lines = [str(result), *result.details()]
             results.append({"job_name": job.job_name, **asdict(result)})

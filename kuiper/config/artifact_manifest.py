@@ -22,7 +22,7 @@ def digest(name: str, content: bytes | Path) -> str:
     if PurePosixPath(name).name == "job.json":
         with suppress(ValueError, KeyError, TypeError):
             job = json.loads(content if isinstance(content, bytes) else content.read_bytes())
-            content = json.dumps([job["cell"], job["final"]["state"], job["final"]["evaluation"]]).encode()
+            content = json.dumps([job["cell"], job["final"]], sort_keys=True).encode()
     if isinstance(content, bytes):
         return hashlib.sha256(content).hexdigest()[:20]
     with content.open("rb") as file:
@@ -30,13 +30,14 @@ def digest(name: str, content: bytes | Path) -> str:
 
 
 def edited_files(project: Path, run_dir: Path) -> list[str]:
-    """Return the files that have changed since the artifact was written, without those of its other runs."""
+    """Return the files that have changed since the artifact was written. Of its other runs, only missing ones count."""
     files: dict[str, str] | None = (read_json(project / FILE) or {}).get("files")
     if files is None:
         return []
     runs = {PurePosixPath(name).parent for name in files if name.endswith("/job.json")}
     others = runs - {PurePosixPath(run_dir.relative_to(project))}
     own = [name for name in files if others.isdisjoint(PurePosixPath(name).parents)]
+    own += [f"{run}/job.json" for run in sorted(others) if not (project / run / "job.json").exists()]
     return [name for name in own if not (project / name).is_file() or digest(name, project / name) != files[name]]
 
 

@@ -64,6 +64,7 @@ class TaskContext:
             roots["attack"] = [self._adversary.attack, batches.poisoning]
         roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}
         frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter)]
+        parameters = list(model.module.parameters())
         loaded: list[Any] = [*model.trainable.values(), *model.statistics.values()]
         ignored = [(vars(layer), "training") for layer in model.module.modules()]
         for layer, name in (owner(model.module, name) for name in model.statistics):  # `forward` may assign them
@@ -77,6 +78,7 @@ class TaskContext:
             self._allow,
         )
         watch.sample("a frozen parameter", frozen)
+        watch.mark("a hook of a parameter", lambda: [len(_hooks(each)) for each in parameters])
         watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
         watch.mark("the set of imported modules", lambda: len(sys.modules))
         watch.mark("a setting of PyTorch or of the process", _process_settings)
@@ -129,3 +131,7 @@ class TaskContext:
 def _process_settings() -> list[Any]:
     kernels = torch.backends.mkldnn.enabled, torch.are_deterministic_algorithms_enabled(), torch.get_num_threads()
     return [torch.get_default_dtype(), *kernels, os.getcwd(), dict(vars(os.environ).get("_data", ()))]
+
+
+def _hooks(parameter: Tensor) -> list[Any]:
+    return [*(parameter._backward_hooks or ()), *(parameter._post_accumulate_grad_hooks or ())]

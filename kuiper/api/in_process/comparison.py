@@ -70,19 +70,31 @@ class Comparison(logging.Handler):
     Args:
         until: end the replay once the evaluations up to this step are compared. With None it goes on to the first
             evaluation after the last recorded step, so that it repeats a failure.
-        has_same_clock: the original was a simulation too.
+        config: that of the original run.
     """
 
     def __init__(
-        self, metrics: Path, state: RunState, result: Replayed, tell: Tell, until: float | None, has_same_clock: bool
+        self,
+        metrics: Path,
+        state: RunState,
+        result: Replayed,
+        tell: Tell,
+        until: float | None,
+        config: Mapping[str, Any],
     ) -> None:
         super().__init__()
+        conf = config["conf"]
+        has_same_clock = config["job"]["mode"] == "simulate" and conf["clock"] == "virtual"
         self._metrics, self._result, self._tell, self._offset = metrics, result, tell, 0
         self._is_bounded, self._ignored = until is not None, _NOT_SCORES - {"clock"} if has_same_clock else _NOT_SCORES
         self._data = state.events("start")[0].get("data")
         self._last = max((event["step"] for event in state.events("step")), default=0)
         first, last = result.first or -1, math.inf if until is None else until
         self._left = {each["step"]: each for each in state.events("evaluation") if first < each["step"] <= last}
+        if not has_same_clock and (conf.get("eval_at_time") or conf.get("eval_at_bytes")):
+            # The replay reaches these budgets at other steps.
+            regular = [step for step in self._left if step % conf["eval_interval"] == 0 or step == self._last]
+            self._left = {step: self._left[step] for step in regular}
         self._in_tables: Mapping[int, Mapping[str, Any]] = {}
         with suppress(pickle.UnpicklingError, KeyError, TypeError):
             self._in_tables = scores_by_name(plain_pickle.loads(state.read("training_perf")))

@@ -97,7 +97,7 @@ def replay(
     on_gpu = any(each.get("device", "cpu") != "cpu" for each in found)
     now = pack(beside if allowed else None, allowed, [paths.log_path] if job else [])
     edited = sorted(UsedCode(paths.folder).changes(now))
-    has_same_clock = config["job"]["mode"] == "simulate" and config["conf"]["clock"] == "virtual"
+    original = config
     caveats = list(_caveats(config, state, found, on_gpu, edited))
 
     with tempfile.TemporaryDirectory(prefix="kuiper-replay-") as temporary, ExitStack() as stack:
@@ -121,7 +121,7 @@ def replay(
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
         if allowed:
             stack.enter_context(interpreter.fresh_modules(beside, module_names(now.record)))
-        comparison = Comparison(folder / FIRST / "metrics.jsonl", state, result, tell, until, has_same_clock)
+        comparison = Comparison(folder / FIRST / "metrics.jsonl", state, result, tell, until, original)
         try:
             run_here(simulation(config, folder), [comparison])
         except BaseException as error:

@@ -111,11 +111,11 @@ class UsedCode:
         return found if self._record else {}
 
     def own_files(self) -> dict[str, tuple[str, bytes | None]]:
-        """Return the digest and content of each of the user's files that the run is known to have used.
+        """Return the digest and content of each of the user's files that the run has imported or opened.
 
         They are named as if they were beside the spec. The content is None if that version no longer exists.
         """
-        names = [name for name in self._files if not name.startswith(NOT_THE_USERS) and self._has_used(name)]
+        names = [name for name in self._files if name in self._own or (name.endswith(".so") and self._has_used(name))]
         copies = {name.removeprefix(f"{SPEC}/"): (self._version(name), self._snapshot / name) for name in names}
         found: dict[str, tuple[str, bytes | None]] = {name: (each.digest, None) for name, (each, _) in copies.items()}
         found |= {entry["name"]: (entry["digest"], None) for entry in self._outside}

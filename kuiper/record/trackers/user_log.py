@@ -22,6 +22,7 @@ _OF_THE_RUN = (
     "log_model", "use_model", "link_model", "mark_preempting",
 )  # fmt: skip
 """Attributes of the module `wandb` that stand for those of `wandb.run`."""
+_SETUP, _TRAINING, _SCORING = "setup", "training", "scoring"
 _MOST_STEPS = 256
 """Steps whose media are kept for a tracker that has fallen behind."""
 
@@ -38,8 +39,8 @@ class UserLog:
 
     def __init__(self, wandb: Any, sends_media: bool) -> None:
         self._wandb, self._sends_media, self._has_warned = wandb, sends_media, False
-        self._numbers: dict[str, list[float]] = {}
-        self._others: dict[str, Any] = {}
+        self._numbers: dict[tuple[str, str], list[float]] = {}  # by the kind of call and the name
+        self._others: dict[tuple[str, str], Any] = {}
         self._of_training: set[str] = set()
         self.media: dict[int, dict[str, Any]] = {}
         self._run = self._disabled = wandb.init(mode="disabled")
@@ -56,10 +57,13 @@ class UserLog:
     def log(self, data: Mapping[str, Any], *args: Any, **kwargs: Any) -> None:
         """Replace `wandb.log`. Its `step` and `commit` are ignored."""
         _ = self._run.id  # At any use of a run, a worker of the pool hands its task back to the first process.
-        if is_trial_call():
-            return
-        if not any(key.startswith(("evaluate", "metrics")) for key in running_keys()):
+        keys = running_keys()
+        is_scoring = any(key.startswith(("evaluate", "metrics")) for key in keys)
+        kind = _SCORING if is_scoring else _SETUP if keys and not any(keys) else _TRAINING
+        if kind == _TRAINING:
             self._of_training.update(map(str, data))
+        if is_trial_call() and kind != _SETUP:
+            return
         for name, value in data.items():
             if isinstance(value, Mapping):
                 self.log({f"{name}.{key}": each for key, each in value.items()})
@@ -69,23 +73,36 @@ class UserLog:
             if getattr(value, "shape", None) in ((), (1,)):
                 value = value.item()
             if isinstance(value, Real):
-                self._numbers.setdefault(str(name), []).append(float(value))
+                self._numbers.setdefault((kind, str(name)), []).append(float(value))
             elif self._sends_media:
-                self._others[str(name)] = value
+                self._others[kind, str(name)] = value
             elif not self._has_warned:
                 self._has_warned = True
                 log.warning("wandb.log: %r is dropped, because this process records only numbers", name)
 
     def take(self, step: int | None, is_evaluation: bool) -> dict[str, float]:
-        """Return the mean of each number since the last call, and keep the media for a step; None drops them.
+        """Return the mean of each number since the last call, and keep the media for a step.
 
-        An evaluation may call the training step on test data. Those values must not replace the ones from training.
+        With None for the step, the values of checks and warm-up calls are dropped.
+
+        An evaluation may call the training step on test data. Those values must not replace the ones from training, so
+        they are dropped. A name that both the training step and `evaluate` log gets a prefix in evaluations.
         """
-        dropped = self._of_training if is_evaluation else ()
-        numbers = {name: values for name, values in self._numbers.items() if name not in dropped}
-        others = {name: value for name, value in self._others.items() if name not in dropped}
+        if step is None:  # What the user's constructors have logged goes into the first line.
+            self._numbers = {key: values[-1:] for key, values in self._numbers.items() if key[0] == _SETUP}
+            self._others = {key: value for key, value in self._others.items() if key[0] == _SETUP}
+            return {}
+
+        def named(values: Mapping[tuple[str, str], Any]) -> dict[str, Any]:
+            return {
+                f"evaluate/{name}" if kind == _SCORING and name in self._of_training else name: value
+                for (kind, name), value in values.items()
+                if not (is_evaluation and kind == _TRAINING)
+            }
+
+        numbers, others = named(self._numbers), named(self._others)
         self._numbers, self._others = {}, {}
-        if others and step is not None:
+        if others:
             self.media[step] = self.media.get(step, {}) | others
             for old in list(self.media)[:-_MOST_STEPS]:
                 self.media.pop(old, None)

@@ -140,6 +140,23 @@ def test_edits_are_detected_also_if_the_manifest_is_forged(author, tmp_path, mon
     assert found["difference"]["key"] == "digest" and "helper.py" in found["caveats"][0]
     found = replayed("claim", lambda project, run: replaced(project / "one.yml", "steps: 4", "steps: 2"), forged=False)
     assert (found["difference"], found["edited"]) == (None, ["one.yml"])
+    found = replayed("caveat", lambda project, run: replaced(run / "job.json", '"caveats": {}', '"caveats": {"unchecked": "x"}'), forged=False)
+    assert [Path(name).name for name in found["edited"]] == ["job.json"]
+
+
+def test_a_short_replay_trains_every_run_and_misses_a_deleted_one(author, tmp_path, monkeypatch):
+    submitted("grid", {}, "--set", "eval_interval=2,4,1")
+    written("grid", tmp_path / "grid.zip")
+    project = unpacked(tmp_path / "grid.zip", tmp_path / "reviewer", monkeypatch)
+    assert "--until-step 4" in (project / "README.md").read_text()
+    assert says("run", "grid", "--from-step", "0", "--until-step", "2").stdout.endswith("2 identical, 1 not compared\n")
+    shutil.rmtree(project / "logs/grid/eval_interval=1")
+    assert says("run", "grid", "--from-step", "0", code=100).stdout.endswith("2 runs: 2 edited\n")
+
+
+def test_evaluations_at_a_time_on_the_wall_clock_are_no_difference(author):
+    submitted("timed", {"steps": 40, "eval_interval": 20, "eval_at_time": [0.002]}, mode="cluster", ps_ip="localhost", worker_ips=["localhost:1"])
+    assert says("run", "timed", "--from-step", "0").stdout.startswith("all 3 digests equal")
 
 
 def test_a_study_names_the_runs_that_raced_on_the_wall_clock(author):
@@ -154,14 +171,21 @@ def test_a_study_names_the_runs_that_raced_on_the_wall_clock(author):
 def test_a_dataset_is_named_and_not_included(author, tmp_path):
     for name in ("train", "test"):
         (author / f"{name}.csv").write_text("a,b,label\n" + "".join(f"{row},{row % 3},{row % 2}\n" for row in range(70 + len(name))))
-    submitted("one", {"dataset": {"table": {"train": "train.csv", "test": "test.csv"}}})
-    assert written("one", tmp_path / "one.zip")["left_out"] == ["test.csv", "train.csv"]
+    (author / "token.txt").write_text("never read")
+    (author / "groups/optimizer").mkdir(parents=True)
+    (author / "groups/optimizer/soft.yaml").write_text("_target_: torch.optim.SGD\n_doc_: unused, and the start of `softmax`\nlr: 0.1\n")
+    (author / "helper.py").write_text("SCALE = 0.5\nNAMES = 'train.csv', 'token.txt'\n")
+    (author / "mine.py").write_text(METHOD.replace("(updates, f)", "(updates, f, tracker)"))
+    submitted("one", {"dataset": {"table": {"train": "train.csv", "test": "test.csv"}}, "aggregator": OWN | {"tracker": 0.9}})
+    said = written("one", tmp_path / "one.zip")
+    assert (said["left_out"], said["included"]) == (["test.csv", "train.csv"], ["helper.py", "mine.py", "one.yml"])
+    assert b"tracker: 0.9" in contents(tmp_path / "one.zip")["one.yml"]
     files, [run] = contents(tmp_path / "one.zip"), kuiper.load("one")
-    assert "train.csv" not in files and events(run.folder, "start")[0]["data"]["train"].encode() in files["README.md"]
+    assert not any(name.endswith((".csv", ".txt")) for name in files) and events(run.folder, "start")[0]["data"]["train"].encode() in files["README.md"]
 
 
 def test_lines_that_identify_the_author_are_named(author, tmp_path):
-    (author / "helper.py").write_text(f"# Name Marker\nSCALE = 0.5\nKEY = 'secret-marker'\nHERE = '{author}/x'\nURL = 'https://example.org/lab-marker/paper'\n")
+    (author / "helper.py").write_text(f"# Name Marker\nSCALE = 0.5\nKEY = 'secret-marker'\nHERE = '{author}/x'\nURL = 'https://lab-marker.example.org'\n")
     submitted("one", {"aggregator": OWN}, secrets=["TOKEN"])
     done = says("collect", "one", "--artifact", str(tmp_path / "one.zip"))
     named = {line.split()[0] for line in done.stderr.splitlines() if line.startswith("  ")}

@@ -81,6 +81,8 @@ WAYS = {
     "attribute of a class": Way(factor("Net.calls = getattr(Net, 'calls', 0) + 1\nreturn Net.calls / 7"), "Net.calls"),
     "default argument": Way("def factor(model, node, step, seen=[]):\n    seen.append(node)\n    return len(seen) / 7", "mine.factor"),
     "counter on the model": Way(factor("model.calls = getattr(model, 'calls', 0) + 1\nreturn model.calls / 7"), "model.calls"),
+    "attribute of a parameter": Way(factor("model.bias.calls = getattr(model.bias, 'calls', 0) + 1\nreturn model.bias.calls / 7"), "attribute of a parameter"),
+    "hook of a parameter": Way(factor("model.bias.register_hook(lambda gradient: 0.9 * gradient)\nreturn 0"), "hook of a parameter"),
     "closure": Way("def make():\n    calls = 0\n    def factor(*_):\n        nonlocal calls\n        calls += 1\n        return calls / 7\n    return factor\nfactor = make()", "closure"),
     "callable class": Way("class Factor:\n    __slots__ = ('calls',)\n    def __call__(self, *_):\n        self.calls = getattr(self, 'calls', 0) + 1\n        return self.calls / 7\nfactor = Factor()", "mine.factor"),
     "cache of a function": Way(factor("return drawn(node)", "import functools\n@functools.cache\ndef drawn(node):\n    return random.random()"), None),

@@ -30,8 +30,12 @@ def step(model, batch, node, step):
     return loss
 
 def scores(model, batches):
-    wandb.log({"scored": 1})
+    wandb.log({"scored": 1, "mine": -5})
     return {"one": 1.0}
+
+def model():
+    wandb.log({"size": 15})
+    return torch.nn.Linear(4, 3)
 """
 CONF = {"algorithm": "parameter_server", "num_workers": 4, "dataset": "iris", "model": "softmax", "batch_size": 4, "steps": 6,
         "eval_interval": 2, "checkpoint_interval": 3, "task": "classification", "train_step": {"_target_": "mine.step"},
@@ -77,6 +81,7 @@ def test_both_kinds_of_rows_arrive_once_at_their_steps_also_after_a_resume(pool,
     assert run.points("mine") == MEANS and run.points("user/train/loss") == [(step, -1) for step in range(1, 7)]
     assert run.points("nested.text") == [(step, f"of {step}") for step in range(1, 7)]
     assert run.points("scored") == [(step, 1) for step in (0, 2, 4, 6)]
+    assert run.points("evaluate/mine") == [(step, -5) for step in (0, 2, 4, 6)]
     assert ("calls wandb" in (run_dir / "ps" / "log").read_text()) == bool(pool)
 
 
@@ -94,7 +99,8 @@ def test_a_forwarded_job_in_this_process_records_the_numbers_and_restores_wandb(
     import wandb
 
     before = wandb.log
-    [run] = kuiper.simulate(spec(tmp_path, tracker={"wandb": {"mode": "forward"}}), in_process=True)
+    [run] = kuiper.simulate(spec(tmp_path, tracker={"wandb": {"mode": "forward"}}, model={"_target_": "mine.model"}), in_process=True)
+    assert events(run.folder, "evaluation")[0]["logged"]["size"] == 15
     assert [(each["step"], each["logged"]["mine"]) for each in events(run.folder, "step")] == MEANS
     assert wandb.run is None and wandb.log is before and not server.requests
 
