@@ -50,8 +50,9 @@ def share_warnings(spec: Spec, config: Mapping[str, Any]) -> Iterator[str]:
     if conf["byzantine_timing"] is not None or not (share := _expected(config)) or not share.parameter:
         return
     algorithm, name = conf["algorithm"], share.parameter
-    default = registry.table("algorithm").get(algorithm["_name_"], registry.table("algorithm")["fedavg"]).get(name)
-    if algorithm[name] == default and not _names(spec.job_conf, name):
+    built_in = registry.table("algorithm")
+    related = [built_in[algorithm["_name_"]]] if algorithm["_name_"] in built_in else built_in.values()
+    if any(each.get(name) == algorithm[name] for each in related) and not _names(spec.job_conf, name):
         count, n = conf["num_byzantine"], conf["num_workers"]
         yield (
             f"{count} of {n} nodes attack ({count / n:.1%}), but by default they supply {share.value:.1%} of the "

@@ -59,16 +59,16 @@ def warnings(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
             f"starts anew each time; write `local_steps: {period}` in its place, and divide `steps` by {period}"
         )
     cause = "peer_update" if conf.get("peer_update") else round_key(algorithm)
-    if cause and algorithm.get("order") == "combine_then_adapt" and _sets_order(spec.job_conf):
+    if cause and algorithm.get("order") == "combine_then_adapt" and _sets_order(spec.job_conf, algorithm["_name_"]):
         found.append(f"algorithm.order has no effect, because with {cause} a peer trains first; leave it out")
     return found
 
 
-def _sets_order(written: Mapping[str, Any]) -> bool:
+def _sets_order(written: Mapping[str, Any], name: str) -> bool:
     return any(
-        key.rpartition(".")[2] == "order" or (isinstance(value, Mapping) and _sets_order(value))
+        key.rpartition(".")[2] == "order" or (isinstance(value, Mapping) and _sets_order(value, name))
         for key, value in written.items()
-        if key.startswith(("algorithm", "d_psgd", "order"))
+        if key.startswith(("algorithm", name, "order"))
     )
 
 
