@@ -1,6 +1,7 @@
-"""The usual step and the usual local loop, as a user's own functions, and a model in two parts."""
+"""The usual step, local loop and mixing rule, as a user's own functions, and a model in two parts."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -30,3 +31,9 @@ def update(model: nn.Module, batches: Iterable[tuple[Tensor, Tensor]], optimizer
         optimizer.zero_grad()
         step(model, batch).backward()
         optimizer.step()
+
+
+def mix(model: nn.Module, neighbours: Sequence[Any]) -> None:
+    own = 1 - sum(each.mixing_weight for each in neighbours)
+    for name, tensor in model.state_dict().items():
+        tensor.copy_(own * tensor + sum(each.mixing_weight * each.weights[name] for each in neighbours))

@@ -12,7 +12,9 @@ class Comparison(NamedTuple):
     Attributes:
         conf: the `job_conf`, without its length, schedule and evaluation interval.
         loop: trains for one round per item of the iterator that it is given.
+        length: the key of the `job_conf` that counts its rounds.
     """
 
     conf: Mapping[str, Any]
     loop: Callable[[Iterator[int]], None]
+    length: str = "rounds"

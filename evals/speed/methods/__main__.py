@@ -35,7 +35,7 @@ def comparisons() -> dict[str, Comparison]:
 def measure(name: str, comparison: Comparison, turns: int) -> str:
     """Run a comparison, and return its line of the table."""
     rounds = WARM_UP + turns + 2
-    conf = {**comparison.conf, "rounds": rounds, "eval_interval": rounds}
+    conf = {**comparison.conf, comparison.length: rounds, "eval_interval": rounds}
     command = [sys.executable, "-Wignore", "-m", __package__, "--loop", name, str(rounds)]
     with (
         tempfile.TemporaryDirectory() as folder,
