@@ -1,6 +1,6 @@
 # CTMA and double momentum (Dahan & Levy 2024), with the defaults of the authors' code and its choices of aggregator,
 # booster and attack. With 8 attackers of 17, the trimmed mean is the median and bucketing is not defined.
-# The recorded runs have kuiper's `start: zero` and `ties: exact`; differences.yml measures the authors' values.
+# Double momentum runs only under label_flip, where no two updates are equal, so `ties` has no effect on it.
 # See docs/reproductions.md.
 job_name: ctma-paper
 mode: simulate
@@ -10,15 +10,15 @@ study:
     optimizer.lr: [0.1, 0.01, 1]
     seed: [1, 2, 3]
   together:
-    - worker_momentum: [{damped: {beta: 0.9, clip: 2}}, {mu2: {clip: 2}}]
-      optimizer: [sgd, anytime]
-    - aggregator: [median, {ctma: {base: median}}, median, {ctma: {base: median, nnm: true}},
-                   rfa, {ctma: {base: rfa}}, rfa, {ctma: {base: rfa, nnm: true}}]
+    - worker_momentum: [&momentum {damped: {beta: 0.9, clip: 2, start: gradient}}, *momentum, *momentum, *momentum,
+                        &double {mu2: {clip: 2}}, *double, *double, *double]
+      optimizer: [sgd, sgd, sgd, sgd, anytime, anytime, anytime, anytime]
+      aggregator: [median, {ctma: {base: median, ties: all}}, median, {ctma: {base: median, nnm: true, ties: all}},
+                   median, {ctma: {base: median}}, median, {ctma: {base: median, nnm: true}}]
       pre_aggregator: [[], [], [nnm], [], [], [], [nnm], []]
-  exclude:  # not run; this leaves 54 runs under label_flip, the authors' default, and 12 under ipm, all with the median
-    - {aggregator: [rfa, {ctma: {base: rfa}}, {ctma: {base: rfa, nnm: true}}]}
+  exclude:  # not run; this leaves 54 runs under label_flip, the authors' default, and 12 under ipm. They also have rfa as a base.
     - {attack: [sign_flip, alie]}
-    - {optimizer.lr: 1, aggregator: [median, {ctma: {base: median, nnm: true}}]}
+    - {optimizer.lr: 1, aggregator: [median, {ctma: {base: median, nnm: true}}, {ctma: {base: median, nnm: true, ties: all}}]}
     - {attack: ipm, optimizer.lr: [0.01, 1]}
     - {attack: ipm, optimizer: anytime}
 job_conf:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from statistics import mean, stdev
 
 from evals.reproductions.results import EVALS, Line, Study
@@ -27,21 +27,22 @@ def _early(lines: list[Line]) -> str:
     return spread([line["scores"][line["steps"].index(CTMA_STEP)] for line in lines], 1)
 
 
+def _named(labels: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(NAMES.get(labels[key], labels[key]) for key in CTMA_KEYS)
+
+
 def ctma_authors() -> str:
     """Return the scores of the authors' code beside those of the same cells of ctma/paper.yml."""
     theirs: dict[tuple[str, ...], list[Line]] = {}
     for line in _lines("ctma/authors.jsonl"):
-        theirs.setdefault(tuple(line["cell"][key] for key in CTMA_KEYS), []).append(line)
+        theirs.setdefault(_named(line["cell"]), []).append(line)
     ours: dict[tuple[str, ...], list[Line]] = {}
     study = Study(EVALS / "ctma/paper.yml")
     for cell, own in zip(study.cells, study.lines(), strict=True):
         assert cell.cell is not None
         if own and not cell.job_conf["pre_aggregator"]:
-            ours.setdefault(tuple(cell.cell.labels[key] for key in CTMA_KEYS), []).append(own)
-    rows = (
-        [*(NAMES.get(label, label) for label in labels), _early(ours[labels]), _early(lines), str(len(lines))]
-        for labels, lines in theirs.items()
-    )
+            ours.setdefault(_named(cell.cell.labels), []).append(own)
+    rows = ([*labels, _early(ours[labels]), _early(lines), str(len(lines))] for labels, lines in theirs.items())
     return markdown([*CTMA_KEYS.values(), "Ours", "Their code", "Its seeds"], *rows)
 
 

@@ -15,8 +15,12 @@ NAMES = {
     "all_reduce": "all-reduce",
     "elastic_gossip.0.03125": "elastic gossip, p = 1/32",
     "damped.0.9.2": "momentum",
+    "damped.beta.0.9.clip.2.start.gradient": "momentum",
+    "mu2.clip.2": "double momentum",
     "mu2.2": "double momentum",
     "ctma.median": "CTMA",
+    "ctma.median.all": "CTMA",
+    "ctma.median.nnm=true.all": "CTMA with `nnm: true`",
     "ctma.median.nnm=true": "CTMA with `nnm: true`",
     "ipm.0.5": "ipm",
     "ipm.0.1": "ipm",
@@ -25,6 +29,9 @@ NAMES = {
     "bucketing.2": "buckets of 2",
     "clipped_gossip.1": "clipped gossip",
     "trimmed_mean": "trimmed mean",
+    "capped_dirichlet": "Dirichlet 0.5",
+    "fedavg.1.10": "FedAvg",
+    "scaffold.1.10.samples": "SCAFFOLD",
     "oort.50": "Oort, `blacklist_rounds: 50`",
     "oort.10": "Oort, `blacklist_rounds: 10`",
     "oort": "Oort",
@@ -53,6 +60,11 @@ def spread(values: Sequence[float], digits: int = 2) -> str:
 def final(lines: Sequence[Line]) -> list[float]:
     """Return each run's last score."""
     return [scores(line)[-1] for line in lines]
+
+
+def best(lines: Sequence[Line]) -> list[float]:
+    """Return each run's best score."""
+    return [max(scores(line)) for line in lines]
 
 
 def last_five(lines: Sequence[Line]) -> list[float]:
@@ -188,6 +200,15 @@ TABLES = {
             ("rfa.8", "bucketing.2", "label_flip"): (97.40, 1.5),
             ("rfa.8", "bucketing.2", "ipm.0.1"): (95.90, 1.5),
             ("centered_clipping.100", "none", "sign_flip"): (97.65, 1.5),
+        },
+    ),
+    "niid_bench": Table(
+        "niid_bench/paper.yml",
+        {"partition": "Partition", "algorithm": "Algorithm"},
+        best,
+        {
+            ("capped_dirichlet", "fedavg.1.10"): (98.89, 0.3),
+            ("capped_dirichlet", "scaffold.1.10.samples"): (99.07, 0.3),
         },
     ),
     "robust_gossip": Table(
