@@ -118,5 +118,5 @@ def _flat(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
         return
     yield path, value.get("_name_")
     for key, item in as_stored(value).items():
-        if key not in ("checkpoint_interval", "join_timeout") and not key.startswith("_"):
+        if key not in ("checkpoint_interval", "join_timeout", "pool") and not key.startswith("_"):
             yield from _flat(item, f"{path}.{key}")

@@ -71,4 +71,5 @@ def _start(cell: Spec, earlier: Job | None, logs: Path) -> Job:
             if observe([earlier])[0].state is State.SUCCEEDED:
                 return earlier
             print(f"starting {cell.job_name} again: {error.message}", flush=True)
-    return submit.submit(replace(cell, log_path=str(logs)), simulate=True)[0]
+    one_process = {**cell.job_conf, "pool": None}  # The recorded CPU time would leave out the processes of a pool.
+    return submit.submit(replace(cell, log_path=str(logs), job_conf=one_process), simulate=True)[0]
