@@ -2,7 +2,7 @@
 
     python -m evals.speed.large [--only TEXT ...] [--turns 9] [--checkout FOLDER]
 
-The contenders of a comparison take turns, one step each. The table that it prints is in docs/speed.md.
+The contenders of a comparison take turns, one step each. The table that it prints is in README.md.
 """
 
 from __future__ import annotations
