@@ -211,6 +211,8 @@ class FlatModel:
         self._owners = {name: owner(self.module, name) for name in self._copies if name not in self.trainable}
         self.parts = [views[name] for name in self.trainable]
         self._views = [(held[name], view) for name, view in views.items() if name not in self._copies]
+        viewed = [name for name in views if name not in self._copies and name not in self.trainable]
+        self._buffer_views = [(*owner(self.module, name), held[name], views[name]) for name in viewed]
 
     @property
     def size(self) -> int:
@@ -255,7 +257,10 @@ class FlatModel:
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
 
     def reattach(self) -> None:
-        """Make tensors views into theta again, with their values, after the user's code has assigned their `.data`."""
+        """Make tensors views into theta again, with their values, after the user's code has assigned them or `.data`."""
+        for layer, attribute, tensor, view in self._buffer_views:
+            if (assigned := layer._buffers[attribute]) is not tensor and assigned is not None:
+                tensor.data, layer._buffers[attribute] = view.copy_(assigned.detach()), tensor
         for tensor, view in self._views:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())

@@ -188,3 +188,23 @@ class WorkersOnSelf(ParameterServer):
 
 class StatefulWorkers(WorkersOnSelf):
     stateful = True
+
+
+def assigning_mix(model, neighbours):
+    model[2].running_var = model[2].running_var.clone()
+    average(model, neighbours)
+
+
+def assigning_step(model, batch):
+    """Undo the effect of an extra forward pass on the statistics."""
+    before = model[2].running_mean.clone(), model[2].running_var.clone()
+    model(2 * batch[0])
+    model[2].running_mean, model[2].running_var = before
+    return F.cross_entropy(model(batch[0]), batch[1])
+
+
+def assigning_update(model, batches, optimizer):
+    for batch in batches:
+        optimizer.zero_grad()
+        assigning_step(model, batch).backward()
+        optimizer.step()

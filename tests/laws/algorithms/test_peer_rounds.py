@@ -315,3 +315,11 @@ def test_check_warns(algorithm, update, word, tmp_path):
     loaded = load(path, simulate=True)
     found = peer_rounds.warnings(loaded, compose(loaded, True)["conf"])
     assert len(found) == bool(word) and word in "".join(found)
+
+
+@pytest.mark.parametrize("changes", [
+    {"local_update": own("sgd"), "peer_update": own("assigning_mix")}, {"local_update": own("assigning_update")}, {"train_step": own("assigning_step")},
+], ids=["peer_update", "local_update", "train_step"])
+def test_assigned_statistics_stay_with_their_peer(changes, tmp_path):
+    looped = changes if "local_update" in changes else {"local_update": own("assigning_update")}
+    torch.testing.assert_close(weights(run(tmp_path, changes)), plain_loop(tmp_path, looped), rtol=0, atol=2e-5)
