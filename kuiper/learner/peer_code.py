@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from kuiper import random
 from kuiper.boundary.calling import UserFunction
@@ -20,6 +21,7 @@ from kuiper.errors import JobFailed
 from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.node_states import NodeStates
+from kuiper.learner.server_code import require_only
 from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.steps import NUMBERS
 from kuiper.optim.layout import shaped_views
@@ -37,7 +39,8 @@ class Neighbour:
     Attributes:
         samples: the size of its training set.
         mixing_weight: of its edge to this peer.
-        weights: the tensors that peers send, by their names in the model.
+        weights: the tensors that peers send, with the names and order of `state_dict()`. BatchNorm's counts of
+            batches are not sent, and are 0.
     """
 
     id: int
@@ -76,6 +79,11 @@ class PeerCode:
     ) -> None:
         self.function, self.states, self.scores_at_peers = function, states, scores_at_peers
         self.checks_itself, self._learner, self._warned = checks_itself, learner, set[str]()
+        model = learner.model
+        self._names = list(dict.fromkeys([*model.module.state_dict(), *model.slices]))
+        counters = {name: name.removesuffix("running_mean") + "num_batches_tracked" for name in model.statistics}
+        untracked = set(self._names) - model.slices.keys() - model.frozen.keys()
+        self._counters = {mean: name for mean, name in counters.items() if name in untracked}
 
     def mix(
         self, node: int, step: int, theta: Tensor, arrived: Arrived, states: NodeStates | None
@@ -95,9 +103,11 @@ class PeerCode:
         model.theta.copy_(theta)
         model.refresh()
         model.reset_statistics()
-        flags = Flags(model.module)
-        try:
-            with torch.enable_grad():
+        for name in self._counters.values():  # They have counted the batches of all peers of this process.
+            model.module.get_buffer(name).zero_()
+        flags, lenient = Flags(model.module), partial(require_only, frozenset(model.trainable))
+        try:  # A ScriptModule refuses the method of the instance.
+            with torch.enable_grad(), nn.Module.register_load_state_dict_post_hook(model.module, lenient):
                 draws = int(random.keys(batches.seed, PEER_UPDATE, node, step))
                 result = self.function.call_seeded(draws, model.module.eval(), neighbours, **offered)
         finally:
@@ -115,6 +125,8 @@ class PeerCode:
             name: model.as_module_tensor(name, view).clone(memory_format=torch.contiguous_format)
             for name, view in shaped_views(row, sent).items()
         }
+        weights |= {name: row.new_zeros((), dtype=torch.int64) for mean, name in self._counters.items() if mean in sent}
+        weights = {name: weights[name] for name in self._names if name in weights}
         samples = int(self._learner.batches.sizes[node])
         return Neighbour(int(node), samples, float(weight), weights, unpack(upload, row.device).get("upload", {}))
 

@@ -214,7 +214,7 @@ class ServerCode:
             if isinstance(each, nn.Parameter):  # It needs no gradient, but `forward` changes it.
                 setattr(*owner(module, name), nn.Parameter(each.clone(), requires_grad=False))
         if self._slices:
-            module.register_load_state_dict_post_hook(partial(_require_only, frozenset(self._slices)))
+            module.register_load_state_dict_post_hook(partial(require_only, frozenset(self._slices)))
         return module
 
     @cached_property
@@ -270,8 +270,8 @@ class ServerCode:
         return theta
 
 
-def _require_only(shared: Collection[str], module: nn.Module, keys: Any) -> None:
-    """Let `load_state_dict` accept a client's weights, which lack the tensors that no client sends."""
+def require_only(shared: Collection[str], module: nn.Module, keys: Any) -> None:
+    """Let `load_state_dict` accept a node's weights, which lack the tensors that no node sends."""
     keys.missing_keys[:] = [name for name in keys.missing_keys if name in shared]
 
 

@@ -208,3 +208,20 @@ def assigning_update(model, batches, optimizer):
         optimizer.zero_grad()
         assigning_step(model, batch).backward()
         optimizer.step()
+
+
+def mean_of_state_dicts(model, neighbours):
+    own = model.state_dict()
+    assert all(list(each.weights) == list(own) and each.weights["2.num_batches_tracked"] == own["2.num_batches_tracked"] for each in neighbours)
+    model.load_state_dict({name: (own[name] + sum(each.weights[name] for each in neighbours)) / 3 for name in own})
+
+
+def partly_frozen():
+    model = net()
+    model[1].requires_grad_(False)
+    return model
+
+
+def mean_of_sent(model, neighbours):
+    own = model.state_dict()
+    model.load_state_dict({name: (own[name] + sum(each.weights[name] for each in neighbours)) / 3 for name in neighbours[0].weights})

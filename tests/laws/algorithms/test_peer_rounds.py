@@ -323,3 +323,13 @@ def test_check_warns(algorithm, update, word, tmp_path):
 def test_assigned_statistics_stay_with_their_peer(changes, tmp_path):
     looped = changes if "local_update" in changes else {"local_update": own("assigning_update")}
     torch.testing.assert_close(weights(run(tmp_path, changes)), plain_loop(tmp_path, looped), rtol=0, atol=2e-5)
+
+
+def test_a_neighbours_weights_are_a_state_dict(tmp_path):
+    changes = {"local_update": own("sgd")}
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_state_dicts")})), plain_loop(tmp_path, changes), rtol=0, atol=2e-5)
+
+
+def test_a_neighbours_weights_load_without_the_tensors_that_are_not_sent(tmp_path):
+    changes = {"model": own("partly_frozen"), "buffers": "local"}
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_sent")})), weights(run(tmp_path, changes)), rtol=0, atol=2e-5)
