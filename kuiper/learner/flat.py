@@ -257,7 +257,7 @@ class FlatModel:
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
 
     def reattach(self) -> None:
-        """Make tensors views into theta again, with their values, after the user's code has assigned them or `.data`."""
+        """Make tensors views into theta again, with their values, after user code has assigned them or `.data`."""
         for layer, attribute, tensor, view in self._buffer_views:
             if (assigned := layer._buffers[attribute]) is not tensor and assigned is not None:
                 tensor.data, layer._buffers[attribute] = view.copy_(assigned.detach()), tensor

@@ -225,3 +225,14 @@ def partly_frozen():
 def mean_of_sent(model, neighbours):
     own = model.state_dict()
     model.load_state_dict({name: (own[name] + sum(each.weights[name] for each in neighbours)) / 3 for name in neighbours[0].weights})
+
+
+def numbered(client=None):
+    samples = TensorDataset(torch.arange(200.0 if client is None else 40.0)[:, None].repeat(1, 2) / 200, torch.arange(200 if client is None else 40) % 2)
+    return samples, samples
+
+
+def splitting_step(model, batch, local_data):
+    part, _ = torch.utils.data.random_split(local_data, [30, 10])
+    x, y = next(iter(DataLoader(part, 30)))
+    return {"loss": F.cross_entropy(model(x), y), "distinct": len(x.unique(dim=0))}

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import operator
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from itertools import count
 from typing import Any
 
@@ -13,7 +13,10 @@ import torch
 from torch import Tensor
 
 from kuiper import random
-from kuiper.data.source import Batch, cloned, tensors_in
+from kuiper.data import Dataset
+from kuiper.data.masking import hide
+from kuiper.data.silos import ClientData
+from kuiper.data.source import Batch, cloned, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner.batches import Batches
 
@@ -61,13 +64,25 @@ def of_node(batches: Batches, node: int, step: int) -> LocalData:
     return LocalData(read, len(shard))
 
 
-def of_batch(batch: Batch) -> LocalData:
-    """Return the samples of one batch. They stand for a node's in calls that belong to no node, such as trials."""
-    return LocalData(partial(_copies, cloned(batch)), len(tensors_in(batch)[0]))
+def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalData:
+    """Return as many random training samples as an average node has, for calls that belong to no node, such as trials.
 
+    Where clients keep their data, they are repeats of the synthetic batch `example`.
+    """
+    trainable, example = data.trainable, cloned(example)
+    chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[: math.ceil(len(trainable) / nodes)]]
 
-def _copies(batch: Batch, rows: Sequence[int]) -> list[Any]:
-    return _samples(cloned(batch), rows)
+    def read(positions: Sequence[int]) -> list[Any]:
+        if isinstance(data, ClientData):
+            size = len(tensors_in(example)[0])
+            return _samples(to_device(cloned(example), device), [position % size for position in positions])
+        if len(positions) > 1 and not data.train.independent:  # no padding
+            return [sample for position in positions for sample in read([position])]
+        batch = data.train.take(chosen[list(positions)])
+        batch = hide(*batch, data.masked, data.vocabulary, 0, 0, 0) if data.masked else batch
+        return _samples(to_device(batch, device), range(len(positions)))
+
+    return LocalData(read, len(chosen))
 
 
 def _samples(batch: Batch, rows: Sequence[int]) -> list[Any]:

@@ -24,7 +24,6 @@ from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
-from kuiper.data.source import to_device
 from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
@@ -147,7 +146,7 @@ class ModelBuilder(DataBuilder):
             own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
-        self._messages.stand_in = local_data.of_batch(to_device(example, device)) if self._reads_local_data else None
+        self._messages.stand_in = local_data.stand_in(data, self.n, example, device) if self._reads_local_data else None
         model = FlatModel(
             module,
             self.task,

@@ -333,3 +333,9 @@ def test_a_neighbours_weights_are_a_state_dict(tmp_path):
 def test_a_neighbours_weights_load_without_the_tensors_that_are_not_sent(tmp_path):
     changes = {"model": own("partly_frozen"), "buffers": "local"}
     torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_sent")})), weights(run(tmp_path, changes)), rtol=0, atol=2e-5)
+
+
+@pytest.mark.parametrize("data", [{"dataset": own("numbered")}, {"dataset": None, "client_dataset": own("numbered")}], ids=["dataset", "client_dataset"])
+def test_local_data_has_a_nodes_size_in_trials_and_for_the_test_loss(data, tmp_path):
+    run_dir = run(tmp_path, data | {"model": "softmax", "buffers": None, "train_step": own("splitting_step")})
+    assert [each["train_distinct"] for each in events(run_dir, "step")] == [30] * STEPS
