@@ -90,6 +90,16 @@ class FrozenGuard:
         if name := self._checksums.changed(thoroughly=True):
             raise self._changed(name)
 
+    def accept_rewrites(self) -> None:
+        """Judge the writes so far only by their values, since `load_state_dict` writes to every tensor."""
+        rewritten = False
+        for index, (name, layer, attribute, tensor, version) in enumerate(self._watched):
+            if tensor._version != version and (name in self._values or name in self._checksums):
+                self._watched[index] = name, layer, attribute, tensor, tensor._version
+                rewritten = True
+        if rewritten:
+            self.check_all_values()
+
     def _changed(self, name: str) -> JobFailed:
         remedy = f"write `running_buffers: [{name}]`, so that it is kept for each node"
         return JobFailed(
@@ -127,6 +137,9 @@ class _Checksums:
         if self._tensors:
             self._sums = self._summed()
             self._take_samples()
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._tensors
 
     def changed(self, thoroughly: bool) -> str:
         """Return the name of a tensor that has changed, or ""."""

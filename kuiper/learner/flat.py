@@ -72,6 +72,7 @@ class FlatModel:
         eval_batch_size: samples per forward pass in evaluation; None chooses by the size of a sample.
         _own: the user's step, which replaces the task's loss.
         _shortcuts: False to leave every gradient to autograd, and to step only after the backward pass.
+        _own_mixing: True if the user's `peer_update` gets the module.
 
     Attributes:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
@@ -114,6 +115,7 @@ class FlatModel:
         eval_batch_size: int | None = None,
         _own: Step | None = None,
         _shortcuts: bool = True,
+        _own_mixing: bool = False,
     ) -> None:
         self.module = module.to(device)
         task = Classification(task) if isinstance(task, str) else task
@@ -151,7 +153,8 @@ class FlatModel:
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
-        self.guard = FrozenGuard(module, {} if example is None else self.frozen, branches or bool(facts.key))
+        by_value = branches or bool(facts.key) or _own_mixing
+        self.guard = FrozenGuard(module, {} if example is None else self.frozen, by_value)
         plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
         self._early = EarlyGradients(self.trainable, self.slices)
         self.written_out = task.backpropagation(module) if plain and self.streams and not self.frozen else None

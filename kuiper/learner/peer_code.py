@@ -113,6 +113,7 @@ class PeerCode:
         finally:
             flags.restore()
             model.module.zero_grad()
+        model.guard.accept_rewrites()
         model.read_back(PEER_UPDATE)
         if states is not None:
             states.put(node, kept)

@@ -218,7 +218,7 @@ def mean_of_state_dicts(model, neighbours):
 
 def partly_frozen():
     model = net()
-    model[1].requires_grad_(False)
+    model[1].requires_grad_(False).register_buffer("constant", torch.ones(3))
     return model
 
 
@@ -236,3 +236,9 @@ def splitting_step(model, batch, local_data):
     part, _ = torch.utils.data.random_split(local_data, [30, 10])
     x, y = next(iter(DataLoader(part, 30)))
     return {"loss": F.cross_entropy(model(x), y), "distinct": len(x.unique(dim=0))}
+
+
+def restoring(model, neighbours, changed=""):
+    own = {name: each + (name == changed) for name, each in model.state_dict().items()}
+    model.load_state_dict(neighbours[0].weights)
+    model.load_state_dict(own)

@@ -161,6 +161,7 @@ class ModelBuilder(DataBuilder):
             eval_batch_size=self.values.eval_batch_size or (self.values.batch_size if self.preprocessor else None),
             _own=own,
             _shortcuts=self.shortcuts,
+            _own_mixing=bool(self.conf[PEER_UPDATE]),
         )
         model.messages = self._messages
         model.messages.start(model.module)

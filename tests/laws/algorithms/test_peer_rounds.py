@@ -339,3 +339,12 @@ def test_a_neighbours_weights_load_without_the_tensors_that_are_not_sent(tmp_pat
 def test_local_data_has_a_nodes_size_in_trials_and_for_the_test_loss(data, tmp_path):
     run_dir = run(tmp_path, data | {"model": "softmax", "buffers": None, "train_step": own("splitting_step")})
     assert [each["train_distinct"] for each in events(run_dir, "step")] == [30] * STEPS
+
+
+def test_a_peer_update_may_restore_frozen_tensors_but_not_change_them(tmp_path):
+    changes = {"model": own("partly_frozen")}
+    alone = run(tmp_path, changes | {"algorithm": {"no_comm": {"local_steps": LOCAL}}, "topology": None})
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("restoring")})), weights(alone))
+    for name in ("1.weight", "1.constant"):
+        with pytest.raises(KuiperError, match=name):
+            run(tmp_path, changes | {"peer_update": own("restoring", changed=name)})
