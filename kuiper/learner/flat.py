@@ -72,6 +72,7 @@ class FlatModel:
         eval_batch_size: samples per forward pass in evaluation; None chooses by the size of a sample.
         _own: the user's step, which replaces the task's loss.
         _shortcuts: False to leave every gradient to autograd, and to step only after the backward pass.
+        _own_mixing: True if the user's `peer_update` gets the module.
 
     Attributes:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
@@ -114,6 +115,7 @@ class FlatModel:
         eval_batch_size: int | None = None,
         _own: Step | None = None,
         _shortcuts: bool = True,
+        _own_mixing: bool = False,
     ) -> None:
         self.module = module.to(device)
         task = Classification(task) if isinstance(task, str) else task
@@ -151,7 +153,8 @@ class FlatModel:
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
-        self.guard = FrozenGuard(module, {} if example is None else self.frozen, branches or bool(facts.key))
+        by_value = branches or bool(facts.key) or _own_mixing
+        self.guard = FrozenGuard(module, {} if example is None else self.frozen, by_value)
         plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
         self._early = EarlyGradients(self.trainable, self.slices)
         self.written_out = task.backpropagation(module) if plain and self.streams and not self.frozen else None
@@ -211,6 +214,8 @@ class FlatModel:
         self._owners = {name: owner(self.module, name) for name in self._copies if name not in self.trainable}
         self.parts = [views[name] for name in self.trainable]
         self._views = [(held[name], view) for name, view in views.items() if name not in self._copies]
+        viewed = [name for name in views if name not in self._copies and name not in self.trainable]
+        self._buffer_views = [(*owner(self.module, name), held[name], views[name]) for name in viewed]
 
     @property
     def size(self) -> int:
@@ -255,7 +260,10 @@ class FlatModel:
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
 
     def reattach(self) -> None:
-        """Make tensors views into theta again, with their values, after the user's code has assigned their `.data`."""
+        """Make tensors views into theta again, with their values, after user code has assigned them or `.data`."""
+        for layer, attribute, tensor, view in self._buffer_views:
+            if (assigned := layer._buffers[attribute]) is not tensor and assigned is not None:
+                tensor.data, layer._buffers[attribute] = view.copy_(assigned.detach()), tensor
         for tensor, view in self._views:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())

@@ -188,3 +188,57 @@ class WorkersOnSelf(ParameterServer):
 
 class StatefulWorkers(WorkersOnSelf):
     stateful = True
+
+
+def assigning_mix(model, neighbours):
+    model[2].running_var = model[2].running_var.clone()
+    average(model, neighbours)
+
+
+def assigning_step(model, batch):
+    """Undo the effect of an extra forward pass on the statistics."""
+    before = model[2].running_mean.clone(), model[2].running_var.clone()
+    model(2 * batch[0])
+    model[2].running_mean, model[2].running_var = before
+    return F.cross_entropy(model(batch[0]), batch[1])
+
+
+def assigning_update(model, batches, optimizer):
+    for batch in batches:
+        optimizer.zero_grad()
+        assigning_step(model, batch).backward()
+        optimizer.step()
+
+
+def mean_of_state_dicts(model, neighbours):
+    own = model.state_dict()
+    assert all(list(each.weights) == list(own) and each.weights["2.num_batches_tracked"] == own["2.num_batches_tracked"] for each in neighbours)
+    model.load_state_dict({name: (own[name] + sum(each.weights[name] for each in neighbours)) / 3 for name in own})
+
+
+def partly_frozen():
+    model = net()
+    model[1].requires_grad_(False).register_buffer("constant", torch.ones(3))
+    return model
+
+
+def mean_of_sent(model, neighbours):
+    own = model.state_dict()
+    model.load_state_dict({name: (own[name] + sum(each.weights[name] for each in neighbours)) / 3 for name in neighbours[0].weights})
+
+
+def numbered(client=None):
+    samples = TensorDataset(torch.arange(200.0 if client is None else 40.0)[:, None].repeat(1, 2) / 200, torch.arange(200 if client is None else 40) % 2)
+    return samples, samples
+
+
+def splitting_step(model, batch, local_data):
+    part, _ = torch.utils.data.random_split(local_data, [30, 10])
+    x, y = next(iter(DataLoader(part, 30)))
+    return {"loss": F.cross_entropy(model(x), y), "distinct": len(x.unique(dim=0))}
+
+
+def restoring(model, neighbours, changed=""):
+    own = {name: each + (name == changed) for name, each in model.state_dict().items()}
+    model.load_state_dict(neighbours[0].weights)
+    model.load_state_dict(own)

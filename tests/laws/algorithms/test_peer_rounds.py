@@ -315,3 +315,36 @@ def test_check_warns(algorithm, update, word, tmp_path):
     loaded = load(path, simulate=True)
     found = peer_rounds.warnings(loaded, compose(loaded, True)["conf"])
     assert len(found) == bool(word) and word in "".join(found)
+
+
+@pytest.mark.parametrize("changes", [
+    {"local_update": own("sgd"), "peer_update": own("assigning_mix")}, {"local_update": own("assigning_update")}, {"train_step": own("assigning_step")},
+], ids=["peer_update", "local_update", "train_step"])
+def test_assigned_statistics_stay_with_their_peer(changes, tmp_path):
+    looped = changes if "local_update" in changes else {"local_update": own("assigning_update")}
+    torch.testing.assert_close(weights(run(tmp_path, changes)), plain_loop(tmp_path, looped), rtol=0, atol=2e-5)
+
+
+def test_a_neighbours_weights_are_a_state_dict(tmp_path):
+    changes = {"local_update": own("sgd")}
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_state_dicts")})), plain_loop(tmp_path, changes), rtol=0, atol=2e-5)
+
+
+def test_a_neighbours_weights_load_without_the_tensors_that_are_not_sent(tmp_path):
+    changes = {"model": own("partly_frozen"), "buffers": "local"}
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_sent")})), weights(run(tmp_path, changes)), rtol=0, atol=2e-5)
+
+
+@pytest.mark.parametrize("data", [{"dataset": own("numbered")}, {"dataset": None, "client_dataset": own("numbered")}], ids=["dataset", "client_dataset"])
+def test_local_data_has_a_nodes_size_in_trials_and_for_the_test_loss(data, tmp_path):
+    run_dir = run(tmp_path, data | {"model": "softmax", "buffers": None, "train_step": own("splitting_step")})
+    assert [each["train_distinct"] for each in events(run_dir, "step")] == [30] * STEPS
+
+
+def test_a_peer_update_may_restore_frozen_tensors_but_not_change_them(tmp_path):
+    changes = {"model": own("partly_frozen")}
+    alone = run(tmp_path, changes | {"algorithm": {"no_comm": {"local_steps": LOCAL}}, "topology": None})
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("restoring")})), weights(alone))
+    for name in ("1.weight", "1.constant"):
+        with pytest.raises(KuiperError, match=name):
+            run(tmp_path, changes | {"peer_update": own("restoring", changed=name)})
