@@ -20,7 +20,7 @@ def with_choices(names: DisplayNames, cells: Iterable[tuple[Mapping[str, str], M
         (axis, value): choice
         for cell, conf in cells
         for axis, value in cell.items()
-        if isinstance(choice := conf.get(axis), Mapping) and "_name_" in choice
+        if isinstance(choice := _single(conf.get(axis)), Mapping) and "_name_" in choice
     }
     counts = Counter((axis, choice["_name_"]) for (axis, _), choice in choices.items())
     labels, spelled = {}, {}
@@ -35,6 +35,11 @@ def with_choices(names: DisplayNames, cells: Iterable[tuple[Mapping[str, str], M
         else:
             labels[f"{axis}={value}"] = text if counts[axis, name] > 1 else label
     return DisplayNames({**names.labels, **labels}, spelled)
+
+
+def _single(value: Any) -> Any:
+    """Return the item of a list of one, as `pre_aggregator` usually is; otherwise the value."""
+    return value[0] if isinstance(value, list) and len(value) == 1 else value
 
 
 def _candidates(group: str, choice: Mapping[str, Any]) -> dict[str, str]:

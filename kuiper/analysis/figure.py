@@ -149,7 +149,8 @@ def draw_comparison(
     by_axes = bool(notes or panels or runs.display_names.labels or derived)
     xs = [x] if x else [X.ROUND] if panels or len(numbers) > 1 else _distinct_axes(numbers[0], time, width)
     per_attack = Counter(cells[curve.runs[0].folder.resolve()].get(ATTACK) for curve in numbers[0])
-    if not panels and sum(count > 1 for count in per_attack.values()) > 1:
+    compared = sum(count > 1 for count in per_attack.values())  # A lone baseline without an attack needs no panel.
+    if not panels and (compared > 1 or (compared and len(per_attack) > 2)):
         panels = ATTACK
     if by_axes or panels:
         numbers = [with_names(sorted(each, key=position), shown, panels, figure_names(shown)) for each in numbers]

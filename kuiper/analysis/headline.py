@@ -80,7 +80,7 @@ def capitalised(text: str) -> str:
 def caption(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) -> str:
     """Title and subtitle in one, for below a picture that has neither."""
     title, subtitle = headline(curves, measured, view)
-    return ". ".join([title, *subtitle.split(SEPARATOR)]) + "."
+    return "; ".join([title, *subtitle.split(SEPARATOR)]) + "."
 
 
 def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:

@@ -339,7 +339,8 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     chosen, doubts, general = [], list[str](), search.warnings(methods=())
     for method, standing in search.standings.items():
         cell = dict(zip(search.search.methods, method.split(", "), strict=False))
-        doubts += [MethodsNote.of([(cell, line)]) for line in search.warnings([method]) if line not in general]
+        own = [line.removeprefix(search.title(method)) for line in search.warnings([method]) if line not in general]
+        doubts += [MethodsNote.of([(cell, search.title(method, names) + line)]) for line in own]
         if (at := standing.chosen) is not None:
             values = (f"{names.words(key)} {names.value(key, texts[at])}" for key, texts in search.labels.items())
             chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}"))

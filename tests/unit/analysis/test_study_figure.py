@@ -7,12 +7,14 @@ from dataclasses import replace
 import pytest
 
 import kuiper
+from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.curves import average
 from kuiper.analysis.labels import labels
 from kuiper.analysis.study import compared
 from kuiper.analysis.tuning import choose
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.files.display_names import DisplayNames
 from tests.support.run_dirs import write_run
 
 ATTACKS = {"alie.1.5": {"_name_": "alie", "z": 1.5, "a": 1, "b": 5}, "alie.3": {"_name_": "alie", "z": 3.0}, "ipm.10": {"_name_": "ipm", "eps": 10.0}}
@@ -34,6 +36,17 @@ def test_attacks_get_panels_and_a_method_keeps_its_style(tmp_path):
     styles = [(line.get_color(), line.get_marker()) for line in figure.legends[0].legend_handles]
     assert all([(line.get_color(), line.get_marker()) for line in axes.lines] == styles for axes in figure.axes)
     assert len(set(styles)) == 2 and runs.axes["attack"] == list(ATTACKS)
+
+
+def test_attacks_get_panels_also_if_a_method_ran_under_only_one(tmp_path):
+    runs = study(tmp_path)
+    kept = [run for run in runs if runs.axis(run, "aggregator") == "median" or runs.axis(run, "attack") == "alie.3"]
+    assert [len(axes.lines) for axes in kuiper.plot(runs.having(kept, [], [])).axes] == [1, 2, 1]
+
+
+def test_the_parameter_of_a_pre_aggregator_is_spelled_out():
+    cell = {"pre_aggregator": "bucketing.2"}, {"pre_aggregator": [{"_name_": "bucketing", "s": 2}]}
+    assert with_choices(DisplayNames(), [cell]).value("pre_aggregator", "bucketing.2") == "bucketing (s = 2)"
 
 
 def test_the_label_of_a_choice_matches_it_with_any_parameters(tmp_path):
