@@ -41,6 +41,7 @@ def collect(
     from kuiper.display.dashboards import sync_lines
     from kuiper.display.output import fail, note, print_json, short
     from kuiper.errors import KuiperError, PartlyDone
+    from kuiper.files.early_end import is_held
     from kuiper.record.perf import load_perf
 
     if artifact:
@@ -51,7 +52,8 @@ def collect(
     found = [(one, each) for one in jobs for each in collect_job(one)]
     failures = list(dict.fromkeys(each.failure for _, each in found if each.failure))
     ended = [one for one in jobs if one.final and not failures]
-    missing = missing_results(list(zip(ended, observe(ended), strict=True)), {})
+    observed = list(zip(ended, observe(ended), strict=True))
+    missing = missing_results(observed, {})
     failures += [f"{one.job_name} has no results: {missing[one.run_id]}" for one in ended if one.run_id in missing]
     if checkpoints and (away := list(filter(is_remote, jobs))):
         outcomes = fetch_checkpoints(list(zip(away, observe(away, detailed=True), strict=True)))
@@ -60,7 +62,9 @@ def collect(
                 failures.append(outcome.message)
             elif outcome is None and not quiet:
                 note(f"{one.job_name} has no checkpoint that all its processes have")
-    lacking = [one for one in jobs if not one.paths.process(one.processes[0].name).training_perf.exists()]
+    unneeded = {one.run_id for one, status in observed if is_held(status.early_end)}
+    needed = [one for one in jobs if one.run_id not in unneeded]
+    lacking = [one for one in needed if not one.paths.process(one.processes[0].name).training_perf.exists()]
     if lacking and not (failures or quiet or as_json):
         which = lacking[0].job_name + (f" and {len(lacking) - 1} more jobs" if len(lacking) > 1 else "")
         note(f"there is no training_perf of {which}: no evaluation was recorded; see `kuiper status {job}`")

@@ -120,12 +120,16 @@ def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequ
     from kuiper.cluster.runs.run_state import RunState
     from kuiper.display.output import print_json
     from kuiper.errors import JobFailed
+    from kuiper.files.early_end import is_held
 
     for job in (job for job in jobs if job.is_from_artifact):  # before any run has taken its time
         refuse_untrusted(config_of(job)["conf"], allow, is_artifact=True)
     results, verdicts = [], Counter[str]()
     for job in jobs:
         evaluated = [event["step"] for event in RunState(job.run_dir, job).events("evaluation")]
+        if not evaluated and is_held((job.final or {}).get("early_end")):
+            verdicts["not needed by the search"] += 1
+            continue
         verdict, lines = "not compared", ["it recorded no evaluation"]
         if evaluated:  # A search ends some runs early.
             result = replay(job, min(step, evaluated[-1]), allow, until=evaluated[-1] if until is None else until)

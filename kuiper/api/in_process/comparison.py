@@ -98,6 +98,7 @@ class Comparison(logging.Handler):
         self._in_tables: Mapping[int, Mapping[str, Any]] = {}
         with suppress(pickle.UnpicklingError, KeyError, TypeError):
             self._in_tables = scores_by_name(plain_pickle.loads(state.read("training_perf")))
+        self._final = state.events("evaluation")[-1:] if state.events("end") else []
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.levelno >= logging.WARNING:
@@ -117,9 +118,15 @@ class Comparison(logging.Handler):
                 raise PastTheRecord
 
     def finish(self) -> None:
-        """Count a recorded evaluation that the replay did not make as a difference."""
+        """Count a recorded evaluation that the replay did not make as a difference.
+
+        Tables show the last entry of training_perf, so that must be the last evaluation.
+        """
         for recorded in self._left.values():
             self._compare(recorded, {})
+        for step in (event["step"] for event in self._final):
+            if (shown := max(self._in_tables, default=step)) != step and not self._result.difference:
+                self._result.difference = {"step": step, "key": "last evaluation", "recorded": shown, "replayed": step}
 
     def _compare(self, recorded: Mapping[str, Any], replayed: Mapping[str, Any]) -> None:
         """Compare an evaluation with metrics.jsonl, and with training_perf, from which tables are made."""
