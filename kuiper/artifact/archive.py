@@ -71,11 +71,11 @@ def write_artifact(key: str, jobs: Sequence[Job], path: Path, checkpoints: bool 
     for process in (process for job in jobs for process in job.processes):
         aliases.host(process.host)
     runs = [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in pairs]
-    sources = Sources(runs, aliases, checkpoints)
+    study = studies.load(newest.paths.log_path / key)
+    sources = Sources(runs, study, aliases, checkpoints)
     files: Files = {}
     for run in runs:
         files |= {f"{run.folder}/{name}": each for name, each in (sources.of_run(run) | run.files(checkpoints)).items()}
-    study = studies.load(newest.paths.log_path / key)
     name = key if study else runs[0].name
     files |= sources.files | _study_files(name, study, runs, aliases)
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}

@@ -58,6 +58,8 @@ def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: 
     specs = [] if runs[0].config["job"].get("parent") else sorted(sources.specs)  # A spec does not describe a fork.
     environments = sorted(set(filter(None, map(_environment, runs))))
     environments += [f"- further packages: {', '.join(sources.requirements)}"] * bool(sources.requirements)
+    if count := sources.with_older_code:
+        environments.append(f"- {count} of the runs used earlier versions of the code, which are in `logs/.code`")
     missing = [f"    {path}    (for {key})" for path, key in sorted(sources.absent.items())]
     text = _TEXT.format(
         name=name,

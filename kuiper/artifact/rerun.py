@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kuiper.artifact.records import some
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.restart.fork import fork
 from kuiper.cluster.restart.stored_spec import setup_of
@@ -29,8 +30,8 @@ def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list
 
 
 def _submitted(spec: Spec, jobs: Sequence[Job], progress: Progress) -> list[Job]:
-    cells = spec.study.cells if spec.study and len(jobs) == 1 else ()
-    if others := {cell.name for cell in cells if not cell.labels.items() <= jobs[0].cell.items()}:
+    cells = spec.study.cells if spec.study and len(jobs) == 1 and spec.study.cells[1:] else ()
+    if others := {cell.name for cell in cells if some(cell.labels, jobs[0].cell) != some(jobs[0].cell, cell.labels)}:
         record = studies.load(jobs[0].paths.log_path / spec.job_name)
         reused = {cell: run for cell, run in (record.reused if record else {}).items() if cell in others}
         return submit(spec.without(others), True, progress, reused)

@@ -11,6 +11,7 @@ from typing import Any
 from kuiper._base.roles import WORKER
 from kuiper.agent import inputs
 from kuiper.artifact.aliases import LOGS, Aliases, is_path
+from kuiper.artifact.experiment import experiment_of, without_variables
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT, code_folder
@@ -19,6 +20,8 @@ from kuiper.cluster.prepare.own_modules import GROUPS, SUFFIXES
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.ledger import read_kept
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
+from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.files import display_names
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.identity.code_digest import file_digest
 from kuiper.spec import source
@@ -43,9 +46,12 @@ class Sources:
         warnings: for the author.
         requirements: the packages that the spec requires, without those that it names by URL or path.
         specs: the content of each spec, by its name.
+        with_older_code: the number of runs whose code differs from the files beside the spec.
     """
 
-    def __init__(self, runs: Sequence[RunRecords], aliases: Aliases, checkpoints: bool) -> None:
+    def __init__(
+        self, runs: Sequence[RunRecords], study: StudyRecord | None, aliases: Aliases, checkpoints: bool
+    ) -> None:
         self.files: Files = {}
         self.absent: dict[str, str] = {}
         self.warnings: dict[str, None] = {}
@@ -53,7 +59,8 @@ class Sources:
         self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
         self._of_kuiper = self._differing_in_kuiper()
         self._stem = (recorded_spec(runs[0].job.paths) or Path("conf")).stem
-        self._newest = runs[0]
+        self._newest, self._runs, self._study = runs[0], runs, study
+        self.with_older_code = 0
         required = (read_json(runs[0].job.paths.setup) or {}).get("spec", {}).get("requirements") or ()
         self.requirements = [each for each in required if not re.search(r"[/@:]|\.txt$", each)]
         self.specs: dict[str, dict[str, Any]] = {}
@@ -67,7 +74,7 @@ class Sources:
             spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
             kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
             if "job_conf" in setup:
-                written = _without_site(source.parse(setup["job_conf"], name).data)
+                written = without_variables(_without_site(source.parse(setup["job_conf"], name).data), [run])
                 job_conf = self._written(run, written, str(ARTIFACT)) | _trackers(run)
                 kept |= {"job_conf": source.dump(job_conf), "options": [*some(job_conf, setup["options"])]}
             files["setup.json"] = encoded("setup.json", kept)
@@ -82,7 +89,8 @@ class Sources:
         swept = {axis: text for axis, text in run.job.cell.items() if is_own and _is_folder_axis(axis, run)}
         suffix = "".join(f"-{folder_name(text)}" for text in swept.values())
         if (name := f"{self._stem}{suffix}.yml") not in self.specs:
-            spec = self.specs[name] = self._spec(run if swept else self._newest, name)
+            runs = [each for each in self._runs if swept.items() <= each.job.cell.items()]
+            spec = self.specs[name] = self._spec(runs, name)
             spec["job_name"] += suffix
             for axis in swept:
                 spec["study"]["grid"].pop(axis, None)
@@ -92,11 +100,14 @@ class Sources:
             self._add_groups(run, spec)
         return name
 
-    def _spec(self, run: RunRecords, name: str) -> dict[str, Any]:
+    def _spec(self, runs: Sequence[RunRecords], name: str) -> dict[str, Any]:
         """Return the spec with its overrides applied, and with the aliases of its hosts."""
+        run = runs[0]
         setup, text = read_json(run.job.paths.setup) or {}, read_kept(run.job.paths.spec).decode(errors="replace")
         if "experiment" in setup:
-            data = setup["spec"] | source.parse(setup["experiment"], name).data
+            data = setup["spec"] | experiment_of(runs, self._study)
+            data |= {"job_name": self._study.name, "labels": {}} if self._study else {}
+            data |= read_json(run.job.paths.log_path / data.get("job_name", "") / display_names.FILE) or {}
         else:
             data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
@@ -155,6 +166,7 @@ class Sources:
                 is_newest &= self.files.setdefault(name, content) == content
         of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
         of_kuiper |= some((read_json(run.job.paths.code) or {}).get("files", {}), [_VERSION])
+        self.with_older_code += not is_newest
         beside = str(ARTIFACT if is_newest else ARTIFACT / copy)
         record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
         return {

@@ -6,6 +6,8 @@ import json
 import pickle
 import shutil
 import subprocess
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 
 import pytest
@@ -134,6 +136,13 @@ def test_edits_are_detected_also_if_the_manifest_is_forged(author, tmp_path, mon
     found = replayed("score", raise_score)
     assert (found["difference"]["step"], found["equal"]) == (4, [0, 2])
     assert found["largest"] == {"top_1": {"difference": pytest.approx(1.5), "step": 4}}
+
+    def drop_last_score(project, run):
+        perf = pickle.loads((run / "ps/training_perf").read_bytes())
+        del perf["perf"][4]
+        (run / "ps/training_perf").write_bytes(pickle.dumps(perf))
+
+    assert replayed("shorter", drop_last_score)["difference"]["recorded"] == 2
     found = replayed("setting", lambda project, run: replaced(run / "config.yaml", "batch_size: 32", "batch_size: 16"))
     assert found["difference"]["step"] == 2 and found["largest"]["loss"]["difference"] > 0
     found = replayed("method", lambda project, run: replaced(project / "helper.py", "0.5", "0.6"))
@@ -208,6 +217,60 @@ def test_a_search_and_reused_runs_give_the_same_table(author, tmp_path, monkeypa
         assert outputs(name) == expected[name] and not traces(tmp_path / f"{name}.zip", ["marker"])
         assert says("run", name, "--from-step", "0", "--allow", "mine").stdout.endswith(f"{runs} runs: {runs} identical\n")
         says("report", name)
+
+
+def archived(name, *keys):
+    """Return the values of some keys in each job that the spec of an artifact describes."""
+    written(name, "archive.zip")
+    [text] = [text for file, text in contents("archive.zip").items() if "/" not in file and file.endswith(".yml")]
+    spec = yaml.safe_load(text)
+    assert spec["job_name"] == name.partition("/")[0] and b"oc.env" not in text
+    return [tuple(reduce(getitem, key.split("."), job["conf"]) for key in keys) for job in kuiper.check(spec)]
+
+
+SGD = {"optimizer": {"sgd": {"lr": 0.1}}}
+RATES = {"optimizer.lr": [0.1, 0.2]}
+
+
+@pytest.mark.parametrize(("conf", "study", "options", "expected"), [
+    (SGD, {}, "-o optimizer.lr=0.3", [(0.3, 32)]),
+    ({"optimizer": {"sgd": {"lr": "${oc.decode:${oc.env:RATE,0.1}}"}}}, {}, "", [(0.3, 32)]),
+    ({}, {"grid": RATES | {"batch_size": [4, 8]}, "exclude": [{"optimizer.lr": 0.2, "batch_size": 4}],
+          "tune": {"over": "optimizer.lr", "by": "top_1"}}, "-o optimizer.lr=0.2", [(0.2, 8)]),
+    ({}, {"together": [RATES | {"batch_size": [4, 8]}]}, "-o batch_size=8", [(0.2, 8)]),
+    ({}, {"grid": {"optimizer": ["adam"]}}, "optimizer.lr=0.3", [(0.3, 32)]),
+    ({"validation": 0.2}, {"search": {"space": RATES | {"batch_size": [4, 8]}}}, "-o batch_size=6", [(0.1, 6), (0.2, 6)]),
+], ids=["parameter", "variable", "axis", "together", "argument", "search"])
+def test_the_spec_needs_no_option_or_variable_of_the_author(author, monkeypatch, conf, study, options, expected):
+    monkeypatch.setenv("RATE", "0.3")
+    submitted("paper", conf, *options.split(), study=study)
+    monkeypatch.delenv("RATE")
+    assert sorted(archived("paper", "optimizer.lr", "batch_size")) == expected
+
+
+def test_the_spec_has_the_last_grid_also_if_all_runs_were_reused(author):
+    submitted("pilot", {"seed": [1]}, study={"grid": RATES})
+    submitted("more", SGD | {"seed": 2})
+    submitted("paper", {"seed": [1, 2]}, study={"grid": RATES, "exclude": [{"optimizer.lr": 0.2, "seed": 2}]})
+    assert archived("paper", "optimizer.lr", "seed") == [(0.1, 1), (0.1, 2), (0.2, 1)]
+    submitted("paper", {"seed": [1], "optimizer.lr": 0.2})
+    assert archived("paper", "optimizer.lr", "seed") == archived("pilot/lr=0.2,seed=1", "optimizer.lr", "seed") == [(0.2, 1)]
+
+
+def test_the_spec_has_the_length_of_a_resumed_run(author):
+    submitted("one", {"checkpoint_interval": 3, "steps": 3})
+    says("resume", "one", "-o", "steps=6", "--follow")
+    assert archived("one", "steps") == [(6,)]
+    says("run", "one", "--from-step", "0")
+
+
+def test_a_race_shows_labels_and_does_not_miss_the_runs_that_it_skipped(author):
+    search = {"space": {"optimizer.lr": [1e-6, 1e-5, 0.5]}, "race": True}
+    study = {"grid": {"aggregator": [{"centered_clipping": {"tau": 50}}], "seed": [1, 2]}, "search": search}
+    submitted("race", {"validation": 0.2}, study=study, labels={"aggregator=centered_clipping": "Ours"})
+    assert says("collect", "race", "--artifact", "race.zip").stderr == ""
+    assert says("run", "race", "--from-step", "0").stdout.endswith("4 identical, 2 not needed by the search\n")
+    assert any(note.startswith("Ours: ") for note in kuiper.load("race").notes)
 
 
 def test_a_sweep_over_files_keeps_each_file_and_no_option_of_wandb(author, tmp_path, monkeypatch):

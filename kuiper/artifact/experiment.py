@@ -1,0 +1,127 @@
+"""The `study` and `job_conf` of an artifact's spec, which must repeat its runs without options or variables.
+
+A run records both as they were submitted. Later, `resume` may extend it, or another grid may reuse it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from kuiper.artifact.records import RunRecords, some
+from kuiper.cluster.files import read_json
+from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.spec import source
+from kuiper.spec.job_conf import LENGTHS
+from kuiper.spec.study import Axis, Study, laid, matches, short_values
+
+ENVIRONMENT = "${oc.env:"
+
+
+def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[str, Any]:
+    """Return the two blocks for some runs, the newest first.
+
+    Args:
+        record: that of their study; None for one run.
+    """
+    written, newest = _submitted(runs[0]), runs[0].job
+    axes = record.axes if record else {key: [text] for key, text in newest.cell.items()}
+    known, groups = _values(runs, record), newest.project.folder / "groups"
+    conf: dict[str, Any] = {}
+    for key, value in without_variables(written["job_conf"], runs).items():
+        conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
+    if isinstance(conf.get("seed"), list):
+        del conf["seed"]
+    for key in (key for key in newest.cell if key not in axes):
+        conf = laid(conf, {key: known[key, newest.cell[key]]}, groups)
+    if any(run.config["job"].get("extended") for run in runs):
+        conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
+    study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
+    for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
+        if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
+            study.setdefault("grid", {})[key] = [conf.pop(key)]
+    return {"study": study if axes else None, "job_conf": conf}
+
+
+def without_variables(value: Any, runs: Sequence[RunRecords], key: str = "") -> Any:
+    """Replace the settings that read the author's environment by the values that the runs had."""
+    if isinstance(value, Mapping):
+        return {name: without_variables(each, runs, f"{key}.{name}".lstrip(".")) for name, each in value.items()}
+    return _shared(runs, key, value) if ENVIRONMENT in str(value) else value
+
+
+def _shared(runs: Sequence[RunRecords], key: str, default: Any) -> Any:
+    """Return the resolved value of a dotted key, or `default` unless all runs have the same."""
+    found = []
+    for run in runs:
+        value = run.config["conf"]
+        for name in key.split("."):
+            if not isinstance(value, Mapping) or name not in (*value, value.get("_name_")):
+                return default
+            value = value.get(name, value)
+        found.append(_as_written(value))
+    return found[0] if found.count(found[0]) == len(found) else default
+
+
+def _as_written(value: Any) -> Any:
+    """Return a resolved value as a spec has it."""
+    if isinstance(value, list):
+        return [_as_written(each) for each in value]
+    if not isinstance(value, Mapping) or "_name_" not in value:
+        return value
+    name, parameters = value["_name_"], {key: _as_written(each) for key, each in value.items() if key[0] != "_"}
+    return {"_target_": name, **parameters} if name == value.get("_target_") else {name: parameters}
+
+
+def _submitted(run: RunRecords) -> dict[str, Any]:
+    text = (read_json(run.job.paths.setup) or {}).get("experiment", "{study: null, job_conf: {}}")
+    return dict(source.parse(text, run.job.paths.setup.name).data)
+
+
+def _lists(study: Mapping[str, Any]) -> dict[str, list[Any]]:
+    return {key: axis[key] for axis in (study.get("grid") or {}, *(study.get("together") or ())) for key in axis}
+
+
+def _values(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[tuple[str, str], Any]:
+    """Return the value for each key and label: as some spec wrote it, or else as a run has resolved it."""
+    reused = {run_dir: record.cells.get(cell, {}) for cell, run_dir in record.reused.items()} if record else {}
+    known = {
+        (key, text): _shared([run], key, text)
+        for run in runs
+        for key, text in (*run.job.cell.items(), *reused.get(str(run.job.run_dir), {}).items())
+    }
+    for run in {run.job.first or run.job.run_id: run for run in reversed(runs)}.values():  # one per submit
+        for key, values in _lists(_submitted(run)["study"] or {}).items():
+            names = record.axes.get(key, []) if record and (run.job.project.folder / key).is_dir() else []
+            is_from_files = len(names) == len(values) and run is runs[0]  # Such values are named after their files.
+            pairs = [*zip(names * is_from_files, values, strict=False), *zip(short_values(values), values, strict=True)]
+            known |= {(key, text): value for text, value in pairs if ENVIRONMENT not in str(value)}
+    return known
+
+
+def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple[str, str], Any]) -> dict[str, Any]:
+    """Return a `study` block with exactly the cells of a record."""
+    search = record.search or {}
+    keys = [key for key in record.axes if key not in search.get("space", ())]
+    zipped = [some(axis, keys) for axis in written.get("together") or ()]
+    axes = []
+    for names in dict.fromkeys(next((tuple(axis) for axis in zipped if key in axis), (key,)) for key in keys):
+        rows = {tuple(cell[key] for key in names): None for cell in record.cells.values()}
+        rows = {row: None for row in zip(*(record.axes[key] for key in names), strict=False) if row in rows} | rows
+        axes.append({key: [known.get((key, row[at]), row[at]) for row in rows] for at, key in enumerate(names)})
+    every = Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells
+    wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys} for cell in record.cells.values()]
+    unwanted, exclude = [cell.settings for cell in every if cell.settings not in wanted], []
+    for rule in [*(some(rule, keys) for rule in written.get("exclude") or ()), *unwanted]:
+        if any(matches(rule, cell) for cell in unwanted) and not any(matches(rule, cell) for cell in wanted):
+            exclude.append(rule)
+            unwanted = [cell for cell in unwanted if not matches(rule, cell)]
+    searched = some(search, ("space", "by", "worst_over"))
+    study = {
+        "together": [axis for axis in axes if len(axis) > 1],
+        "grid": {key: axis[key] for axis in axes if len(axis) == 1 for key in axis},
+        "exclude": exclude,
+        "tune": record.tune,
+        "search": search and (written.get("search") or {}) | {"trials": len(search["candidates"])} | searched,
+    }
+    return {key: value for key, value in {**written, **study}.items() if value}
