@@ -51,8 +51,16 @@ class UserLog:
         run = self._disabled if run is None else run
         run.log = self.log
         if self._wandb.run in (None, self._run, run):
+            self._copy_values(run)
             vars(self._wandb).update({name: getattr(run, name) for name in _OF_THE_RUN}, run=run)
         self._run = run
+
+    def _copy_values(self, run: Any) -> None:
+        """Carry over the user's `wandb.config` and `wandb.summary`. The tracker's run starts while the job trains."""
+        with suppress(Exception):  # The metrics must not depend on it.
+            run.config.update(dict(self._run.config), allow_val_change=True)
+            if self._run is self._disabled:
+                run.summary.update(dict(self._run.summary))
 
     def log(self, data: Mapping[str, Any], *args: Any, **kwargs: Any) -> None:
         """Replace `wandb.log`. Its `step` and `commit` are ignored."""

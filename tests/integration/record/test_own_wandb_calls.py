@@ -105,6 +105,25 @@ def test_a_forwarded_job_in_this_process_records_the_numbers_and_restores_wandb(
     assert wandb.run is None and wandb.log is before and not server.requests
 
 
+def test_config_and_summary_from_before_the_trackers_start_reach_its_run(tmp_path, server):
+    log_in(server)
+    path = spec(tmp_path)
+    (tmp_path / "mine.py").write_text(MINE + """
+if wandb.run is not None:
+    wandb.config.update({"weight": 3})
+    wandb.summary["size"] = 15
+
+def step(model, batch, step):
+    while step == 4 and wandb.run.disabled:
+        time.sleep(0.01)
+    log({"weight": wandb.config.get("weight", 1)})
+    return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
+""")
+    follow("submit", path, "--simulate", "self_check=false")
+    [run] = server.runs.values()
+    assert run.points("weight") == [(step, 3) for step in range(1, 7)] and json.loads(run.summary)["size"] == 15
+
+
 def test_a_trial_build_accepts_the_calls(tmp_path, server):
     one = load(spec(tmp_path), simulate=True)
     assert build_once(one, compose(one))["parameters"] == 15 and not server.requests
