@@ -11,6 +11,7 @@ import torch
 from kuiper.agent.processes import HAS_PROC
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.calling import UserFunction
+from kuiper.learner.pool.memory import sharing_obstacle
 from kuiper.learner.pool.pool import Pool
 from kuiper.learner.pool.tasks import Runner
 from kuiper.learner.task_context import TaskContext
@@ -60,7 +61,7 @@ def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:
         return "this build of PyTorch cannot fork with `threads` above 1"
     if adversary.acts_on == "labels" and isinstance(adversary.attack, UserFunction) and job.learner.data.in_memory:
         return "your attack gets the labels of several nodes in one call"
-    return ""
+    return sharing_obstacle()
 
 
 def advise_on_gpus(builder: Builder) -> None:

@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 import torch
 
 from kuiper._base.user_code import is_own
+from kuiper.learner.pool.memory import memory_file
 
 _PR_SET_PDEATHSIG = 1
 _WRITES, _CONNECTS, _STARTS = "writes a file", "uses the network", "starts a process"
@@ -48,6 +49,10 @@ class Isolation:
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGINT, signal.SIGTERM):  # The parent may need its workers to reach a checkpoint.
             signal.signal(number, signal.SIG_IGN)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # It stays pending, so its sender can be read.
+        if lock := getattr(sys.modules.get("tqdm.std"), "TqdmDefaultWriteLock", None):
+            # Forks share this lock. A worker that is ended while it draws a bar would block the parent for ever.
+            lock.acquire = lock.release = lambda *args, **kwargs: None
         with suppress(OSError):  # If memory runs out, the job survives the loss of a worker.
             Path("/proc/self/oom_score_adj").write_text("1000")
         gc.freeze()
@@ -59,6 +64,8 @@ class Isolation:
         """Return what was written to the standard streams since the last call, by file descriptor."""
         sys.stdout.flush()
         sys.stderr.flush()
+        if (sent := signal.sigtimedwait([signal.SIGTERM], 0)) and sent.si_pid == os.getpid():
+            self._refuse("a library refuses to run in a fork")  # Numba signals this, and skips its parallel loop.
         if os.fstat(self._others).st_size:
             self._refuse("your code writes to an open file")
         found = [(number, os.pread(number, size, 0)) for number in self._streams if (size := os.fstat(number).st_size)]
@@ -72,10 +79,10 @@ class Isolation:
         inherited = [number for number in map(int, os.listdir("/proc/self/fd")) if number > 2 and number not in kept]
         self._streams = [1] if os.path.sameopenfile(1, 2) else [1, 2]
         for number in self._streams:
-            os.dup2(os.memfd_create("printed"), number)
+            os.dup2(memory_file("printed"), number)
         os.dup2(self._streams[-1], 2)
         inherited = [number for number in inherited if _is_inherited(number)]
-        self._others = os.memfd_create("written")
+        self._others = memory_file("written")
         for number in inherited:
             mode, reads = os.fstat(number).st_mode, fcntl.fcntl(number, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
             if stat.S_ISDIR(mode) or stat.S_ISCHR(mode):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ctypes
 import math
 import mmap
 import os
+import resource
 import weakref
 from collections import defaultdict
 from collections.abc import Sequence
@@ -15,6 +17,26 @@ from torch import Tensor
 
 _FIRST_BYTES = 1 << 26
 _LARGE_BYTES = 1 << 20
+_AMPLE_BYTES = 1 << 40
+_MFD_CLOEXEC = 1
+
+
+def memory_file(name: str) -> int:
+    """Return the descriptor of a new file in memory. Conda's builds of Python lack `os.memfd_create`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
+def sharing_obstacle() -> str:
+    """Return why this process cannot have a `SharedMemory`, or ""."""
+    try:
+        os.close(memory_file("kuiper"))
+    except (AttributeError, OSError):
+        return "this system has no `memfd_create` for shared memory"
+    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+    return "`ulimit -f` also limits shared memory" if 0 <= limit < _AMPLE_BYTES else ""
 
 
 class SharedMemory:
@@ -24,7 +46,7 @@ class SharedMemory:
     """
 
     def __init__(self) -> None:
-        self.descriptor = os.memfd_create("kuiper")
+        self.descriptor = memory_file("kuiper")
         self._maps: list[tuple[mmap.mmap, int]] = []  # each with its address; the last one is the longest
         self._free: defaultdict[int, list[int]] = defaultdict(list)  # offsets by size
         self._end = 0
@@ -38,9 +60,9 @@ class SharedMemory:
         weakref.finalize(lent, self._free[size].append, offset).atexit = False
         return torch.from_numpy(lent).view(dtype).view(*shape) if length else torch.empty(*shape, dtype=dtype)
 
-    def offset_of(self, tensor: Tensor) -> int | None:
-        """Return where a tensor begins in the file; None if it lies elsewhere."""
-        start = tensor.data_ptr()
+    def offset_of(self, place: Tensor | int) -> int | None:
+        """Return where a tensor or an address lies in the file; None if it lies elsewhere."""
+        start = place if isinstance(place, int) else place.data_ptr()
         return next((start - address for whole, address in self._maps if 0 <= start - address < len(whole)), None)
 
     def at(self, offset: int, count: int, dtype: torch.dtype) -> Tensor:
