@@ -6,6 +6,7 @@ worker nor its parent changes them.
 
 from __future__ import annotations
 
+import builtins
 import gc
 import io
 import logging
@@ -15,11 +16,12 @@ import re
 import sys
 import threading
 import zlib
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import partial
+from itertools import accumulate
 from pathlib import Path, PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, NamedTuple
@@ -47,7 +49,13 @@ _SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
 """Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""
 _SAMPLED_ARRAYS, _SAMPLED_VALUES = 16, 256
 """Of a dataset's largest arrays, so many are compared, each in so many values."""
+_WHOLE_BYTES, _ARRAY_OVERHEAD = 1 << 22, 1 << 10
+"""A dataset's smallest NumPy arrays, such as its labels, are compared in all values, up to this total size."""
+_MOST_RECORDS = 100_000
+"""Up to this length, a dataset's list of dicts or lists is compared in all their entries."""
 _SMALL_BYTES = 1 << 16
+_COLUMNS = 1021
+"""A prime, so that values which trade places are rarely in the same column."""
 
 
 class _Found(NamedTuple):
@@ -74,6 +82,7 @@ class Watch:
     Attributes:
         obstacle: why no check can tell whether the objects have changed; "" if one can.
         data_bytes: the size of the arrays that were given to `sample`.
+        addresses: of the user's other tensors and arrays, with their names.
     """
 
     def __init__(
@@ -85,6 +94,7 @@ class Watch:
         allow: Collection[str] = (),
     ) -> None:
         self.obstacle, self.data_bytes = "", 0
+        self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
         self._names: list[str] = []
         self._live: list[Any] = []
@@ -95,13 +105,18 @@ class Watch:
         for table, key in ignored:
             self._ignored_keys.setdefault(id(table), set()).add(key)
         seeded = torch.default_generator, np.random.mtrand._rand, vars(sys.modules["random"])["_inst"]
-        self._seen = {id(each): each for each in (*managed, *seeded, sys.stdin, sys.stdout, sys.stderr, sys.modules)}
+        streams = {f"sys.{name}": vars(sys)[name] for name in ("stdin", "stdout", "stderr", "__stdout__", "__stderr__")}
+        usual = [each for each in streams.values() if not self._is_users(type(each).__module__)]
+        self._seen = {id(each): each for each in (*managed, *seeded, *usual, sys.modules)}
         self._unwatched: set[int] = set()
         self._data_arrays: list[Any] = []
+        self._unversioned: list[np.ndarray] = []
         try:
             self._search([_Found(data, "the dataset", True, False)])
             self.sample("an array of the dataset", self._data_arrays)
-            self._search(_Found(each, name, False, False) for name, each in roots.items())
+            self._mark_smallest("an array of the dataset", self._unversioned)
+            self._search(_Found(each, name, False, False) for name, each in {**roots, **streams}.items())
+            self._search([_Found(vars(builtins), "builtins.", False, True)])
             attributes = [vars(each) for each in managed if isinstance(each, Tensor)]
             self._search(_Found(each, "an attribute of a parameter", False, True) for each in attributes)
         except Exception as error:  # The user's classes decide which.
@@ -141,8 +156,14 @@ class Watch:
                 return name
         return ""
 
-    def _is_users(self, module: str | None) -> bool:
-        package, file = str(module).partition(".")[0], getattr(sys.modules.get(module or ""), "__file__", None)
+    def _mark_smallest(self, name: str, arrays: list[np.ndarray]) -> None:
+        arrays = sorted(arrays, key=lambda each: each.nbytes)
+        count = sum(total <= _WHOLE_BYTES for total in accumulate(each.nbytes + _ARRAY_OVERHEAD for each in arrays))
+        self.mark(name, lambda: [each.tobytes() for each in arrays[:count]])
+
+    def _is_users(self, module: str | None, file: str | None = None) -> bool:
+        """Return True for a module of the user's. One that was loaded by its path is known only by its `file`."""
+        package, file = str(module).partition(".")[0], getattr(sys.modules.get(module or ""), "__file__", file)
         if package in self._allowed and package not in _LIBRARIES:
             return True
         return package != "__main__" and isinstance(file, str) and is_own(Path(file))
@@ -181,16 +202,18 @@ class Watch:
 
     def _visit_code(self, found: _Found) -> Iterator[_Found]:
         value, name, _, is_watched = found
+        variables = _globals(value)
+        if is_users := self._is_users(variables.get("__name__"), variables.get("__file__")):
+            yield _Found(variables, f"{variables.get('__name__')}.", False, True)
         if isinstance(value, ModuleType):
-            if self._is_users(value.__name__):
-                yield from self._items(_Found(vars(value), f"{value.__name__}.", False, True))
-        elif isinstance(value, partial):
+            return
+        if isinstance(value, partial):
             is_watched = is_watched or self._is_users(getattr(value.func, "__module__", None))
             yield from (found._replace(value=each, is_watched=is_watched) for each in (value.func, *value.args))
             yield from self._items(found._replace(value=value.keywords, name=f"{name}.", is_watched=is_watched))
         elif isinstance(value, MethodType | BuiltinFunctionType):
             yield from (found._replace(value=each) for each in (value.__self__, getattr(value, "__func__", None)))
-        elif not self._is_users(value.__module__):  # A decorator may hold a function of the user's.
+        elif not (is_users or self._is_users(value.__module__)):  # A decorator may hold a function of the user's.
             yield from (found._replace(value=each, is_watched=False) for each in _closure(value).values())
         else:
             name = f"{value.__module__}.{value.__qualname__}"
@@ -209,13 +232,15 @@ class Watch:
             if is_watched and not is_data:
                 self.mark(name, value.tolist)
             yield found._replace(value=tuple(value.ravel()))
-        elif isinstance(value, np.memmap) and value.mode != "c":
+        elif isinstance(value, np.ndarray) and _maps_file(value):
             yield found._replace(value=value.base)
         elif is_data:
             self._unwatched.discard(id(value))
             self._data_arrays.append(value)
+            self._unversioned += [value] if is_watched and isinstance(value, np.ndarray) else []
         elif is_watched:
             self.mark(name, partial(_checksum, value))
+            self.addresses[_bits(value).ctypes.data] = name
             if isinstance(value, Tensor) and value.is_leaf:
                 self.mark(name, lambda: (value.requires_grad, id(value.grad), value.is_inference() or value._version))
                 self.obstacle = f"{name} is in shared memory" if value.is_shared() else ""
@@ -226,6 +251,16 @@ class Watch:
         kind = type(value)
         if issubclass(kind, GENERATORS):
             self.mark(name, partial(generator_state, value))
+            if issubclass(kind, np.random.Generator):
+                yield found._replace(value=getattr(value.bit_generator, "seed_seq", None))
+        elif issubclass(kind, np.random.SeedSequence):
+            self.mark(name, lambda: value.n_children_spawned)
+        elif kind.__name__ == "BlockValuesRefs":  # pandas notes each view of a table here, so reading changes it.
+            return
+        elif kind.__module__ == "_multiprocessing":  # A worker may be ended while it holds the lock.
+            self.obstacle = f"{name} is a lock between processes"
+        elif kind in (staticmethod, classmethod):
+            yield found._replace(value=value.__func__)
         elif issubclass(kind, io.IOBase):
             self.mark(name, partial(_position, value))
         elif issubclass(kind, Iterator):
@@ -256,6 +291,8 @@ class Watch:
             self._live.append(value)
             self._copies.append(copy)
             self._ignored += [(value, copy, key) for key in ignored]
+            if isinstance(value, OrderedDict) and len(value) > 1:
+                self.mark(name, partial(list, value))
         if is_mapping and name.endswith("."):
             for key in [key for key in copy if key not in ignored and key not in _OF_PYTHON]:
                 inner = name if key in ("_modules", "_parameters", "_buffers") else f"{name}{key}"
@@ -264,13 +301,29 @@ class Watch:
         items = list(copy.values() if is_mapping else copy)
         if is_data and items:
             most = _SAMPLED_ITEMS if isinstance(items[0], _PLAIN_SAMPLES) else _SAMPLED_INSTANCES
+            if is_watched and most <= len(items) <= _MOST_RECORDS and type(items[0]) in (dict, list):
+                self._names.append(name)
+                self._live.append(items)
+                self._copies.append([each.copy() if type(each) in (dict, list) else each for each in items])
             items = items[:: len(items) // most + 1]
         yield from (_Found(each, name, is_data, is_watched) for each in items)
+
+
+def _globals(code: Any) -> dict[str, Any]:
+    """Return the global variables of a module, of a function, or of a class whose module is not in `sys.modules`."""
+    if isinstance(code, type) and code.__module__ not in sys.modules:
+        code = next((each for each in vars(code).values() if isinstance(each, FunctionType)), None)
+    return vars(code) if isinstance(code, ModuleType) else code.__globals__ if isinstance(code, FunctionType) else {}
 
 
 def _closure(function: Any) -> dict[int, Any]:
     cells = enumerate(function.__closure__ or ()) if isinstance(function, FunctionType) else ()
     return {index: each for index, cell in cells for each in gc.get_referents(cell)}  # A cell may be empty.
+
+
+def _maps_file(array: np.ndarray) -> bool:
+    """Return True for a memory map, or a view of one, whose values all processes share."""
+    return any(isinstance(each, np.memmap) and each.mode in ("r", "r+", "w+") for each in (array, array.base))
 
 
 def _position(file: io.IOBase) -> int | None:
@@ -293,12 +346,13 @@ def _sample(array: np.ndarray) -> bytes:
 
 
 def _checksum(value: Tensor | np.ndarray) -> tuple[Any, ...]:
-    """Return the CRC of a small array. Of a large one, return the sum of its bits, and a sample for permutations."""
+    """Return the CRC of a small array. Of a large one, return a sample, and sums of its bits by column."""
     if (array := _bits(value)).nbytes <= _SMALL_BYTES:
         return array.shape, zlib.crc32(array.tobytes())
     raw = array.ravel("K").view(np.uint8)
-    whole = len(raw) // 8 * 8
-    return array.shape, _sample(array), int(raw[:whole].view(np.uint64).sum()), raw[whole:].tobytes()
+    whole = len(raw) - len(raw) % (8 * _COLUMNS)
+    sums = raw[:whole].view(np.uint64).reshape(-1, _COLUMNS).sum(0)
+    return array.shape, _sample(array), sums.tobytes(), raw[whole:].tobytes()
 
 
 def _equal(first: Any, second: Any) -> bool:

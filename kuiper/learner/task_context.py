@@ -82,6 +82,7 @@ class TaskContext:
         watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
         watch.mark("the set of imported modules", lambda: len(sys.modules))
         watch.mark("a setting of PyTorch or of the process", _process_settings)
+        watch.mark("wandb.config", _wandb_config)
         for each in (model, batches, self._optimizer):  # A subclass of an algorithm may assign these.
             names = [name for name in getattr(each, "__dict__", ()) if not name.startswith("_") and name != "seeds"]
             watch.mark("a setting of the job", lambda each=each, names=names: [vars(each)[name] for name in names])  # type: ignore[misc]
@@ -131,6 +132,11 @@ class TaskContext:
 def _process_settings() -> list[Any]:
     kernels = torch.backends.mkldnn.enabled, torch.are_deterministic_algorithms_enabled(), torch.get_num_threads()
     return [torch.get_default_dtype(), *kernels, os.getcwd(), dict(vars(os.environ).get("_data", ()))]
+
+
+def _wandb_config() -> dict[str, Any]:
+    wandb = sys.modules.get("wandb")
+    return dict(wandb.config) if wandb and getattr(wandb, "run", None) is not None else {}
 
 
 def _hooks(parameter: Tensor) -> list[Any]:

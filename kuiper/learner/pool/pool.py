@@ -77,6 +77,7 @@ class Pool(Runner):
         self._watch, self._inherited = context.watch(), len(self._codec.inherited)
         self._most, self._warm_up = sys.maxsize, 0.0 if is_forced else WARM_UP_SECONDS
         self._obstacle, self._said = "", set[str]()
+        self._user_keeps_rows = False
 
     def width(self) -> int:
         return min(self._most, self._processes(self._watch.data_bytes)) if os.getpid() == self._pid else 1
@@ -104,13 +105,13 @@ class Pool(Runner):
         self._paces[kind].note_alone(max(size, 1), perf_counter() - began)
 
     def empty(self, shape: Sequence[int], like: Tensor) -> Tensor:
-        return self._memory.empty(shape, like.dtype) if self._is_running else super().empty(shape, like)
+        return self._memory.empty(shape, like.dtype) if self._shares_rows else super().empty(shape, like)
 
     def writable(self, like: Tensor) -> Tensor:
         return like if self._memory.offset_of(like) is not None else self._memory.empty(like.shape, like.dtype)
 
     def shares(self, tensor: Tensor) -> bool:
-        return self._is_running and self._memory.offset_of(tensor) is not None
+        return self._shares_rows and self._memory.offset_of(tensor) is not None
 
     def close(self) -> str:
         """End the workers. If the user has been told nothing yet, return what kept them from helping, or ""."""
@@ -119,8 +120,8 @@ class Pool(Runner):
         return "" if self._said else self._obstacle or "the steps are too short to gain from more"
 
     @property
-    def _is_running(self) -> bool:
-        return bool(self._workers) and os.getpid() == self._pid
+    def _shares_rows(self) -> bool:
+        return bool(self._workers) and not self._user_keeps_rows and os.getpid() == self._pid
 
     def _call(self, kind: str, tasks: list[Task]) -> list[Any]:
         pace, size, results = self._paces[kind], sum(task.size for task in tasks), []
@@ -178,6 +179,10 @@ class Pool(Runner):
         if not self._workers or self._watch.changed() or self._inherited != len(self._codec.inherited):
             self._workers.close()
             self._watch, self._inherited = self._context.watch(), len(self._codec.inherited)
+            for address, name in self._watch.addresses.items():
+                if self._memory.offset_of(address) is not None:  # A worker's change to it could not be discarded.
+                    self._user_keeps_rows = True
+                    raise NeedsOneProcess(f"{name} keeps an update that is in shared memory")
         if self._watch.obstacle:
             raise NeedsOneProcess(self._watch.obstacle)
         try:

@@ -50,7 +50,7 @@ class Runner:
         return nullcontext()
 
     def empty(self, shape: Sequence[int], like: Tensor) -> Tensor:
-        """Return an uninitialized tensor, which is `writable` already if workers are running."""
+        """Return an uninitialized tensor, which may be `writable` already."""
         return empty(shape, like)
 
     def writable(self, like: Tensor) -> Tensor:

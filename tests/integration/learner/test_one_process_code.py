@@ -72,6 +72,22 @@ class Samples(torch.utils.data.Dataset):
 def data():
     return Samples("train"), Samples("test")
 """
+LABELS = """
+class Samples(torch.utils.data.Dataset):
+    def __init__(self):
+        self.labels = {labels}
+    def __len__(self):
+        return 960
+    def __getitem__(self, index):
+        return X[index % 96], int(self.labels{at})
+TRAIN = Samples()
+def data():
+    return TRAIN, Samples()
+def server(model, clients, step):
+    for index in range(1, 960, 6):
+        TRAIN.labels{at} = step % 3
+"""
+TABLE = "import pandas as pd\nTABLE = pd.DataFrame({'seen': np.zeros(6)})"
 WAYS = {
     "global dict by client": Way(factor("SEEN[node] = SEEN.get(node, 0) + 0.3\nreturn SEEN[node]", "SEEN = {}"), "mine.SEEN"),
     "global number": Way(factor("global CALLS\nCALLS += 1\nreturn CALLS / 7", "CALLS = 0"), "mine.CALLS"),
@@ -118,6 +134,47 @@ threading.Thread(target=answer, daemon=True).start()"""), "thread"),
     "counter in a Dataset": Way(DATASET.format(init="self.reads = [0] * 96", item="self.reads[index] += 1\n        return X[index] * (self.reads[index] > 2), index % 3"), "dataset"),
     "draws in evaluation": Way("class Net(Net):\n    def forward(self, x):\n        return F.dropout(super().forward(x), 0.5, True)", "random numbers"),
     "threads of torch": Way(factor("return (torch.ones(300, 300) @ torch.ones(300, 300)).exp2().isinf().sum() / 7"), None, {"threads": 2}),
+    "Python of conda": Way("if 'KUIPER_RUN' in os.environ:\n    vars(os).pop('memfd_create', None)", None),
+    "limit on file sizes": Way("import resource\nif 'KUIPER_RUN' in os.environ:\n    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 25, 1 << 25))", "ulimit"),
+    "lock of tqdm": Way(factor("with tqdm.external_write_mode():\n    warnings.warn('said once')\nreturn 0", "from tqdm import tqdm\ntqdm.get_lock()"), None),
+    "lock between processes": Way(factor("with LOCK:\n    warnings.warn('said once')\nreturn 0", "import multiprocessing\nLOCK = multiprocessing.Lock()"), "mine.LOCK"),
+    "library that refuses forks": Way(factor("return node / 7 if os.getpid() == PID else signal.raise_signal(signal.SIGTERM) or 0", "import signal\nPID = os.getpid()"), "fork"),
+    "corrected labels in an array": Way(LABELS.format(labels="np.arange(960) % 3", at="[index]"), None, SERVER),
+    "corrected labels in dicts": Way(LABELS.format(labels="[{'y': each % 3} for each in range(960)]", at="[index]['y']"), None, SERVER),
+    "corrected labels in pandas": Way("import pandas as pd" + LABELS.format(labels="pd.DataFrame({'y': np.arange(960) % 3})", at=".iloc[index, 0]"), "up to", SERVER),
+    "table that clients read": Way(factor("return TABLE.iloc[node]['seen']", TABLE), None),
+    "table that clients write": Way(factor("TABLE.loc[node, 'seen'] += 0.3\nreturn TABLE['seen'].sum()", TABLE), "mine.TABLE"),
+    "values that trade places": Way(factor("return MASK.argmax() / 7", "MASK = np.zeros(50_000)\ndef server(model, clients, step):\n    MASK[step - 1 : step + 1] = 0, 1"), None, SERVER),
+    "view of a memory map": Way(factor("SEEN[node] += 0.3\nreturn SEEN[node]", "SEEN = np.asarray(np.memmap(HERE / 'seen', float, 'w+', shape=6))"), "memory map"),
+    "module loaded by path": Way(factor("helper.calls += 1\nreturn helper.calls / 7", """
+from importlib import util
+helper = util.module_from_spec(util.spec_from_file_location("helper", HERE / "helper.py"))
+helper.__loader__.exec_module(helper)"""), "helper.calls"),
+    "static method": Way(factor("return Tools.count()", "class Tools:\n    @staticmethod\n    def count(seen=[]):\n        seen.append(1)\n        return len(seen) / 7"), "Tools.count"),
+    "spawned generators": Way(factor("return RNG.spawn(1)[0].random()", "RNG = np.random.default_rng(0)"), "mine.RNG"),
+    "order of a dict": Way(factor("RECENT.move_to_end(node)\nreturn next(iter(RECENT)) / 7", "import collections\nRECENT = collections.OrderedDict.fromkeys(range(6))"), "mine.RECENT"),
+    "weights that the server keeps": Way(factor("return KEPT[node].mul_(0.5).sum() if node in KEPT else 0",
+        "KEPT = {}\ndef server(model, clients, step):\n    KEPT.update({each.id: each.weights['bias'] for each in clients})"), "mine.KEPT", SERVER),
+    "builtins": Way(factor("return ROUND / 7", "import builtins\ndef server(model, clients, step):\n    builtins.ROUND = step"), None, SERVER),
+    "wandb.config": Way(factor("return wandb.config.round / 7", """
+import wandb
+if "KUIPER_RUN" in os.environ:
+    wandb.init(mode="disabled")
+def server(model, clients, step):
+    wandb.config.update({"round": step}, allow_val_change=True)"""), None, SERVER),
+    "replaced stdout": Way(factor("print(node, step)\nreturn 0", """
+import sys
+class Logger:
+    def __init__(self):
+        self.file = open(HERE / "written", "a")
+    def write(self, text):
+        self.file.write(text)
+    def flush(self):
+        pass
+if "KUIPER_RUN" in os.environ:
+    sys.stdout = Logger()
+def server(model, clients, step):
+    sys.stdout.file.flush()"""), "sys.stdout", SERVER),
 }
 CONF = {"algorithm": {"fedavg": {"clients_per_round": 5, "overcommit": 1, "local_steps": 2}}, "num_workers": 6, "rounds": 9, "batch_size": 4,
         "model": {"_target_": "mine.Net"}, "dataset": {"_target_": "mine.data"}, "local_update": {"_target_": "mine.update"},
