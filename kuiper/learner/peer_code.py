@@ -91,7 +91,7 @@ class PeerCode:
         """Call `peer_update` on a peer's model (d,). Return the new model, the numbers to record, and `states`.
 
         Args:
-            states: lent with the peer's state, and changed by the call.
+            states: holds the peer's state, and is changed by the call.
         """
         assert self.function is not None
         model, batches = self._learner.model, self._learner.batches
@@ -116,7 +116,7 @@ class PeerCode:
         model.guard.accept_rewrites()
         model.read_back(PEER_UPDATE)
         if states is not None:
-            states.put(node, kept)
+            states.put(node, kept, theta.device)
         return model.theta.clone(), self._numbers(result), states
 
     def _neighbour(self, node: Any, weight: Any, row: Tensor, upload: np.ndarray) -> Neighbour:

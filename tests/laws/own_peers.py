@@ -242,3 +242,8 @@ def restoring(model, neighbours, changed=""):
     own = {name: each + (name == changed) for name, each in model.state_dict().items()}
     model.load_state_dict(neighbours[0].weights)
     model.load_state_dict(own)
+
+
+def tallying(model, neighbours, state, size):
+    state["calls"] = state.get("calls", 0) + next(model.parameters()).new_ones(size)
+    return {"calls": state["calls"][0]}

@@ -116,6 +116,7 @@ class OwnMixing:
     def _mixed(self, block: Block, x: torch.Tensor, received: Received, own: Mapping[int, np.ndarray]) -> torch.Tensor:
         code, after = self._code, x.clone(memory_format=torch.contiguous_format)
         indices = np.flatnonzero(np.isin(block.nodes, block.mixing.exchange.receivers)).tolist()
+        lender = code.states if x.is_cpu else None  # A job on a GPU has no pool, and its states stay on the device.
 
         def tasks() -> Iterator[Task]:
             for index in indices:
@@ -130,13 +131,13 @@ class OwnMixing:
                 call = partial(code.mix, node, block.step, x[index], arrived)
                 if code.checks_itself and block.step == _REPEATED_EXCHANGE * self._period and index == indices[0]:
                     self._check_repeats(call, node)
-                yield Task(partial(call, code.states and code.states.lend([node])))
+                yield Task(partial(call, lender.lend([node]) if lender else code.states))
 
         results = self._job.learner.model.pool.map("updates of peers", tasks())
         for index, (row, numbers, states) in zip(indices, results, strict=True):
             after[index], self.numbers[int(block.nodes[index])] = row, numbers
-            if code.states is not None:
-                code.states.take_back(states.written)
+            if lender is not None:
+                lender.take_back(states.written)
         return after
 
     def _check_repeats(self, call: partial[Any], node: int) -> None:

@@ -23,6 +23,7 @@ from kuiper.errors import KuiperError
 from kuiper.files.caveats import UNCHECKED, caveats_in
 from kuiper.learner.user_code.local_data import of_node
 from kuiper.runtime.build import Builder
+from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws import own_peers
 from tests.support import forked
 from tests.support.jobs import ROOT, events, trajectory, write_spec
@@ -348,3 +349,11 @@ def test_a_peer_update_may_restore_frozen_tensors_but_not_change_them(tmp_path):
     for name in ("1.weight", "1.constant"):
         with pytest.raises(KuiperError, match=name):
             run(tmp_path, changes | {"peer_update": own("restoring", changed=name)})
+
+
+def test_the_state_of_a_peer_update_stays_on_the_gpu(tmp_path):
+    size = 1 << 20
+    with emulated_gpu(), counted() as usage:
+        run_dir = run(tmp_path, {"peer_update": own("tallying", size=size), "model": "softmax", "device": "cuda", "self_check": False})
+    assert [each["train_peer_calls"] for each in events(run_dir, "step")] == [1, 2, 3, 4]
+    assert 0 < usage.host_bytes < 4 * size
