@@ -303,6 +303,23 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert len(list(tmp_path.glob("logs/grid/*/*/job.json"))) == 3
 
 
+@pytest.mark.parametrize("verb", ["resume", "retry"])
+def test_a_study_that_starts_again_is_not_chained(verb: str, slurm: SlurmLab, tmp_path: Path) -> None:
+    output("submit", str(write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2]}, 0, ps_ip=[], launcher={"slurm": {"extra": ["--hold"]}})))
+    output("stop", "grid")
+    output(verb, "grid")
+    assert slurm.run("squeue", "-h", "-o", "%E").split() == ["(null)"] * 2
+    output("stop", "grid")
+
+
+def test_a_study_with_parallel_ends_at_a_submit_limit(accounted: SlurmLab, tmp_path: Path) -> None:
+    accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1")
+    wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))
+    study = {"on_workers": True, "parallel": 2, "grid": {"seed": [1, 2]}}
+    output("submit", str(write_spec(tmp_path, "grid", SHORT, 0, ps_ip=[], recover=True, study=study, launcher={"slurm": {}})))
+    output("wait", "grid")
+
+
 def test_one_watcher_submits_what_a_submit_limit_leaves_over(accounted: SlurmLab, tmp_path: Path) -> None:
     accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1", "MaxWall=10")
     wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))

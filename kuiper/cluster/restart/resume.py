@@ -100,7 +100,8 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 job.spec_hash = longer.get(job.run_id, job.spec_hash)
                 job.recoveries = job.recoveries if changes.is_recovery else 0
                 job.paths.stopped.unlink(missing_ok=True)
-                job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
+                if not job.scheduled:  # Under a scheduler, 0 means no limit.
+                    job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
             taken += unfinished
             ledger.update(taken, final=None, failure=None, submitter=myself())
             files, places = _queued(taken)

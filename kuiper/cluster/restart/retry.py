@@ -26,7 +26,7 @@ HOST_FILES = "servers", "workers"
 
 
 def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
-    """Run the jobs of one submit again from the beginning, one after the other; their earlier runs are kept.
+    """Run the jobs of one submit again from the beginning; their earlier runs are kept.
 
     Configuration, commands, hosts and code are those of the earlier run.
 
@@ -87,7 +87,7 @@ def _new_run(
         host_runs=host_runs,
         position=len(before),
         first=str(before[0].run_dir if before else folder),
-        at_once=max(1, job.at_once) if several else 0,
+        at_once=(job.at_once if job.scheduled else max(1, job.at_once)) if several else 0,
         submitter=myself(),
         retry_of=job.run_id,
         failure=None,

@@ -82,7 +82,7 @@ class Job:
         series: the name of its study; "" for a single job.
         position: its index among the jobs of its submit, which start in this order.
         first: the run directory of the first of those jobs on the same hosts.
-        at_once: how many of those jobs may run on a host at once; 0 for a single job.
+        at_once: how many of those jobs may run on a host at once; 0 for a single job, or for no limit.
         submitter: the submitting process, until the submit has finished.
         failure: why the submit failed, if it did.
         seen: the last observed state of each process.
@@ -138,7 +138,7 @@ class Job:
     def movable(self) -> bool:
         """True if another host may run it instead: a cell of a study that is a single process."""
         has_moved = self.moves or self.given_up or self.origin or self.branch
-        return self.at_once > 0 and len(self.processes) == 1 and not has_moved
+        return self.at_once > 0 and len(self.processes) == 1 and not (has_moved or self.scheduled)
 
     @property
     def scheduled(self) -> bool:
