@@ -17,7 +17,7 @@ import subprocess
 from contextlib import suppress
 from typing import NamedTuple
 
-from .files import has, read, remove, say, write_bytes
+from .files import has, read, remove, say, write, write_bytes
 from .folders import Taken, owner, write_end
 from .look import newest_checkpoint
 from .protocol import CLOSED, REQUEUES, TICKETS
@@ -124,6 +124,10 @@ class Allocation(Queue):
                 note_interruption(folder, self.job, self.restarts, "preemption" if preempted(self.job) else cause)
                 return self._put_back(run_id, folder, run.entry.handover["secrets"])
             write_end(folder, "duration", error="Slurm's time limit is over, and no checkpoint is new", attempts=1)
+        end = read(folder, "exit.json")
+        if self.signals and end and end["reason"] == "stopped" and preempted(self.job):
+            with suppress(OSError):  # a full disk
+                write(os.path.join(folder, "exit.json"), dict(end, cause="ended by Slurm: preemption"))
         remove(self._ticket(run_id))
 
     def _put_back(self, run_id: str, folder: str, secrets: dict[str, str] | None) -> None:

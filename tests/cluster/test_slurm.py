@@ -364,6 +364,15 @@ def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(recover:
     assert trajectory(status("job")["run_dir"]) == expected
 
 
+def test_a_job_that_fails_because_its_project_has_moved_says_so(slurm: SlurmLab, tmp_path: Path) -> None:
+    (old := tmp_path / "old").mkdir()
+    job = submit(spec(slurm, old, "job"), "-o", "launcher.slurm.extra=[--hold]")
+    os.chdir(old.rename(tmp_path / "new"))
+    slurm.run("scontrol", "release", slurm.job(job["run_id"], "%i"))
+    wait_for(lambda: slurm.job(job["run_id"]) == "FAILED")
+    assert f"{job['run_dir']} was moved" in manager("status", "job").stdout
+
+
 def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:
     job = submit(spec(slurm, tmp_path, "old", 1), "-o", "launcher.slurm.extra=[--hold]")
     number = slurm.job(job["run_id"], "%i")

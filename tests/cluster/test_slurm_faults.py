@@ -66,7 +66,7 @@ def test_the_servers_node_fails_before_it_listens(starting: Starting) -> None:
     task = re.compile(r"\S+ -I \S+ slurm-task ")
     wait_for(lambda: len(list(filter(task.match, starting.site.processes().values()))) == 2, SECONDS)
     starting.site.lose(starting.job, "ps")
-    assert starting.ends().startswith("LOST")
+    assert starting.ends().startswith("LOST ps: node failure")
 
 
 @also_with_gpus
@@ -98,7 +98,18 @@ def test_a_suspended_job_waits_and_is_stopped(starting: Starting) -> None:
 def test_a_preempted_job_says_so(starting: Starting) -> None:
     starting.lab.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
     starting.lab.run("srun", "--partition=urgent", f"--nodes={len(starting.lab.nodes)}", "true")
-    assert starting.ends() == "STOPPED" and "ps: ended by Slurm: preemption" in manager("status", "job").stdout
+    assert starting.ends() == "STOPPED ps: ended by Slurm: preemption"
+    assert manager("status", "job").stdout.count("ps: ended by Slurm: preemption") == 1
+
+
+def test_a_preempted_packed_study_says_so(slurm: SlurmLab, tmp_path: Path) -> None:
+    study = {"on_workers": True, "grid": {"seed": [1, 2]}}
+    path = write_spec(tmp_path, "job", CONF, 0, ps_ip=[], study=study, launcher={"slurm": {"pack": 1}})
+    assert manager("submit", str(path)).returncode == 0
+    wait_for(lambda: status("job/seed=1")["processes"][0]["step"], SECONDS)
+    slurm.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
+    slurm.run("srun", "--partition=urgent", f"--nodes={len(slurm.nodes)}", "true")
+    assert "preemption" in manager("status", "job").stdout
 
 
 def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

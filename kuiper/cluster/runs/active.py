@@ -68,7 +68,19 @@ def with_phase(job: Job, status: JobStatus, marks: Marks) -> JobStatus:
         resumes = job.resumes or job.origin or (is_staged and job.series and not job.scheduled)
         remedy = f"run `kuiper resume {job.lock}`" if resumes else "submit it again"
         return replace(status, state=State.LOST, reason=defect if marks.is_watched else f"{defect}; {remedy}")
-    return status
+    return replace(status, reason=_scheduled_reason(job, status, marks))
+
+
+def _scheduled_reason(job: Job, status: JobStatus, marks: Marks) -> str:
+    """Return the reason of a status, with what the stored end of a scheduler's job may lack."""
+    if not (job.scheduled and status.processes and status.reached):
+        return status.reason
+    first = status.processes[0]
+    if status.state is State.STOPPED and first.reason:
+        return status.reason or f"{first.name}: {first.reason}"
+    if status.state is State.LOST and marks.is_moved and job.host_runs[0].address.host == LOCAL and not first.began:
+        return f"it has not started, and {job.origin} was moved; {status.reason}"
+    return status.reason
 
 
 def is_left_over(job: Job) -> bool:
