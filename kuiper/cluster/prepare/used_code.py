@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from kuiper.identity.code_digest import NOT_THE_USERS, changes, file_digest, sta
 from kuiper.identity.used_files import RECORD
 
 SHOWN = 3
+_SCRIPT = re.compile(rf"{SPEC}/([^/]+)\.py")
 _names_in_snapshot = lru_cache(maxsize=4096)(file_names_in)
 
 
@@ -109,6 +111,23 @@ class UsedCode:
             if any(current != _recorded(entry) for current in candidates if current):
                 found[name] = "changed"
         return found if self._record else {}
+
+    def reachable_changes(self, now: Snapshot) -> list[str]:
+        """Return the `changes` that an unfinished run has used or may still use.
+
+        A script beside the spec counts only if the configuration, or a file that counts, mentions its name.
+        """
+        changed = self.changes(now)
+        names = {name for name in (*now.contents, *changed) if not name.startswith(NOT_THE_USERS)}
+        scripts = {name: found[1] for name in names - self._own if (found := _SCRIPT.fullmatch(name))}
+        unread = [self._run.config.read_bytes(), *(now.contents.get(name, b"") for name in names - scripts.keys())]
+        while unread and scripts.keys() & changed.keys():
+            text = unread.pop()
+            for name, stem in list(scripts.items()):
+                if re.search(rb"(?<!\w)%b(?!\w)" % re.escape(os.fsencode(stem)), text):
+                    del scripts[name]
+                    unread.append(now.contents.get(name, b""))
+        return [name for name in changed if name not in scripts]
 
     def own_files(self) -> dict[str, tuple[str, bytes | None]]:
         """Return the digest and content of each of the user's files that the run has imported or opened.

@@ -28,7 +28,7 @@ from kuiper.cluster.prepare.data import copy, sources_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.restart.stored_spec import setup_of, submitter_spec
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.relocation import Relocation
 from kuiper.compat import formats, tokenizers_shim
 from kuiper.compat.configs import upgraded_config
@@ -210,9 +210,25 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
             )
 
     keys = {name: (addresses[name], folders[name], pythons[name], digest) for name in folders}
-    in_parallel(check, [name for name in folders if keys[name] not in lease.checked])
+    if unchecked := [name for name in folders if keys[name] not in lease.checked]:
+        _restore_here(job)
+        in_parallel(check, unchecked)
     lease.checked.update(keys.values())
     return folders
+
+
+def _restore_here(job: Job) -> None:
+    """Replace the files that this machine's copy of a run's code has lost, if their originals are unchanged."""
+    record = record_of(job)
+    folder, names = code_folder(job.paths.log_path) / record.get("digest", ""), record.get("files", {})
+    if not names or not copies.refresh(str(folder)):
+        return
+    with suppress(KuiperError, OSError, KeyError):  # An original is gone too.
+        beside = record.get("beside")
+        files = pack(Path(beside) if beside else None, config_of(job)["job"]["allow"], [job.paths.log_path]).contents
+        files |= {name: (folder / name).read_bytes() for name in names if (folder / name).is_file()}
+        if (snapshot := Snapshot({name: files[name] for name in sorted(names)})).digest == folder.name:
+            snapshot.install_here(folder)
 
 
 def _restore(job: Job, host: Host, folder: Path, is_there: bool) -> bool:

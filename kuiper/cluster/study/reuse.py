@@ -186,11 +186,13 @@ def search(
         return found
 
     def obstacles(one: Spec, config: Mapping[str, Any], job: Job, status: JobStatus) -> list[str]:
-        if job.spec_hash != spec_hash(one, config):
+        if _hashes_today([job], [(one, config)]).get(job.run_id, job.spec_hash) != spec_hash(one, config):
             return _reasons(job, one, config)
+        if job.is_from_artifact or (job.origin and job.scheduled and is_remote(job)):  # `resume` cannot adopt these.
+            return ["the project's folder"]
         if status.degraded or not status.reached or job.stranded:
             return ["its nodes" if status.degraded else "the availability of its hosts"]
-        files = [] if accept_code else list(UsedCode(job.run_dir).changes(now))
+        files = [] if accept_code else UsedCode(job.run_dir).reachable_changes(now)
         return [*_other_settings(job, one, config), *files] or list(current.changes(job, config))
 
     over = {job.job_name: job for job, status in seen if newest[job.job_name] is job and _is_interrupted(status)}

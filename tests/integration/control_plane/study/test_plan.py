@@ -51,6 +51,29 @@ def test_submit_continues_an_interrupted_job_unless_something_has_changed(change
     assert not events(again["run_dir"], "resumed") and trajectory(again["run_dir"]) == trajectory(first)
 
 
+@pytest.mark.parametrize("event", ["move", "script", "purge", "late import"])
+def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project := tmp_path / "project").mkdir()
+    (broken := tmp_path / "broken").touch()
+    own_choice(project, "schedule", "fails", f"import os\ndef fails(step, steps):\n    if step == 5:\n"
+               f"        assert not os.path.exists({str(broken)!r})\n        import first_helper\n    return 1.0\n")
+    (project / "first_helper.py").write_text("import second_helper\n")
+    (project / "second_helper.py").touch()
+    conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
+    name = write_spec(project, "rules", conf, 0, mode="simulate", allow=["fails"], log_path="logs", study={"grid": {"seed": [1]}}).name
+    monkeypatch.chdir(project)
+    assert manager("submit", name, "--follow").returncode == 100
+    broken.unlink()
+    if event == "move":
+        monkeypatch.chdir(project.rename(tmp_path / "moved"))
+    else:
+        (project / ("second_helper.py" if event == "late import" else "figures.py")).write_text("EDITED = True\n")
+    for purged in ("spec/fails.py", "kuiper/run.py", "files.json") if event == "purge" else ():
+        next(project.glob(f"logs/.code/*/{purged}")).unlink()
+    [job] = says(*(["resume", "rules"] if event == "purge" else ["submit", name]), "--follow")
+    assert [one["step"] for one in events(job["run_dir"], "resumed")] == ([] if event == "late import" else [4])
+
+
 @pytest.mark.usefixtures("cold")
 def test_a_study_whose_grid_and_code_change(tmp_path: Path) -> None:
     own_choice(tmp_path, "aggregator", "mine", RULE)
