@@ -135,11 +135,14 @@ def _mention_checkpoint(job: Job) -> None:
     """Say so if a new run repeats an interrupted one that keeps checkpoints."""
     from kuiper import registry
     from kuiper.cluster.runs.ledger import config_of, of_names
+    from kuiper.cluster.runs.watch import has_failed, observe
     from kuiper.display.output import note
 
     for last in [one for one in of_names([job.job_name], job.project) if one.run_id != job.run_id][-1:]:
-        is_interrupted = last.final and last.final["state"] in ("STOPPED", "LOST") and not last.failure
-        if is_interrupted and last.spec_hash == job.spec_hash and registry.keeps_checkpoints(config_of(job)):
+        if not (last.final and last.spec_hash == job.spec_hash and registry.keeps_checkpoints(config_of(job))):
+            continue
+        [status] = observe([last])
+        if status.evaluation and status.state.exit_code and not has_failed(last, status):
             note(
                 f"{job.job_name} starts from the beginning. To continue the interrupted run instead, "
                 f"run `kuiper stop {job.run_id}`, then `kuiper resume {last.run_id}`"

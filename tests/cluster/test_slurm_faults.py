@@ -112,6 +112,19 @@ def test_a_preempted_packed_study_says_so(slurm: SlurmLab, tmp_path: Path) -> No
     assert "preemption" in manager("status", "job").stdout
 
 
+def test_submit_mentions_the_run_that_lost_a_worker_but_not_one_that_never_trained(slurm: SlurmLab, tmp_path: Path) -> None:
+    site = Slurm(slurm)
+    job = submit(path := site.spec(tmp_path, "job", CONF, 1))
+    wait_for(lambda: list(site.folder(job, "ps").glob("checkpoint/*.checkpoint")), SECONDS)
+    site.lose(job, "worker_1")
+    wait_for(lambda: not slurm.run("squeue", "-h"), SECONDS)
+    assert "worker_1: node failure" in status("job")["reason"]
+    for has_trained in (True, False):
+        done = manager("submit", str(path), "-o", "launcher.slurm.extra=[--hold]")
+        assert done.returncode == manager("stop", "job").returncode == 0
+        assert (" resume " in done.stderr) is has_trained, done.stderr
+
+
 def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A second resume is refused, and a command that had read the record before does not put the old end back."""
     submit(Slurm(slurm).spec(tmp_path, "job", CONF), "-o", "launcher.slurm.extra=[--hold]")
