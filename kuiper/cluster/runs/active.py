@@ -79,7 +79,7 @@ def _scheduled_reason(job: Job, status: JobStatus, marks: Marks) -> str:
     if status.state is State.STOPPED and first.reason:
         return status.reason or f"{first.name}: {first.reason}"
     if status.state is State.LOST and marks.is_moved and job.host_runs[0].address.host == LOCAL and not first.began:
-        return f"it has not started, and {job.origin} was moved; {status.reason}"
+        return f"it has not started, and {job.origin} was moved; run `kuiper resume {job.lock}`"
     return status.reason
 
 
