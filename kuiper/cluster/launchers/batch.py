@@ -255,7 +255,7 @@ class Batch(Direct):
         if entry.was_cancelled(_node_of(agent)):
             return known | {"exit.json": {**CANCELLED, "ended": now}}
         ended, node = f"{self.name}'s job {entry.number} is {entry.state}", _node_of(agent)
-        return known | {"lost": f"node failure of {node}; {ended}" if entry.nodes and entry.has_lost(node) else ended}
+        return known | {"lost": f"node failure of {node}; {ended}" if entry.has_lost(node) else ended}
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
         self._said.clear()

@@ -65,7 +65,8 @@ class Entry(batch.Entry):
         return self.state in ("CANCELLED", "PREEMPTED") and not self.has_lost(node)
 
     def has_lost(self, node: str) -> bool:
-        return bool(node) and not is_among(node, self.nodes)
+        has_nodes = self.nodes not in ("", "None assigned")  # A requeued job has none until it starts again.
+        return bool(node) and has_nodes and not is_among(node, self.nodes)
 
 
 def slurm_name(job_name: str, run_id: str = "") -> str:

@@ -146,6 +146,8 @@ MEANT: dict[str, tuple[dict[str, Any], Entry | None, State, str]] = {
     "was cancelled": (BEGUN, Entry(7, "CANCELLED", "", "n[1-3]"), State.STOPPED, ""),
     "was lost before it was cancelled": (BEGUN, Entry(7, "CANCELLED", "", "n[1-2]"), State.LOST, "node failure of n3; Slurm's job 7 is CANCELLED"),
     "was killed on a healthy node": (BEGUN, Entry(7, "FAILED", "", "n[1-3]"), State.LOST, "Slurm's job 7 is FAILED"),
+    "was cancelled after a requeue": (BEGUN, Entry(7, "CANCELLED"), State.STOPPED, ""),
+    "was cancelled after a requeue, says sacct": (BEGUN, Entry(7, "CANCELLED", "", "None assigned"), State.STOPPED, ""),
     "lost its node": (BEGUN, Entry(7, "NODE_FAIL"), State.LOST, "Slurm's job 7 is NODE_FAIL"),
     "is being submitted": (STAGED, None, State.STAGED, ""),
     "is forgotten": (BEGUN, None, State.LOST, "Slurm does not know its job any more"),
