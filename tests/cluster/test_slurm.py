@@ -122,7 +122,7 @@ def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None
     wait_for(lambda: step(job) > 20)
     number = slurm.job(job["run_id"], "%i")
     slurm.run("scontrol", "update", f"JobId={number}", "EndTime=now+115")  # seconds; Slurm looks at limits every 30
-    wait_for(lambda: status("day")["reason"].endswith("in Slurm's queue: BeginTime"))
+    wait_for(lambda: status("day")["reason"].endswith("in Slurm's queue: BeginTime; interrupted by Slurm: time limit"))
     slurm.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")  # seconds; a node refuses a start in the same second
     endpoint = str(Path(job["run_dir"], "ps", "endpoint.json"))
     wait_for(lambda: (read(endpoint) or {}).get("start") == f"{number}.1")
