@@ -122,7 +122,7 @@ def test_a_time_limit_and_a_lost_server(slurm: SlurmLab, tmp_path: Path) -> None
     wait_for(lambda: step(job) > 20)
     number = slurm.job(job["run_id"], "%i")
     slurm.run("scontrol", "update", f"JobId={number}", "EndTime=now+115")  # seconds; Slurm looks at limits every 30
-    wait_for(lambda: status("day")["reason"].endswith("in Slurm's queue: BeginTime"))
+    wait_for(lambda: status("day")["reason"].endswith("in Slurm's queue: BeginTime; interrupted by Slurm: time limit"))
     slurm.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")  # seconds; a node refuses a start in the same second
     endpoint = str(Path(job["run_dir"], "ps", "endpoint.json"))
     wait_for(lambda: (read(endpoint) or {}).get("start") == f"{number}.1")
@@ -303,6 +303,23 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert len(list(tmp_path.glob("logs/grid/*/*/job.json"))) == 3
 
 
+@pytest.mark.parametrize("verb", ["resume", "retry"])
+def test_a_study_that_starts_again_is_not_chained(verb: str, slurm: SlurmLab, tmp_path: Path) -> None:
+    output("submit", str(write_spec(tmp_path, "grid", {**SHORT, "seed": [1, 2]}, 0, ps_ip=[], launcher={"slurm": {"extra": ["--hold"]}})))
+    output("stop", "grid")
+    output(verb, "grid")
+    assert slurm.run("squeue", "-h", "-o", "%E").split() == ["(null)"] * 2
+    output("stop", "grid")
+
+
+def test_a_study_with_parallel_ends_at_a_submit_limit(accounted: SlurmLab, tmp_path: Path) -> None:
+    accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1")
+    wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))
+    study = {"on_workers": True, "parallel": 2, "grid": {"seed": [1, 2]}}
+    output("submit", str(write_spec(tmp_path, "grid", SHORT, 0, ps_ip=[], recover=True, study=study, launcher={"slurm": {}})))
+    output("wait", "grid")
+
+
 def test_one_watcher_submits_what_a_submit_limit_leaves_over(accounted: SlurmLab, tmp_path: Path) -> None:
     accounted.run("sacctmgr", "-i", "modify", "account", "root", "set", "MaxSubmitJobs=1", "MaxWall=10")
     wait_for(lambda: re.search(r"MaxSubmitJobs=1\b", accounted.run("scontrol", "show", "assoc_mgr")))
@@ -345,6 +362,15 @@ def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(recover:
         slurm.run("scontrol", "update", "PartitionName=all", "State=UP")
     output("wait", "job")
     assert trajectory(status("job")["run_dir"]) == expected
+
+
+def test_a_job_that_fails_because_its_project_has_moved_says_so(slurm: SlurmLab, tmp_path: Path) -> None:
+    (old := tmp_path / "old").mkdir()
+    job = submit(spec(slurm, old, "job"), "-o", "launcher.slurm.extra=[--hold]")
+    os.chdir(old.rename(tmp_path / "new"))
+    slurm.run("scontrol", "release", slurm.job(job["run_id"], "%i"))
+    wait_for(lambda: slurm.job(job["run_id"]) == "FAILED")
+    assert f"{job['run_dir']} was moved" in manager("status", "job").stdout
 
 
 def test_a_job_named_as_by_release_0_3_is_watched_stopped_and_resumed(slurm: SlurmLab, tmp_path: Path) -> None:
