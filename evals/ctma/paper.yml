@@ -1,7 +1,7 @@
 # CTMA and double momentum (Dahan & Levy 2024), with the defaults of the authors' code and its choices of aggregator,
 # booster and attack. With 8 attackers of 17, the trimmed mean is the median and bucketing is not defined.
-# Double momentum runs only under label_flip, where no two updates are equal, so `ties` has no effect on it.
-# See docs/reproductions.md.
+# Under label_flip, no two updates tie, and the start of the momentum hardly matters: two cells have both starts.
+# See README.md.
 job_name: ctma-paper
 mode: simulate
 study:
@@ -10,17 +10,23 @@ study:
     optimizer.lr: [0.1, 0.01, 1]
     seed: [1, 2, 3]
   together:
-    - worker_momentum: [&momentum {damped: {beta: 0.9, clip: 2, start: gradient}}, *momentum, *momentum, *momentum,
+    - worker_momentum: [&authors {damped: {beta: 0.9, clip: 2, start: gradient}}, *authors, *authors, *authors,
+                        &zero {damped: {beta: 0.9, clip: 2}}, *zero, *zero, *zero,
                         &double {mu2: {clip: 2}}, *double, *double, *double]
-      optimizer: [sgd, sgd, sgd, sgd, anytime, anytime, anytime, anytime]
-      aggregator: [median, {ctma: {base: median, ties: all}}, median, {ctma: {base: median, nnm: true, ties: all}},
+      optimizer: [sgd, sgd, sgd, sgd, sgd, sgd, sgd, sgd, anytime, anytime, anytime, anytime]
+      aggregator: [median, {ctma: {base: median, ties: all}}, median, &mixed {ctma: {base: median, nnm: true, ties: all}},
+                   median, {ctma: {base: median}}, median, {ctma: {base: median, nnm: true}},
                    median, {ctma: {base: median}}, median, {ctma: {base: median, nnm: true}}]
-      pre_aggregator: [[], [], [nnm], [], [], [], [nnm], []]
-  exclude:  # not run; this leaves 54 runs under label_flip, the authors' default, and 12 under ipm. They also have rfa as a base.
+      pre_aggregator: [[], [], [nnm], [], [], [], [nnm], [], [], [], [nnm], []]
+  exclude:  # not run; this leaves 60 runs under label_flip, the authors' default, and 12 under ipm. They also have rfa as a base.
     - {attack: [sign_flip, alie]}
-    - {optimizer.lr: 1, aggregator: [median, {ctma: {base: median, nnm: true}}, {ctma: {base: median, nnm: true, ties: all}}]}
-    - {attack: ipm, optimizer.lr: [0.01, 1]}
-    - {attack: ipm, optimizer: anytime}
+    - {optimizer.lr: 1, aggregator: [median, {ctma: {base: median, nnm: true}}]}
+    - {attack: ipm, worker_momentum: [*zero, *double]}
+    - {worker_momentum: *authors, optimizer.lr: 0.01}
+    - {worker_momentum: *zero, optimizer.lr: 1}
+    - {attack: ipm, optimizer.lr: 1}
+    - {worker_momentum: *authors, attack: label_flip, aggregator: *mixed}
+    - {worker_momentum: *authors, attack: label_flip, pre_aggregator: [nnm]}
 job_conf:
   algorithm: parameter_server
   num_workers: 17

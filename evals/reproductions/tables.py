@@ -15,6 +15,7 @@ NAMES = {
     "all_reduce": "all-reduce",
     "elastic_gossip.0.03125": "elastic gossip, p = 1/32",
     "damped.0.9.2": "momentum",
+    "damped.beta.0.9.clip.2": "momentum from zero",
     "damped.beta.0.9.clip.2.start.gradient": "momentum",
     "mu2.clip.2": "double momentum",
     "mu2.2": "double momentum",
