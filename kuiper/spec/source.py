@@ -176,10 +176,10 @@ def written(data: Mapping[str, Any], name: str) -> Document:
 
 
 def _builtin(value: Any, name: str, path: KeyPath) -> Any:
-    """Return a value in builtin types. NumPy's numbers become Python's, and arrays and ranges become lists."""
+    """Return a value in builtin types. NumPy's numbers become Python's; arrays, series and ranges become lists."""
     if len(path) > MAX_DEPTH:
         raise _invalid(name, f"nests deeper than {MAX_DEPTH} levels", "write it flatter")
-    if type(value).__module__ == "numpy" and hasattr(value, "tolist"):
+    if type(value).__module__.partition(".")[0] in ("numpy", "pandas") and hasattr(value, "tolist"):
         value = value.tolist()
     if isinstance(value, Mapping):
         return {_builtin(key, name, path): _builtin(item, name, (*path, key)) for key, item in value.items()}

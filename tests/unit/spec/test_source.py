@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import numpy as np
+import pandas
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -114,6 +115,10 @@ def test_a_mapping_is_read_as_it_was(data):
 def test_a_mapping_with_objects_is_refused():
     with pytest.raises(InvalidSpec, match="of type PosixPath"):
         source.written({"log_path": Path("/")}, "spec")
+
+
+def test_a_column_of_pandas_is_read_as_a_list():
+    assert source.written({"seed": pandas.Series([3, 1])}, "spec").data == {"seed": [3, 1]}
 
 
 def test_numpy_values_and_ranges_are_read_as_builtins():
