@@ -22,6 +22,7 @@ from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.source import OVERRIDES
 
 _INHERITED, _IN_SPEC, _COMMAND_LINE = range(3)
+_UNUSED = "no job uses it"
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,7 @@ class _Leaf:
         return f"{self.group}.{self.name}"
 
     def problem(self, reason: str, remedy: str) -> Problem:
-        return Problem(self.location, self.key, f"is {_yaml(self.value)}, but no job uses it: {reason}", remedy)
+        return Problem(self.location, self.key, f"is {_yaml(self.value)}, but {_UNUSED}: {reason}", remedy)
 
 
 @dataclass(frozen=True)
@@ -82,7 +83,11 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
         parts = (
             (each, [job for job in jobs if spec.variant_of(job[0].cell) is each]) for each in spec.variants.values()
         )
-        return list(dict.fromkeys(line for each, own in parts if own for line in unused_values(each, own)))
+        lines = [unused_values(each, own) for each, own in parts if own]
+        return [
+            line if all(line in some for some in lines) else line.replace(_UNUSED, "some jobs do not use it", 1)
+            for line in dict.fromkeys(line for some in lines for line in some)
+        ]
     known = catalogue(spec.path.parent)
     every = [_Job(one, config["conf"], _written(one, known)) for one, config in jobs]
     settings = [*spec.document.dropped, *spec.document.replaced.items()]

@@ -98,6 +98,15 @@ def test_a_file_that_is_merged_after_the_spec_counts_as_the_later_value():
     assert "short.yml:1: algorithm.local_steps is 3, but no job uses it" in note
 
 
+def test_a_value_that_one_swept_file_drops_is_not_called_unused():
+    write(FOUR)
+    Path("experiment").mkdir()
+    Path("experiment/a.yml").write_text("job_conf: {batch_size: 8}")
+    Path("experiment/b.yml").write_text("job_conf: {algorithm: fedprox}")
+    [note] = check("-m +experiment=a,b")["notes"]
+    assert "is 4, but some jobs do not use it: experiment/b.yml" in note
+
+
 def test_an_override_that_the_file_excludes_is_refused():
     write("algorithm: {fedavg: {local_epochs: 1}}")
     [problem] = check("algorithm.local_steps=50")["problems"]
