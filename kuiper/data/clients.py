@@ -6,7 +6,6 @@ Letters: N training samples, n nodes, C clients.
 from __future__ import annotations
 
 import logging
-import re
 import unicodedata
 from collections import Counter
 from collections.abc import Mapping
@@ -20,7 +19,7 @@ from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
 from kuiper.files import numerals
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.client_maps import INDEX, LABEL, map_batches, map_column, pickled_map, possible_index
+from kuiper.files.client_maps import INDEX, LABEL, in_node_order, map_batches, map_column, pickled_map, possible_index
 from kuiper.files.messages import FileError, for_key, quote, warn
 from kuiper.files.pickles import is_pickle
 from kuiper.files.user_paths import in_full
@@ -61,9 +60,9 @@ def natural(
     out_c = few_c | many_c
     if out_c.any():
         log.warning(
-            "partition: %d of %d clients take no part, with %d of %d samples: %d have fewer than %d, %d more than %s",
+            "partition: %d of %d clients take no part, with %d of %d samples: %d have fewer than %d%s",
             out_c.sum(), len(sizes_c), sizes_c[out_c].sum(), len(labels),
-            few_c.sum(), min_samples, many_c.sum(), max_samples,
+            few_c.sum(), min_samples, "" if max_samples is None else f", {many_c.sum()} more than {max_samples}",
         )  # fmt: skip
     taking_part = int((~out_c).sum())
     if taking_part != nodes:
@@ -210,10 +209,8 @@ def _read_table(file: Path, with_names: bool) -> tuple[list[str], np.ndarray]:
         names += batch.paths("sample_path") if with_names else []
         clients += [number.setdefault(client, len(number)) for client in batch.labels("client_id", allow_empty=True)]
     warn_of_similar(number, file, "client_id")
-    if all(re.fullmatch(r"-?[0-9]{1,18}", client) for client in number):
-        ranks = np.argsort(np.argsort([int(client) for client in number], kind="stable"))
-        return names, ranks[np.array(clients, np.int64)]
-    return names, np.array(clients, np.int64)
+    ranks = np.argsort([number[client] for client in in_node_order(number)])
+    return names, ranks[np.array(clients, np.int64)]
 
 
 def _read_pickle(file: Path) -> tuple[list[str], np.ndarray]:

@@ -11,6 +11,7 @@ import numpy as np
 from kuiper import random
 from kuiper.errors import SpecError
 from kuiper.files import traces
+from kuiper.files.client_maps import ClientIds
 from kuiper.files.user_paths import in_full
 
 DAY = 86400
@@ -114,16 +115,17 @@ def always(nodes: int, seed: int) -> None:
     """Let every node be available at any time."""
 
 
-def trace(nodes: int, seed: int, *, path: str) -> Availability:
+def trace(nodes: int, seed: int, clients: ClientIds | None = None, *, path: str) -> Availability:
     """Read the availability of a trace, see `kuiper.files.traces.timelines`; node i follows entry i mod n.
 
     Args:
+        clients: of a client map. If the trace names them, each gets the entry with its id.
         path: of the file, absolute or from `~`.
 
     Raises:
         SpecError: the file is missing or malformed, or nobody in it is ever available.
     """
-    timelines = list(traces.timelines(in_full("path", path, "availability")).values())
+    timelines = list(traces.timelines(in_full("path", path, "availability"), clients).values())
     owner = np.repeat(np.arange(len(timelines)), [len(one.active) for one in timelines])
     begins = np.fromiter(chain.from_iterable(one.active for one in timelines), float)
     ends = np.fromiter(chain.from_iterable(one.inactive for one in timelines), float)

@@ -12,6 +12,7 @@ import numpy as np
 
 from kuiper import random
 from kuiper.files import traces
+from kuiper.files.client_maps import ClientIds
 from kuiper.files.user_paths import in_full
 
 _OORT_KBIT = 65536.0
@@ -104,6 +105,7 @@ def lognormal(
 def trace(
     nodes: int,
     seed: int,
+    clients: ClientIds | None = None,
     *,
     path: str,
     variant: str = "fedscale",
@@ -117,6 +119,7 @@ def trace(
     order of the file.
 
     Args:
+        clients: of a client map. If the trace names them, each gets the entry with its id.
         path: of the file, absolute or from `~`.
         variant: 'fedscale': a client takes 3 samples ms / 1000 + 8 (down + up bytes) / (1000 kbit/s) seconds. 'oort':
             3 samples / ms + 65536 / kbit/s, which divides by the milliseconds and moves 65536 kbit whatever the model.
@@ -126,7 +129,7 @@ def trace(
     Raises:
         SpecError: the file is missing or malformed.
     """
-    devices = traces.capacities(in_full("path", path, "devices"))
+    devices = traces.capacities(in_full("path", path, "devices"), clients)
     keys = np.arange(nodes) % len(devices)
     if 0 not in devices:
         keys = np.maximum(keys, 1)

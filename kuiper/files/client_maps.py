@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Sized
+from collections.abc import Collection, Iterator, Mapping, Sized
 from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.messages import FileError, warnings_to
+from kuiper.files.messages import FileError, for_key, warnings_to
 from kuiper.files.pickles import is_pickle, read_pickle
 from kuiper.files.table import Columns, Table, read_batches
 from kuiper.files.text import open_text, suffix
+from kuiper.files.user_paths import in_full
 
 ALIASES = {
     "client_id": ("client", "user_id", "user"),
@@ -93,6 +95,29 @@ def client_sizes(path: Path) -> Counter[Any]:
         sizes.update(batch.labels("client_id", allow_empty=True))
     warn_of_similar(sizes, path, "client_id")
     return sizes
+
+
+def in_node_order(ids: Collection[str]) -> list[str]:
+    """Return the ids of a client map, sorted if they are integers."""
+    return sorted(ids, key=int) if all(re.fullmatch(r"-?[0-9]{1,18}", each) for each in ids) else list(ids)
+
+
+class ClientIds(NamedTuple):
+    """The id of each node's client, and all ids in the client map."""
+
+    of_nodes: list[str]
+    in_map: set[str]
+
+
+def client_ids(partition: Mapping[str, Any], nodes: int) -> ClientIds | None:
+    """Return the ids of a resolved `partition`; None unless it has a client map with one client for each node."""
+    if not (key := partition.get("_client_map_")):
+        return None
+    with for_key("partition.path"), warnings_to(lambda _: None):  # Reading the data reports them.
+        sizes = {str(each): size for each, size in client_sizes(in_full(key, partition[key], "partition")).items()}
+    lower, upper = partition.get("min_samples", 1), partition.get("max_samples") or math.inf
+    kept = [each for each in in_node_order(sizes) if lower <= sizes[each] <= upper]
+    return ClientIds(kept, set(sizes)) if len(kept) == nodes else None
 
 
 def class_counts(path: Path) -> dict[str, Counter[str]]:

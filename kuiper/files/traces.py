@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kuiper.files.cells import label, warn_of_similar
+from kuiper.files.client_maps import ClientIds
 from kuiper.files.messages import FileError, for_key, quote, warn
 from kuiper.files.pickles import is_pickle, read_pickle
 from kuiper.files.records import read_json
@@ -48,8 +49,8 @@ class Timeline(NamedTuple):
     inactive: list[float]
 
 
-def capacities(path: Path) -> dict[Any, Capacity]:
-    """Return the devices of a trace in their order.
+def capacities(path: Path, clients: ClientIds | None = None) -> dict[Any, Capacity]:
+    """Return the devices of a trace in their order, or in that of the `clients` that it names.
 
     An entry is [ms, kbit/s] (Oort) or {computation: ms, communication: kbit/s} (FedScale), by the id of a device. A
     table has the columns `computation` and `communication`, and a line for each device.
@@ -58,7 +59,9 @@ def capacities(path: Path) -> dict[Any, Capacity]:
         SpecError: the file is missing or malformed, with the entry.
     """
     with for_key("devices.path"):
-        return _parsed(path, _capacity, _capacity_rows(path) if _is_table(path) else _entries(path))
+        if _is_table(path):
+            return _parsed(path, _capacity, _capacity_rows(path, clients))
+        return _parsed(path, _capacity, _entries(path, clients))
 
 
 def capacities_by_client(path: Path) -> dict[str, Capacity]:
@@ -73,8 +76,8 @@ def capacities_by_client(path: Path) -> dict[str, Capacity]:
     return found
 
 
-def timelines(path: Path) -> dict[Any, Timeline]:
-    """Return the availability of the devices of a trace in their order.
+def timelines(path: Path, clients: ClientIds | None = None) -> dict[Any, Timeline]:
+    """Return the availability of the devices of a trace in their order, or in that of the `clients` that it names.
 
     An entry is {active: [], inactive: [], finish_time: seconds}, by the id of a device. A table has the columns
     `client`, `active`, `inactive` and `finish_time`, and a line for each interval. An interval that ends before it
@@ -85,7 +88,7 @@ def timelines(path: Path) -> dict[Any, Timeline]:
     """
     with for_key("availability.path"):
         is_table = _is_table(path)
-        found = _parsed(path, _timeline, _timeline_rows(path) if is_table else _entries(path))
+        found = _parsed(path, _timeline, _timeline_rows(path, clients) if is_table else _entries(path, clients))
         _wrap_overnight(found, path, always=is_table)
         if not any(
             begin <= end and begin < one.finish_time
@@ -171,17 +174,17 @@ def _devices(table: Table, names: Sequence[str]) -> list[Capacity]:
     return list(map(Capacity, *columns))
 
 
-def _capacity_rows(path: Path) -> dict[Any, Any]:
+def _capacity_rows(path: Path, ids: ClientIds | None) -> dict[Any, Any]:
     table = read_table(path, Columns(_SPEEDS, ["client"], _ALIASES, layouts=[_SPEEDS]))
     devices = _devices(table, _SPEEDS)
     if "client" in table:
         by_client = dict(zip((label(str(cell)) for cell in table.columns["client"]), devices, strict=True))
         if len(by_client) == len(devices):
-            devices = list(_in_client_order(by_client, path).values())
+            devices = list((_of_nodes(by_client, ids) or _in_client_order(by_client, path)).values())
     return dict(enumerate(devices))
 
 
-def _timeline_rows(path: Path) -> dict[Any, Any]:
+def _timeline_rows(path: Path, ids: ClientIds | None) -> dict[Any, Any]:
     """Make an entry of the rows of each client, wherever they are in the table."""
     table = read_table(path, Columns(_INTERVALS, aliases=_ALIASES, layouts=[_INTERVALS]))
     clients, periods = table.labels("client"), table.numbers("finish_time", missing=math.inf)
@@ -197,9 +200,23 @@ def _timeline_rows(path: Path) -> dict[Any, Any]:
         entry["active"].append(begin)
         entry["inactive"].append(end)
     warn_of_similar(entries, path, "client")
+    if matched := _of_nodes(entries, ids):
+        return matched
     if sum(1 for _ in groupby(clients)) > len(entries):  # sorted by something else, so their order means nothing
         return {key: entries[key] for key in sorted(entries, key=int if _are_integers(entries) else str)}
     return _in_client_order(entries, path)
+
+
+def _of_nodes(entries: Mapping[Any, Any], ids: ClientIds | None) -> dict[str, Any]:
+    """Return the entry of each node's client by its id, or {} if the trace does not name them all.
+
+    A trace that only numbers a larger pool of devices, as those of Oort and FedScale do, names no clients.
+    """
+    if ids is None:
+        return {}
+    named = {label(str(key)): entry for key, entry in entries.items()}
+    is_pool = not named.keys() <= ids.in_map and _are_integers(named) and max(map(int, named)) <= len(named)
+    return {} if is_pool or not named.keys() >= set(ids.of_nodes) else {each: named[each] for each in ids.of_nodes}
 
 
 def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
@@ -209,7 +226,8 @@ def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
     ids = sorted(entries, key=int)
     if list(entries) not in (ids, sorted(entries)):
         if int(ids[-1]) > len(ids):
-            warn(path, "its ids are not sorted and do not count from 0 or 1; the entries stay in file order")
+            effect = "the entries stay in file order, unless a client map has the same ids"
+            warn(path, f"its ids are not sorted and do not count from 0 or 1; {effect}")
             return entries
         warn(path, "its entries are not sorted by id; they are assigned to clients by id, not in file order")
     return {key: entries[key] for key in ids}
@@ -236,13 +254,15 @@ def _is_table(path: Path) -> bool:
     return bool(first and Columns(["client"], aliases=_ALIASES).matches(re.findall(r'"([^"]*)"\s*:', first[0])))
 
 
-def _entries(path: Path) -> dict[Any, Any]:
+def _entries(path: Path, ids: ClientIds | None) -> dict[Any, Any]:
     """Return the entries of a pickle or a JSON document. Keys that JSON has made text become numbers again."""
     entries = read_pickle(path, "trace", _SCANNED) if is_pickle(path) else read_json(path)
     if isinstance(entries, list):
-        entries = dict(enumerate(entries))
+        entries, ids = dict(enumerate(entries)), None
     if not isinstance(entries, dict) or not entries:
         raise FileError(path, "is no trace: it holds no entries by device", _FORMATS)
+    if matched := _of_nodes(entries, ids):
+        return matched
     if _are_integers(entries):
         return {int(key): entry for key, entry in _in_client_order(entries, path).items()}
     return entries
