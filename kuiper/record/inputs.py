@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -12,8 +13,11 @@ from kuiper.agent.inputs import MISSING, RECORD, fingerprint, sources
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.record.atomic import write_bytes
 
+log = logging.getLogger(__name__)
+
 MIXED = "changed during the run"
 """A digest that matches no files."""
+_TRACES = ("devices.path", "availability.path")
 
 
 @contextmanager
@@ -34,4 +38,6 @@ def recording_inputs(config: Mapping[str, Any], rank: int, folder: Path) -> Iter
         for key, earlier in json.loads((folder / RECORD).read_bytes()).items():
             if earlier["digest"] != found[key]["digest"]:
                 found[key]["digest"] = MIXED
+                if key in _TRACES and earlier["digest"] != MIXED:
+                    log.warning("%s: %s has changed, and the remaining steps use the new one", key, found[key]["name"])
     write_bytes(folder / RECORD, json.dumps(found, indent=2).encode())

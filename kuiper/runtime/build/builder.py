@@ -27,6 +27,7 @@ from kuiper.config.bounds import step_needs
 from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.instantiate import factory
 from kuiper.data import Dataset
+from kuiper.devices.matching import for_clients
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.node_scores import NodeScoring
@@ -99,8 +100,9 @@ class Builder(ServerBuilder):
     def clock(self) -> Clock:
         if self.values.clock == "wall":
             return WallClock()
-        availability = self.make("availability", self.n, self.seed) if "availability" in self.conf else None
-        clock = VirtualClock(self.make("devices", self.n, self.seed), max(1, len(self.servers)), availability)
+        job = self.conf["partition"], self.n, self.seed
+        availability = for_clients(self.factory("availability"), *job) if "availability" in self.conf else None
+        clock = VirtualClock(for_clients(self.factory("devices"), *job), max(1, len(self.servers)), availability)
         if cost := registry.compression_cost(with_defaults(self.conf)):
             clock._set_coding_cost(cost["encode"], cost["decode"])
         return clock

@@ -11,6 +11,8 @@ from kuiper.data import Dataset
 from kuiper.data.clients import natural, with_client_map
 from kuiper.devices import availability, profiles
 from kuiper.devices.matching import for_clients
+from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 
 @pytest.mark.parametrize("suffix", ["csv", "json"])
@@ -38,3 +40,17 @@ def test_each_sample_trains_on_the_expected_device(owners, entries, min_samples,
     devices, online = (for_clients(partial(each.trace, path=str(trace)), partition, nodes, 1) for each in (profiles, availability))
     assert devices.ms_per_sample.tolist() == wanted
     assert online.leaves(np.arange(nodes), 0).tolist() == pytest.approx(wanted)
+
+
+def test_a_job_times_each_client_on_its_device_and_reports_an_edited_trace(tmp_path, caplog):
+    (tmp_path / "map.csv").write_text("client_id\n" + "307\n101\n205\n" * 500)
+    (trace := tmp_path / "trace.csv").write_text("client,computation,communication\n307,3000,1e9\n101,1000,1e9\n205,2000,1e9\n")
+    conf = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1, "local_steps": 1}}, "num_workers": 3, "rounds": 2,
+            "dataset": "digits", "model": "softmax", "batch_size": 1, "eval_interval": 1, "checkpoint_interval": 1,
+            "partition": {"client_map": {"path": str(tmp_path / "map.csv")}}, "devices": {"trace": {"path": str(trace)}}}
+    [step] = events(simulate(tmp_path / "run", conf, pause_at=1), "step")
+    assert dict(zip(step["clients"], step["client_seconds"])) == {0: 3, 1: 6, 2: 9}  # A step takes three forward passes' time.
+    assert "has changed" not in caplog.text
+    trace.write_text(trace.read_text().replace("3000", "4000"))
+    simulate(tmp_path / "run", conf, resume=True)
+    assert "devices.path: trace.csv has changed" in caplog.text
