@@ -26,7 +26,10 @@ def step(model, batch, node, step):
         wandb.run.log({"nested": {"text": f"of {step}"}}, step=1000)
     if step > 4 and "SLOW" in os.environ:
         time.sleep(0.05)
-    assert step != 5 or not os.path.exists(os.environ.get("FAIL", ""))
+    fails = step == 5 and os.path.exists(os.environ.get("FAIL", ""))
+    while fails and wandb.run.disabled:  # A failing job hardly waits for a tracker that is still starting.
+        time.sleep(0.05)
+    assert not fails
     return loss
 
 def scores(model, batches):
