@@ -79,8 +79,9 @@ def test_retry_runs_the_same_code_and_show_compares(lab: Lab, tmp_path: Path) ->
     assert manager("plot", first["run_id"], "again", "-o", str(tmp_path / "both.png")).returncode == 0
     code = there(lab.hosts[1], again, "worker_1").parents[3] / "code"
     code.rename(code.with_name("gone"))
-    refused = manager("retry", "again")
-    assert refused.returncode == 3 and f"{lab.hosts[1].address}: the code" in refused.stderr
+    [restored] = says("retry", "again", "--follow")
+    assert trajectory(restored["run_dir"]) == trajectory(first["run_dir"])
+    shutil.rmtree(code)
     code.with_name("gone").rename(code)
 
 
