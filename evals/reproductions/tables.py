@@ -20,6 +20,8 @@ NAMES = {
     "mu2.clip.2": "double momentum",
     "mu2.2": "double momentum",
     "ctma.median": "CTMA",
+    "ctma.base.median": "CTMA",
+    "ctma.base.median.nnm=true": "CTMA with `nnm: true`",
     "ctma.median.all": "CTMA",
     "ctma.median.nnm=true.all": "CTMA with `nnm: true`",
     "ctma.median.nnm=true": "CTMA with `nnm: true`",
