@@ -1,6 +1,6 @@
 # CTMA and double momentum (Dahan & Levy 2024), with the defaults of the authors' code and its choices of aggregator,
 # booster and attack. With 8 attackers of 17, the trimmed mean is the median and bucketing is not defined.
-# Under label_flip, no two updates tie, and the start of the momentum hardly matters: two cells have both starts.
+# Under label_flip, no two updates tie, and the momentum's start hardly matters at a rate of 0.1: two cells have both starts.
 # See README.md.
 job_name: ctma-paper
 mode: simulate
