@@ -143,7 +143,7 @@ class Job:
     @property
     def scheduled(self) -> bool:
         """True if a scheduler, such as Slurm, chooses its hosts."""
-        return bool(self.host_runs[0].address.launcher)
+        return bool(self.host_runs and self.host_runs[0].address.launcher)
 
     @property
     def stranded(self) -> bool:
