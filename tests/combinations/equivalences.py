@@ -217,7 +217,8 @@ def _faults_of_one_run(job: Job, root: Path, outcome: Outcome) -> Iterator[str]:
     weights = outcome.of("model")
     if not job.has(*DESTRUCTIVE):
         digests = {value for (part, _, name), value in outcome.values.items() if (part, name) == ("evaluation", "digest")}
-        picks_zero = job.has("attack=zero") and job.has("aggregator=medoid", "aggregator=krum")  # Zero is nearest to orthogonal updates.
+        shares = {outcome.values.get((part, step, "influence")) for part, step, _ in outcome.values if part == "step"}
+        picks_zero = job.has("attack=zero") and shares == {1}  # Every step has used the attackers' zero update alone.
         if len(digests) < 2 and not (job.has("algorithm=local_only") or picks_zero):
             yield "the model has not changed, so there is nothing to compare"
         if not all(each.isfinite().all() for each in weights.values()):
