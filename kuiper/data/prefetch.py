@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import multiprocessing
 import multiprocessing.util
 import os
 import pickle
 import signal
+import stat
 import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import BrokenExecutor, CancelledError, Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -79,7 +82,7 @@ class _Workers:
         if self._threaded:
             return ThreadPoolExecutor(self.count, "loader", torch.set_num_threads, (torch.get_num_threads(),))
         context = multiprocessing.get_context("fork" if _FORKS else "spawn")
-        return ProcessPoolExecutor(self.count, context, _start_worker, (self.sources, os.getpid()))
+        return ProcessPoolExecutor(self.count, context, _start_worker, (self.sources, os.getpid(), _file_positions()))
 
 
 class _Uploader:
@@ -157,9 +160,33 @@ def _worker_died() -> JobFailed:
     )
 
 
-def _start_worker(sources: Sequence[Source], parent: int) -> None:
+def _file_positions() -> dict[int, int]:
+    """Return the position in each read-only file that a fork would inherit, by file descriptor."""
+    positions = {}
+    for number in map(int, os.listdir("/proc/self/fd") if _FORKS else ()):
+        with suppress(OSError):  # The descriptor that listed the others is closed.
+            reads = fcntl.fcntl(number, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+            if reads and stat.S_ISREG(os.fstat(number).st_mode):
+                positions[number] = os.lseek(number, 0, os.SEEK_CUR)
+    return positions
+
+
+def _reopen_files(positions: dict[int, int]) -> None:
+    """Give this fork its own position in each file. With a shared one, workers would read each other's samples.
+
+    Args:
+        positions: from before the fork, since the parent may have read on.
+    """
+    for number in positions.keys() & _file_positions().keys():
+        with suppress(OSError), open(f"/proc/self/fd/{number}", "rb", buffering=0) as own:
+            own.seek(positions[number])
+            os.dup2(own.fileno(), number, os.get_inheritable(number))
+
+
+def _start_worker(sources: Sequence[Source], parent: int, positions: dict[int, int]) -> None:
     global _worker_sources
     _worker_sources = sources
+    _reopen_files(positions)
     torch.set_num_threads(1)
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -157,3 +157,18 @@ def test_an_attack_on_inputs_changes_the_attackers_floats() -> None:
 def test_unusable_datasets_are_refused(train: Any, message: str) -> None:
     with pytest.raises(SpecError, match=message):
         as_dataset((train, Made(plain, class_to_idx={"cat": 0})))
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_loader_processes_have_their_own_position_in_an_open_file(tmp_path) -> None:
+    (tmp_path / "samples").write_bytes(bytes(range(256)))
+    with open(tmp_path / "samples", "rb", buffering=0) as file:
+
+        def read(i: int) -> Any:
+            file.seek(i)
+            return torch.tensor([float(file.read(1)[0])]), i % 3
+
+        source = with_prefetch(wrapped(read), 2).train
+        file.seek(200)
+        assert torch.cat([x for x, _ in source.batches(2)]).flatten().tolist() == list(range(len(source)))
+        assert file.read(1)[0] == 200
