@@ -34,7 +34,8 @@ _OPTIONAL = {
     INDEX: ("sample_idx", "image_index", "data_index", "image_id", "sample_id", "example_id", "index", "idx", "row"),
     POSSIBLE_INDEX: ("", "Unnamed: 0", "__index_level_0__", "sample", "position", "data_idx", "img_id", "img_idx"),
     LABEL: ("class_name", "label", "class", "label_id", "class_id", "labels", "target", "targets", "y", "category",
-            "category_id", "class_label", "class_index", "class_idx", "label_index", "label_idx"),
+            "category_id", "class_label", "class_index", "class_idx", "label_index", "label_idx", "ground_truth",
+            "ground_truth_label", "gt", "gt_label", "true_label", "true_class", "y_true", "gold_label"),
 }  # fmt: skip
 _FEDSCALE = ("client_id", "sample_path", "label_name", "label_id")
 _COUNTS = ("client_id", "label_name", "samples")

@@ -41,7 +41,7 @@ def test_client_map(text, expected, warning, tmp_path, caplog):
 
 @pytest.mark.parametrize("text, error", [
     ("client,position,class a,0,0 a,2,0 b,1,1 b,3,1", "other labels than the data set for 2 of 4"),
-    *((f"client,{name} a,1 a,0 b,1 b,0", "for 4 of 4") for name in ("target", "y", "Labels", "category")),
+    *((f"client,{name} a,1 a,0 b,1 b,0", "for 4 of 4") for name in ("target", "y", "Labels", "category", "ground_truth", "GroundTruth", "y_true")),
     ("client,idx,label a,1,cat b,2,dog", "such as 'cat' for one of class 'dog'"),
     ("client,idx a,0 b,4", "index '4'"), ("client,idx a,0 b,-1", "index '-1'"), ("client,idx a,1 b,1", "index '1', which is repeated"),
 ])
