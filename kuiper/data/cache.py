@@ -24,7 +24,7 @@ from kuiper.files.numerals import parse_bytes
 
 log = logging.getLogger(__name__)
 
-FORMAT = 3
+FORMAT = 4
 """Part of every entry's name. Raise it when the files of an entry, or the way that they are computed, change."""
 LIMIT, DEFAULT_LIMIT = "KUIPER_CACHE_LIMIT", "50GB"
 _INDEX = "entry.json"

@@ -8,6 +8,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from numbers import Number
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ MISSING = ("", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null",
 """The ways to write a missing number."""
 BOOLEANS = {"false": 0.0, "true": 1.0}
 _WHOLE_FLOAT = re.compile(r"-?\d+\.0")
+_SCIENTIFIC = re.compile(r"-?\d(?:[.,](\d+))?[eE]\+(\d\d)", re.ASCII)  # but not 2E5 or 1e10, which may be names
 
 
 @dataclass
@@ -31,6 +33,7 @@ class Origin:
         has_lines: False if positions are row numbers, as in Parquet.
         marks: the decimal mark of each column, once a cell has shown it.
         gaps: the columns whose empty cells have been reported.
+        rounded: the columns whose rounded identifiers have been reported.
     """
 
     path: str | Path
@@ -39,6 +42,7 @@ class Origin:
     has_lines: bool = True
     marks: dict[str, str] = field(default_factory=dict)
     gaps: set[str] = field(default_factory=set)
+    rounded: set[str] = field(default_factory=set)
 
 
 @dataclass
@@ -91,6 +95,11 @@ class Table:
         cells = self._strings(name)
         cleaned = {cell: label(cell) for cell in set(cells)}
         labels = list(map(cleaned.__getitem__, cells))
+        if name not in self.origin.rounded and any(map(_may_be_rounded, cleaned)):
+            self.origin.rounded.add(name)
+            row = list(map(_may_be_rounded, cells)).index(True)
+            cause = f"{name} is {quote(cells[row])}, so a spreadsheet may have rounded different values to one"
+            warn(self.location(row), f"{cause}; export the column with all its digits")
         if all(cleaned.values()) or (allow_empty and quiet):
             return labels
         if allow_empty:
@@ -185,9 +194,18 @@ def is_text(cell: Any) -> bool:
 
 
 def label(text: str) -> str:
-    """Return an identifier without surrounding spaces, with composed accents, and with 3.0 written as 3."""
+    """Return an identifier without surrounding spaces, with composed accents, and with 3.0 or 3.0E+00 written as 3."""
     text = unicodedata.normalize("NFC", text.strip().strip("\0\ufeff\u200b"))
+    if "+" in text and _SCIENTIFIC.fullmatch(text):
+        value = Decimal(text.replace(",", "."))
+        return str(int(value)) if value == int(value) and abs(value) < 2**53 else text
     return text[:-2] if _WHOLE_FLOAT.fullmatch(text) else text
+
+
+def _may_be_rounded(text: str) -> bool:
+    """Return True for a number such as 1.23E+11, which lacks its last digits. R's 1e+05, in lower case, is exact."""
+    found = _SCIENTIFIC.fullmatch(text.strip()) if "E+" in text else None
+    return found is not None and len(found[1] or "") < int(found[2])
 
 
 def has_padded_twins(texts: Iterable[str]) -> bool:
@@ -200,7 +218,7 @@ def warn_of_similar(labels: Iterable[str], location: object, name: str) -> None:
     """Warn if two labels differ only in letter case, character width or a final period. They stay distinct."""
     seen: dict[str, str] = {}
     for one in dict.fromkeys(labels):
-        other = seen.setdefault(unicodedata.normalize("NFKC", one).casefold().rstrip("."), one)
+        other = seen.setdefault(label(unicodedata.normalize("NFKC", one)).casefold().rstrip("."), one)
         if other != one and max(len(one), len(other)) > 1:  # "a" and "A" are ordinary classes of characters
             warn(location, f"{name} has both {quote(other)} and {quote(one)}, which count as different values")
             return

@@ -16,6 +16,7 @@ from kuiper.files.messages import warn
 
 _NUMBER = re.compile(r"[+-]?\d+([.,]\d*)?([eE][+-]?\d+)?", re.ASCII)
 _LEADING_ZERO = re.compile(r"[+-]?0\d")
+_SPREADSHEET_ERRORS = ("#DIV/0!", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!")
 
 
 def in_order(values: Sequence[str]) -> list[str]:
@@ -84,7 +85,7 @@ def class_names(train: Store, test: Store, options: Options, saved: Sequence[str
 
 def _training_classes(train: Store, column: str) -> list[str]:
     values = train.values("label")
-    missing = [value for value in values if value in MISSING]
+    missing = [value for value in values if value in MISSING or value in _SPREADSHEET_ERRORS]
     if missing and len(missing) < len(values) and not any(map(is_text, values)):
         raise SpecError(
             f"data row {_first_row(train, missing[0])} has the label {missing[0]!r}, which marks a "

@@ -109,3 +109,35 @@ def test_max_slots_of_open_mpi(tmp_path):
     path.write_text("a slots=4 max_slots=2\n")
     with pytest.raises(SpecError, match="more than its max_slots of 2"):
         hostfile.read(path)
+
+
+@pytest.mark.parametrize("written, number", [
+    ("2.05E+02", 205), ("2,05E+02", 205), ("2.050000000000000000e+02", 205), ("1e+05", 100000), ("0.00E+00", 0),
+])
+def test_an_id_in_scientific_notation_is_the_same_client(tmp_path, caplog, written, number):
+    path = tmp_path / "t.csv"
+    pd.DataFrame({"client_id": [number, written, -1], "x": [1, 5, 2], "label": [0, 1, 0]}).to_csv(path, index=False)
+    assert client_sizes(path) == {str(number): 2, "-1": 1}
+    assert table(1, str(path), str(path), client="client_id").train_clients.tolist() == [1, 1, 0]
+    assert not caplog.messages
+
+
+def test_names_that_resemble_scientific_notation_stay_distinct(tmp_path):
+    names = ["2E2", "2e02", "200", "2.005E+02"]
+    pd.DataFrame({"client_id": names, "x": 1}).to_csv(tmp_path / "t.csv", index=False)
+    assert list(client_sizes(tmp_path / "t.csv")) == names
+
+
+def test_ids_that_a_spreadsheet_has_rounded_get_one_warning(tmp_path, caplog):
+    (tmp_path / "t.csv").write_text("client_id,x\n7,1\n1.23457E+11,1\n1.23458E+11,1\n")
+    client_sizes(tmp_path / "t.csv")
+    (message,) = caplog.messages
+    assert "t.csv:3" in message and "1.23457E+11" in message
+
+
+@pytest.mark.parametrize("cell", ["#DIV/0!", "#VALUE!", "\uff11.\uff10"])
+def test_a_damaged_label_is_reported(tmp_path, caplog, cell):
+    path = tmp_path / "t.csv"
+    pd.DataFrame({"x": [1, 5, 2], "label": ["0.0", cell, "1.0"]}).to_csv(path, index=False)
+    table(1, str(path), str(path))
+    assert cell in caplog.text
