@@ -47,7 +47,7 @@ class Cores:
         self._memory = _available_memory() if HAS_PROC else 0
         self._looked, self._share, self._last_share = -math.inf, 1, self.count
         self.limit = ""
-        """Why `processes` has last returned 1."""
+        """Why `processes` has last returned 1, even if it has returned more since."""
 
     def processes(self, shared_bytes: int) -> int:
         """Return how many processes this job may keep busy now, if they share so many bytes of its memory.
@@ -59,8 +59,10 @@ class Cores:
             by_memory = _processes_that_fit(self._memory * self.threads // busy, shared_bytes)
             share = min(self.count // busy, by_memory)
             self._share, self._last_share = max(1, min(share, self._last_share)), share
-            self.limit = "other jobs use the other cores" if self.count // busy < 2 else ""
-            self.limit = self.limit or ("more would not fit in memory" if by_memory < 2 else "")
+            if self.count // busy < 2:
+                self.limit = "other jobs used the other cores"
+            elif by_memory < 2:
+                self.limit = "more would not fit in memory"
         return self._share
 
 

@@ -43,9 +43,9 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     try:
         yield
     finally:
-        model.pool, reason = Runner(), pool.close()
+        model.pool, reason = Runner(), pool.close(cores.limit)
     if reason:
-        _announce(f"one process has computed, because {cores.limit or reason}")
+        _announce(f"one process has computed, because {reason}")
 
 
 def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:

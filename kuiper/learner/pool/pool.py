@@ -113,11 +113,15 @@ class Pool(Runner):
     def shares(self, tensor: Tensor) -> bool:
         return self._shares_rows and self._memory.offset_of(tensor) is not None
 
-    def close(self) -> str:
-        """End the workers. If the user has been told nothing yet, return what kept them from helping, or ""."""
+    def close(self, limit: str = "") -> str:
+        """End the workers. If the user has been told nothing yet, return what kept them from helping, or "".
+
+        Args:
+            limit: why `processes` has returned 1, if it has.
+        """
         self._workers.close()
         self._memory.close()
-        return "" if self._said else self._obstacle or "the steps are too short to gain from more"
+        return "" if self._said else self._obstacle or limit or "the steps are too short to gain from more"
 
     @property
     def _shares_rows(self) -> bool:

@@ -147,6 +147,14 @@ def test_jobs_share_the_cores_and_the_last_ones_take_over(eight_cores, threads):
         assert [job.processes(0) for job in jobs] == shares[:-1]  # The next job of a study may be starting.
 
 
+def test_a_job_that_outlives_its_neighbour_remembers_why_it_was_alone(eight_cores):
+    job, neighbour = cores.Cores(1), cores.Cores(7)
+    assert job.processes(0) == 1
+    for held in neighbour._held:
+        held.close()
+    assert [job.processes(0) for _ in range(2)] == [1, 8] and "other jobs" in job.limit
+
+
 def test_slurm_and_memory_limit_the_processes(eight_cores, monkeypatch):
     monkeypatch.setenv("SLURM_CPUS_PER_TASK", "3")
     job = cores.Cores(1)
