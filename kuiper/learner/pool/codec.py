@@ -20,6 +20,14 @@ _COPIED = frozenset({"builtins", "collections", "functools", "kuiper", "numpy", 
 """The packages whose objects may be copied. A copy of the user's object would hide changes to it."""
 
 
+class _Pickler(pickle.Pickler):
+    """Python 3.13.0 lets only an instance of a subclass be given its `persistent_id`."""
+
+
+class _Unpickler(pickle.Unpickler):
+    """The same holds for `persistent_load`."""
+
+
 class Codec:
     """Pickles tasks. Objects that a worker has inherited travel as numbers, and large tensors in shared memory.
 
@@ -61,13 +69,13 @@ class Codec:
                 raise TypeError(f"a {type(each).__name__} cannot be copied to another process")
             return None
 
-        pickler = pickle.Pickler(stream := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
+        pickler = _Pickler(stream := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
         pickler.persistent_id = reference  # type: ignore[method-assign]
         pickler.dump(value)
         return stream.getvalue()
 
     def loads(self, data: bytes) -> Any:
-        unpickler = pickle.Unpickler(io.BytesIO(data))
+        unpickler = _Unpickler(io.BytesIO(data))
         unpickler.persistent_load = self._resolved  # type: ignore[method-assign]
         return unpickler.load()
 
