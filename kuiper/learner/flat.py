@@ -143,8 +143,8 @@ class FlatModel:
         self.statistics = batch_norm_statistics(module, buffers) | running
         self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
         self.has_blank_statistics = False
-        sees_statistics = not buffers and facts.takes & {"global_model", "state"}
-        self._initial_statistics = [(each, each.clone()) for each in batch_norm.values() if sees_statistics]
+        not_kept = [each for name, each in batch_norm.items() if not (buffers and name in self.statistics)]
+        self._initial_statistics = [(each, each.clone()) for each in not_kept if facts.key or _own_mixing]
         require_separate_memory(tensors, {*self.trainable, *running})
         branches = self.behaviour.skips_parameters or facts.may_branch
         skips = unused_parameters == "skip" or (unused_parameters == "auto" and branches)
@@ -246,7 +246,7 @@ class FlatModel:
             random.key_torch(key)
 
     def reset_statistics(self) -> None:
-        """Reset the BatchNorm statistics that nodes do not keep, if the user's function could see another node's."""
+        """Reset the BatchNorm buffers that nodes do not keep, so that the user's function sees no other node's."""
         for buffer, initial in self._initial_statistics:
             buffer.copy_(initial)
 

@@ -207,6 +207,17 @@ def test_a_way_of_writing_gives_the_result_of_one_process(name, pool, tmp_path):
     assert ("up to" in said and "because" not in said) if way.reason is None else way.reason in said, said
 
 
+@pytest.mark.parametrize("buffers", ["aggregate", "reestimate"])
+def test_a_state_dict_has_nothing_of_the_node_that_trained_before(buffers, tmp_path):
+    code = factor("""
+        print("said", int(model[1].num_batches_tracked))
+        return torch.cat([each.flatten() for each in model.state_dict().values()]).norm()""",
+        "def Net():\n    return torch.nn.Sequential(torch.nn.Linear(4, 3), torch.nn.BatchNorm1d(3))")
+    way = Way(code, None, {"buffers": buffers, "rounds": 4})
+    (alone, _), (pooled, said) = (outcome(tmp_path / str(pool), way, pool) for pool in (None, 2))
+    assert pooled == alone and set(alone[1]) == {"said 0"} and "because" not in said
+
+
 def test_an_exception_in_a_worker_shows_the_users_line(tmp_path):
     (tmp_path / "mine.py").write_text(MINE + factor("return 1 / (node - 4)"))
     job = forked.Forked(write_spec(tmp_path, "job", CONF | {"pool": 2}, 0, allow=["mine", "tests.support"]), simulate=True)
