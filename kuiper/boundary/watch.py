@@ -117,6 +117,7 @@ class Watch:
             self._mark_smallest("an array of the dataset", self._unversioned)
             self._search(_Found(each, name, False, False) for name, each in {**roots, **streams}.items())
             self._search([_Found(vars(builtins), "builtins.", False, True)])
+            self._search(_Found(each, "a global hook of PyTorch", False, True) for each in _global_hooks())
             attributes = [vars(each) for each in managed if isinstance(each, Tensor)]
             self._search(_Found(each, "an attribute of a parameter", False, True) for each in attributes)
         except Exception as error:  # The user's classes decide which.
@@ -253,6 +254,8 @@ class Watch:
             self.mark(name, partial(generator_state, value))
             if issubclass(kind, np.random.Generator):
                 yield found._replace(value=getattr(value.bit_generator, "seed_seq", None))
+        elif issubclass(kind, np.random.BitGenerator):
+            self.mark(name, lambda: value.state)
         elif issubclass(kind, np.random.SeedSequence):
             self.mark(name, lambda: value.n_children_spawned)
         elif kind.__name__ == "BlockValuesRefs":  # pandas notes each view of a table here, so reading changes it.
@@ -298,6 +301,8 @@ class Watch:
         if is_mapping and name.endswith("."):
             for key in [key for key in copy if key not in ignored and key not in _OF_PYTHON]:
                 inner = name if key in ("_modules", "_parameters", "_buffers") else f"{name}{key}"
+                if is_watched and inner != name and isinstance(copy[key], dict) and len(copy[key]) > 1:
+                    self.mark(inner, partial(_order, value, key))
                 yield _Found(copy[key], inner, is_data, is_watched)
             return
         items = list(copy.values() if is_mapping else copy)
@@ -309,6 +314,17 @@ class Watch:
                 self._copies.append([each.copy() if type(each) in (dict, list) else each for each in items])
             items = items[:: len(items) // most + 1]
         yield from (_Found(each, name, is_data, is_watched) for each in items)
+
+
+def _global_hooks() -> list[Any]:
+    """Return the tables of the hooks that PyTorch calls for every module or optimizer."""
+    owners = [vars(sys.modules[name]) for name in ("torch.nn.modules.module", "torch.optim.optimizer")]
+    return [each for owner in owners for name, each in owner.items() if re.fullmatch("_global_.*_hooks", name)]
+
+
+def _order(variables: Mapping[str, Any], name: str) -> list[Any]:
+    """Return the keys of a variable that is a dict. Equal dicts may differ in their order."""
+    return list(variables[name])
 
 
 def _globals(code: Any) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from kuiper._base.tensors import owner, same_values
+from kuiper._base.tensors import named_tensors, owner, same_values
 from kuiper.boundary.seeding import global_states, set_global_states
 from kuiper.boundary.watch import Watch
 from kuiper.learner.engines.builtin import Batched, Sequential
@@ -70,6 +70,9 @@ class TaskContext:
         for layer, name in (owner(model.module, name) for name in model.statistics):  # `forward` may assign them
             ignored += [(table, name) for table in (vars(layer), layer._buffers) if name in table]
             loaded += [layer.num_batches_tracked] if isinstance(layer, _BatchNorm) else []
+        if (global_model := roots.get("global_model")) is not None:
+            loaded += named_tensors(global_model).values()
+            ignored += [(vars(layer), "training") for layer in global_model.modules()]
         watch = Watch(
             roots,
             self._learner.data,
@@ -131,7 +134,10 @@ class TaskContext:
 
 def _process_settings() -> list[Any]:
     kernels = torch.backends.mkldnn.enabled, torch.are_deterministic_algorithms_enabled(), torch.get_num_threads()
-    return [torch.get_default_dtype(), *kernels, os.getcwd(), dict(vars(os.environ).get("_data", ()))]
+    matmul = getattr(torch.backends.mkldnn, "matmul", None)  # The older getter may raise where this exists.
+    precision = torch.get_float32_matmul_precision() if matmul is None else matmul.fp32_precision
+    dtypes = torch.get_default_dtype(), precision, torch.is_autocast_enabled("cpu")
+    return [*dtypes, *kernels, os.getcwd(), dict(vars(os.environ).get("_data", ()))]
 
 
 def _wandb_config() -> dict[str, Any]:

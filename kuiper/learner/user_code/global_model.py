@@ -12,23 +12,25 @@ from kuiper.boundary.sandbox import Flags, Snapshot
 
 
 class GlobalModel:
-    """One copy that serves all nodes. Nothing that a call does to it reaches the next node."""
+    """One copy that serves all nodes. Nothing that a call does to its tensors or modes reaches the next node."""
 
     def __init__(self, module: nn.Module) -> None:
-        self._copy = frozen_copy(module)
-        self._flags, self._snapshot = Flags(self._copy), Snapshot(self._copy, values=False)
+        self.module = frozen_copy(module)
+        self._flags, self._snapshot = Flags(self.module), Snapshot(self.module, values=False)
         originals = named_tensors(module)
-        own = [name for name, each in named_tensors(self._copy).items() if each is not originals[name]]
-        self._places = [(owner(self._copy, name)[0], *owner(module, name)) for name in own]
+        own = [name for name, each in named_tensors(self.module).items() if each is not originals[name]]
+        self._places = [(owner(self.module, name)[0], *owner(module, name)) for name in own]
 
     def current(self) -> nn.Module:
         """Return the copy, with the weights that the module has now."""
         self._flags.restore()
         self._snapshot.restore()
+        for tensor in self._snapshot.tensors.values():
+            tensor.grad = None
         for layer, original, name in self._places:
             if (own := getattr(layer, name)).shape == (values := getattr(original, name)).shape:  # A cache may grow.
                 own.detach().copy_(values.detach())
-        return self._copy
+        return self.module
 
 
 def frozen_copy(module: nn.Module) -> nn.Module:

@@ -146,7 +146,7 @@ class UserStep(Step):
             yield
 
     def user_objects(self) -> dict[str, Any]:
-        return {self.facts.key: self.function}
+        return {self.facts.key: self.function, "global_model": self._global_model and self._global_model.module}
 
     def lend(self, nodes: Sequence[int]) -> Any:
         kept = self._kept

@@ -88,6 +88,11 @@ def server(model, clients, step):
         TRAIN.labels{at} = step % 3
 """
 TABLE = "import pandas as pd\nTABLE = pd.DataFrame({'seen': np.zeros(6)})"
+TEACHER = """
+def update(model, batches, optimizer, node, step, global_model, train=update):
+    {}
+    return train(model, batches, optimizer, global_model(X).sum().item(), step)
+""" + factor("return node")
 WAYS = {
     "global dict by client": Way(factor("SEEN[node] = SEEN.get(node, 0) + 0.3\nreturn SEEN[node]", "SEEN = {}"), "mine.SEEN"),
     "global number": Way(factor("global CALLS\nCALLS += 1\nreturn CALLS / 7", "CALLS = 0"), "mine.CALLS"),
@@ -155,6 +160,16 @@ helper.__loader__.exec_module(helper)"""), "helper.calls"),
     "order of a dict": Way(factor("RECENT.move_to_end(node)\nreturn next(iter(RECENT)) / 7", "import collections\nRECENT = collections.OrderedDict.fromkeys(range(6))"), "mine.RECENT"),
     "weights that the server keeps": Way(factor("return KEPT[node].mul_(0.5).sum() if node in KEPT else 0",
         "KEPT = {}\ndef server(model, clients, step):\n    KEPT.update({each.id: each.weights['bias'] for each in clients})"), "mine.KEPT", SERVER),
+    "order of a plain dict": Way(factor("RECENT[node] = RECENT.pop(node)\nreturn next(iter(RECENT)) / 7", "RECENT = dict.fromkeys(range(6))"), "mine.RECENT"),
+    "dict that the server sorts": Way(factor("return list(RANKS).index(node) / 7",
+        "RANKS = dict.fromkeys(range(6))\ndef server(model, clients, step):\n    global RANKS\n    RANKS = dict.fromkeys(reversed(RANKS))"), None, SERVER),
+    "bit generator": Way(factor("return np.random.Generator(BITS).random()", "BITS = np.random.PCG64(0)"), "mine.BITS"),
+    "hook of all modules": Way(factor("torch.nn.modules.module.register_module_forward_hook(lambda layer, x, y: 0.99 * y)\nreturn 0"), "global hook"),
+    "autocast that the server enables": Way("def server(model, clients, step):\n    torch.set_autocast_enabled('cpu', step > 3)", None, SERVER),
+    "precision that the server lowers": Way(factor("return len(torch.get_float32_matmul_precision()) / 9",
+        "def server(model, clients, step):\n    torch.set_float32_matmul_precision('medium' if step > 3 else 'highest')"), None, SERVER),
+    "hook of global_model": Way(TEACHER.format("global_model.register_forward_hook(lambda layer, x, y: 0.9 * y)"), "global_model"),
+    "gradient of global_model": Way(TEACHER.format("assert global_model.bias.grad is None\n    global_model.train().requires_grad_()(X).sum().backward()"), None),
     "builtins": Way(factor("return ROUND / 7", "import builtins\ndef server(model, clients, step):\n    builtins.ROUND = step"), None, SERVER),
     "wandb.config": Way(factor("return wandb.config.round / 7", """
 import wandb
