@@ -33,14 +33,18 @@ class Evaluator:
     def of(cls, job: JobParts) -> Evaluator:
         return cls(Nodes.of(job), Training.of(job), Recording.of(job))
 
-    def evaluate(self, clock: float, step: int, theta: torch.Tensor) -> None:
-        """Record the scores of the server's model theta (d,)."""
+    def evaluate(self, clock: float, step: int, theta: torch.Tensor, peers: Sequence[int] = ()) -> None:
+        """Record the scores of the server's model theta (d,), or their mean over `peers` that each score it."""
         learner, recorder = self.training.learner, self.recording.recorder
         with recorder.phase("evaluate"):
             buffers.release()
             self.compare_with_start(step, theta[None, : learner.parameters])
-            scores = learner.evaluate(theta)
-            scores |= self.scores_of_nodes(theta, [scores[learner.model.task.leading.name]])
+            each = []
+            for node in () if isinstance(learner.data, ClientData) else peers:  # Such data has no common test set.
+                with learner.model.messages.scoring(node):
+                    each.append(learner.evaluate(theta))
+            scores = mean_of_defined(each) if each else learner.evaluate(theta)
+            scores |= self.scores_of_nodes(theta, [one[learner.model.task.leading.name] for one in each or [scores]])
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self.save_model(step, theta, scores, "the server")
 

@@ -160,6 +160,10 @@ class PeerAlgorithm(Algorithm):
         if self.keep(role, link, step, state, nodes) and step < self._last_step:
             await link.meet(step)
 
+    def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
+        peers = self.observed(step).tolist() if self.snapshot.attached else []
+        self._evaluator.evaluate(link.now(), step, theta, peers)
+
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
         self._evaluator.evaluate_models(clock, step, held["models"], owners=held.get("nodes"))
 

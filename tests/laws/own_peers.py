@@ -247,3 +247,7 @@ def restoring(model, neighbours, changed=""):
 def tallying(model, neighbours, state, size):
     state["calls"] = state.get("calls", 0) + next(model.parameters()).new_ones(size)
     return {"calls": state["calls"][0]}
+
+
+def identity(model, batches, node, local_data):
+    return {"top_1": node, "label": int(local_data[0][1])}

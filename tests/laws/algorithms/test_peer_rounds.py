@@ -243,6 +243,14 @@ def test_evaluate_gets_the_state_of_the_node_that_it_scores(changes, name, sampl
     assert events(run(tmp_path, changes | {"primary_metric": "samples_seen"}), "evaluation")[-1][name if name != "top_1" else "samples_seen"] == samples
 
 
+@pytest.mark.parametrize("processes", [0, 2])
+def test_each_peer_scores_the_initial_model_too(processes, tmp_path):
+    changes = {"evaluate": own("identity"), "primary_metric": "top_1", "steps": 2, "partition": "dirichlet"}
+    run_dir = forked.follow(write_spec(tmp_path, "job", merged(changes), processes, allow=ALLOW), simulate=not processes)
+    first, last = events(run_dir, "evaluation")
+    assert first["top_1"] == last["top_1"] == np.mean(range(N)) and first["label"] == last["label"]
+
+
 SUBCLASSES = {
     "InState": ("gossiping_sgd", {}), "OnSelf": ("gossiping_sgd", {}), "ServerOnSelf": ("fedavg", FEDERATED | {"num_workers": 13}),
     "StatefulWorkers": ("parameter_server", {"topology": None}),
