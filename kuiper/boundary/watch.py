@@ -258,10 +258,8 @@ class Watch:
             self.mark(name, lambda: value.state)
         elif issubclass(kind, np.random.SeedSequence):
             self.mark(name, lambda: value.n_children_spawned)
-        elif kind.__name__ == "BlockValuesRefs":  # pandas notes each view of a table here, so reading changes it.
-            return
-        elif kind.__module__ == "wandb.sdk.wandb_run":  # A worker refuses any use of a run.
-            return
+        elif kind.__name__ == "BlockValuesRefs" or kind.__module__ == "wandb.sdk.wandb_run":
+            return  # Reading a pandas table changes the first. A worker refuses any use of the second.
         elif kind.__module__ == "_multiprocessing":  # A worker may be ended while it holds the lock.
             self.obstacle = f"{name} is a lock between processes"
         elif kind in (staticmethod, classmethod):
