@@ -250,4 +250,4 @@ def tallying(model, neighbours, state, size):
 
 
 def identity(model, batches, node, local_data):
-    return {"top_1": node, "label": int(local_data[0][1])}
+    return {"top_1": node, "first_target": int(local_data[0][1])}

@@ -248,7 +248,7 @@ def test_each_peer_scores_the_initial_model_too(processes, tmp_path):
     changes = {"evaluate": own("identity"), "primary_metric": "top_1", "steps": 2, "partition": "dirichlet"}
     run_dir = forked.follow(write_spec(tmp_path, "job", merged(changes), processes, allow=ALLOW), simulate=not processes)
     first, last = events(run_dir, "evaluation")
-    assert first["top_1"] == last["top_1"] == np.mean(range(N)) and first["label"] == last["label"]
+    assert first["top_1"] == last["top_1"] == np.mean(range(N)) and first["first_target"] == last["first_target"]
 
 
 SUBCLASSES = {
