@@ -11,7 +11,11 @@ from typing import Any
 from kuiper.analysis.fonts import families, missing_glyphs
 
 # Okabe & Ito's palette, which colour-blind readers can tell apart; without its yellow, too pale on white.
-COLOURS = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#56B4E9", "#E69F00", "#000000")
+# Paul Tol's wine, olive and indigo, and a grey, follow it.
+COLOURS = (
+    "#0072B2", "#D55E00", "#009E73", "#CC79A7", "#56B4E9", "#E69F00", "#000000",
+    "#882255", "#999933", "#332288", "#888888",
+)  # fmt: skip
 MARKERS = ("o", "s", "^", "D", "v", "p", "*", "<", ">")  # no cross, which marks a run that diverged
 DASHES: tuple[Any, ...] = ("-", (0, (5, 2)), (0, (1, 1.4)), (0, (6, 2, 1, 2)))
 INK, GREY, FAINT = "#202020", "#595959", "#E6E6E6"
@@ -79,7 +83,7 @@ def styled(size: Size) -> Iterator[None]:
 
 
 def line_style(index: int) -> dict[str, Any]:
-    """Colour, dashes and marker of one line: no two of 252 are alike, nor two of 36 in black and white."""
+    """Colour, dashes and marker of one line: no two of 396 are alike, nor two of 36 in black and white."""
     return {
         "color": COLOURS[index % len(COLOURS)],
         "linestyle": DASHES[index % len(DASHES)],

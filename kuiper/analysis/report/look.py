@@ -7,6 +7,7 @@ from kuiper.analysis.report.drawing import THEMED
 DARK = (
     "#ececec", "#b3b3b3", "#333a41", "#5b646d", "#15191d",
     "#4c9be0", "#ff8340", "#2cc79c", "#e6a3c8", "#9ad7fa", "#ffbd3c", "#ececec",
+    "#d9467f", "#bcbc4a", "#9180f0", "#909090",
 )  # fmt: skip
 """The colours of `THEMED`, in their order, on a dark page."""
 

@@ -176,6 +176,7 @@ def test_styles_tell_lines_apart_also_in_black_and_white() -> None:
     styles = [line_style(index) for index in range(252)]
     assert len({(each["color"], str(each["linestyle"]), each["marker"]) for each in styles}) == 252
     assert len({(str(each["linestyle"]), each["marker"]) for each in styles[:36]}) == 36
+    assert len({each["color"] for each in styles[:11]}) == 11
 
 
 @pytest.mark.parametrize("width", [None, Width.PAGE, Width.COLUMN])
