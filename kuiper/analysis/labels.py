@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -97,6 +98,8 @@ def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
         conf["stop_at"] = " or ".join(f"{name} {_target_text(value)}" for name, value in targets.items())
     if (costs := conf.get("compression_cost")) and "_name_" not in costs:
         conf["compression_cost"] = "calibrated"
+    if isinstance(graph := conf.get("topology"), dict) and graph.get("path") and graph.get("edges"):
+        conf["topology"] = graph | {"edges": hashlib.sha256(str(graph["edges"]).encode()).hexdigest()[:8]}
     return conf
 
 

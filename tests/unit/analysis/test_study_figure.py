@@ -95,3 +95,26 @@ def test_a_group_that_is_off_does_not_name_a_run_beside_one_without_that_group()
     names = labels([compose(load({"job_name": "j", "job_conf": shared | conf}, simulate=True)) for conf in confs])
     assert [name.split(", ")[0] for name in names] == ["fedavg", "parameter_server"]
     assert not any(word in names[0] for word in ("no ", "always", "random")), names
+
+
+@pytest.mark.parametrize("target, path, files, samples, means", [
+    ("kuiper.data.npz", "/p/data", "aab", "xxy", [75, 90]),
+    ("mine.load", "/p/data.npz", "aab", "xyz", [75, 90]),
+    ("mine.load", "/p/data.npz", "aaa", "xyz", [80]),
+    ("kuiper.data.npz", "/p/data", "abc", "xxx", [80]),
+    ("mine.load", "/p/data", "abc", "xyz", [80]),
+], ids=["edited", "own loader", "split by seed", "copied", "cache in the folder"])
+def test_runs_on_different_versions_of_a_dataset_share_no_mean(target, path, files, samples, means, tmp_path):
+    for seed in range(3):
+        folder = write_run(tmp_path / str(seed), 70.0 + 10 * seed, seed=seed, dataset={"_name_": "own", "_target_": target, "path": path})
+        (folder / "ps" / "inputs.json").write_text(json.dumps({"dataset.path": {"digest": files[seed]}}))
+        (folder / "data.json").write_text(json.dumps({"held": {"ps": {"train": "t", "test": samples[seed]}}}))
+    runs = kuiper.load(*sorted(tmp_path.iterdir()))
+    assert [curve.values[-1] for curve in average(runs)] == sorted(entry.mean for entry in kuiper.table(runs).cells.values()) == means
+    assert any("dataset" in note for note in runs.notes) == (len(means) > 1)
+
+
+def test_a_graph_is_not_labelled_with_all_its_edges(tmp_path):
+    graphs = [{"_name_": "file", "path": "g.csv", "edges": [[0, node, 1.0] for node in range(first, first + 30)]} for first in (1, 2)]
+    runs = kuiper.load(*(write_run(tmp_path / str(at), 70.0, topology=graph) for at, graph in enumerate(graphs)))
+    assert [len(text) < 20 for text in runs.axes["topology.edges"]] == [True, True]
