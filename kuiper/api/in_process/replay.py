@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import tempfile
+from bdb import BdbQuit
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper.agent import inputs
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.comparison import Comparison, PastTheRecord, Replayed, Tell
 from kuiper.api.in_process.job import module_names, run_here, simulation
@@ -27,7 +29,7 @@ from kuiper.cluster.study.reuse import SHOWN
 from kuiper.compat.configs import upgraded_config
 from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
-from kuiper.errors import SpecError, UsageError
+from kuiper.errors import KuiperError, SpecError, UsageError
 from kuiper.files.degraded import absences
 from kuiper.files.wandb_run import untracked
 from kuiper.identity.environment import drift, environment
@@ -122,15 +124,30 @@ def replay(
         if allowed:
             stack.enter_context(interpreter.fresh_modules(beside, module_names(now.record)))
         comparison = Comparison(folder / FIRST / "metrics.jsonl", state, result, tell, until, original)
+        failure = None
         try:
             run_here(simulation(config, folder), [comparison])
         except BaseException as error:
             if not any(isinstance(cause, PastTheRecord) for cause in causes(error)):
                 while isinstance(error, BaseExceptionGroup):
                     error = error.exceptions[0]
-                raise error from error.__cause__
+                if not job or is_trusted or not (failure := _missing_input(config["conf"], error)):
+                    raise error from error.__cause__
+        if failure:  # Raised here, it has no traceback of the user's loader.
+            raise failure
         comparison.finish()
     return result
+
+
+def _missing_input(conf: Mapping[str, Any], error: BaseException) -> SpecError | None:
+    """Explain a failure by the files that are absent. This is no check in advance, since a loader may download them."""
+    paths = [inputs.expanded(each["path"]) for each in inputs.sources(conf).values() if each["path"]]
+    opened = [str(each.filename) for each in causes(error) if isinstance(each, FileNotFoundError) and each.filename]
+    missing = opened[:1] or [path for path in paths if not os.path.exists(path)]
+    if not missing or not isinstance(error, Exception) or isinstance(error, KuiperError | BdbQuit):
+        return None
+    remedy = "put the data there; an artifact has no datasets or large files, and its README lists them"
+    return SpecError(f"the replay needs {', '.join(missing)}, which is missing ({error!r})", remedy)
 
 
 def refuse_untrusted(conf: Mapping[str, Any], allow: Sequence[str], is_artifact: bool) -> None:
