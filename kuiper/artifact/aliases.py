@@ -55,8 +55,9 @@ class Aliases:
         if path not in self.paths:
             inside = PurePosixPath(os.path.relpath(path, self.project))
             if inside.parts[:1] in (("..",), (LOGS,)):
-                is_file = path.is_file() and path.suffix
-                inside = PurePosixPath(INPUTS, self.numbered("input", str(path)), path.name if is_file else "")
+                is_file = (path.is_file() or "${" in path.name) and path.suffix  # such as fold${seed}.npz
+                folder, name = (path.parent, path.name) if is_file else (path, "")
+                inside = PurePosixPath(INPUTS, self.numbered("input", str(folder)), name)
             self.paths[path] = str(inside)
         self._spellings[text] = self.paths[path]
         return self.paths[path]
@@ -70,6 +71,8 @@ class Aliases:
         if weights := config["job"].get("weights"):
             conf["init_from"] = str(self.located(conf["init_from"]))
             self.paths[Path(conf["init_from"])] = staged_name(weights)
+        if str((graph := conf.get("topology", {})).get("path")).startswith("../"):
+            conf["topology"] = graph | {"path": str(self.located(graph["path"]))}
         return dict(self.resolved(conf))
 
     def resolved(self, value: Any) -> Any:

@@ -5,6 +5,7 @@ A run records both as they were submitted. Later, `resume` may extend it, or ano
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -16,6 +17,8 @@ from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.study import Axis, Study, laid, matches, short_values
 
 ENVIRONMENT = "${oc.env:"
+_VARIABLE = re.compile(r"\$\{oc\.env:[^${}]*\}")
+_REFERENCE = re.compile(r"\$\{([\w.]+)\}")
 
 
 def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[str, Any]:
@@ -26,7 +29,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     """
     written, newest = _submitted(runs[0]), runs[0].job
     axes = record.axes if record else {key: [text] for key, text in newest.cell.items()}
-    known, groups = _values(runs, record), newest.project.folder / "groups"
+    known, groups = axis_values(runs, record), newest.project.folder / "groups"
     conf: dict[str, Any] = {}
     for key, value in without_variables(written["job_conf"], runs).items():
         conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
@@ -40,6 +43,9 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
             study.setdefault("grid", {})[key] = [conf.pop(key)]
+    for key in (key for key in axes if "." not in key or ENVIRONMENT in str(conf)):  # No run used these values.
+        conf = laid(conf, {key: None}, groups)
+        del conf[key]
     return {"study": study if axes else None, "job_conf": conf}
 
 
@@ -47,7 +53,22 @@ def without_variables(value: Any, runs: Sequence[RunRecords], key: str = "") -> 
     """Replace the settings that read the author's environment by the values that the runs had."""
     if isinstance(value, Mapping):
         return {name: without_variables(each, runs, f"{key}.{name}".lstrip(".")) for name, each in value.items()}
-    return _shared(runs, key, value) if ENVIRONMENT in str(value) else value
+    return _shared(runs, key, _substituted(value, runs, key)) if ENVIRONMENT in str(value) else value
+
+
+def _substituted(value: Any, runs: Sequence[RunRecords], key: str) -> Any:
+    """Fill in the variables of a text such as `${oc.env:DATA}/fold${seed}.npz`, if all runs agree on them."""
+    parts, found = _VARIABLE.split(str(value)), set[str]()
+    for run in runs:
+        known = {name: str(_shared([run], name, "")) for name in _REFERENCE.findall(str(value))}
+        pieces = [enumerate(_REFERENCE.split(part)) for part in parts]
+        fixed = ["".join(known[text] if at % 2 else text for at, text in each) for each in pieces]
+        if not (
+            match := re.fullmatch("(?:/.*?/)??" + "(.*)".join(map(re.escape, fixed)), str(_shared([run], key, value)))
+        ):
+            return value
+        found.add("".join(part + text for part, text in zip(parts, (*match.groups(), ""), strict=True)))
+    return found.pop() if len(found) == 1 and isinstance(value, str) else value
 
 
 def _shared(runs: Sequence[RunRecords], key: str, default: Any) -> Any:
@@ -82,20 +103,30 @@ def _lists(study: Mapping[str, Any]) -> dict[str, list[Any]]:
     return {key: axis[key] for axis in (study.get("grid") or {}, *(study.get("together") or ())) for key in axis}
 
 
-def _values(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[tuple[str, str], Any]:
+def cell_of(run: RunRecords, record: StudyRecord | None) -> Mapping[str, str]:
+    """Return the labels of a run in a study, which may have reused it from another job."""
+    folder = str(run.job.run_dir)
+    cells = [record.cells.get(cell, {}) for cell, path in record.reused.items() if path == folder] if record else []
+    return cells[-1] if cells else run.job.cell
+
+
+def axis_values(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[tuple[str, str], Any]:
     """Return the value for each key and label: as some spec wrote it, or else as a run has resolved it."""
-    reused = {run_dir: record.cells.get(cell, {}) for cell, run_dir in record.reused.items()} if record else {}
+    cells = [(run, cell_of(run, record)) for run in runs]
     known = {
         (key, text): _shared([run], key, text)
-        for run in runs
-        for key, text in (*run.job.cell.items(), *reused.get(str(run.job.run_dir), {}).items())
+        for run, cell in cells
+        for key, text in (*run.job.cell.items(), *cell.items())
     }
     for run in {run.job.first or run.job.run_id: run for run in reversed(runs)}.values():  # one per submit
         for key, values in _lists(_submitted(run)["study"] or {}).items():
             names = record.axes.get(key, []) if record and (run.job.project.folder / key).is_dir() else []
             is_from_files = len(names) == len(values) and run is runs[0]  # Such values are named after their files.
             pairs = [*zip(names * is_from_files, values, strict=False), *zip(short_values(values), values, strict=True)]
-            known |= {(key, text): value for text, value in pairs if ENVIRONMENT not in str(value)}
+            for text, value in pairs:
+                users = [each for each, cell in cells if cell.get(key) == text]
+                if ENVIRONMENT not in str(plain := without_variables(value, users, key) if users else value):
+                    known[key, text] = plain
     return known
 
 

@@ -56,6 +56,7 @@ def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: 
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
     allow = allow_options(modules)
     specs = [] if runs[0].config["job"].get("parent") else sorted(sources.specs)  # A spec does not describe a fork.
+    sweep = ["-m", *sources.sweep] if sources.sweep else []
     environments = sorted(set(filter(None, map(_environment, runs))))
     environments += [f"- further packages: {', '.join(sources.requirements)}"] * bool(sources.requirements)
     if count := sources.with_older_code:
@@ -64,7 +65,7 @@ def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: 
     text = _TEXT.format(
         name=name,
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
-        submit="\n".join(f"    kuiper submit {shlex.quote(spec)} --simulate -f{allow}" for spec in specs),
+        submit="\n".join(f"    kuiper submit {shlex.join([spec, *sweep])} --simulate -f{allow}" for spec in specs),
         step=first_step,
         allow=allow,
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),

@@ -25,7 +25,8 @@ def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list
         raise ConflictError(f"{jobs[0].job_name} is a fork, which the spec of its artifact does not describe", remedy)
     progress("the runs are from an artifact, so its spec is simulated with the installed kuiper")
     paths = dict.fromkeys(setup_of(job)["path"] for job in jobs)
-    specs = [load(path, simulate=True, allow=allow) for path in paths]
+    sweep = setup_of(jobs[0]).get("sweep", [])
+    specs = [load(path, simulate=True, arguments=sweep, multirun=bool(sweep), allow=allow) for path in paths]
     return [job for spec in specs for job in _submitted(spec, jobs, progress)]
 
 

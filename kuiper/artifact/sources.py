@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from copy import deepcopy
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper._base.roles import WORKER
 from kuiper.agent import inputs
 from kuiper.artifact.aliases import LOGS, Aliases, is_path
-from kuiper.artifact.experiment import experiment_of, without_variables
+from kuiper.artifact.experiment import ENVIRONMENT, axis_values, cell_of, experiment_of, without_variables
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT, code_folder
@@ -21,18 +22,21 @@ from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.ledger import read_kept
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.config.bounds.topology import read_edges
 from kuiper.files import display_names
 from kuiper.files.preprocessing import PREPROCESSING
 from kuiper.identity.code_digest import file_digest
 from kuiper.spec import source
+from kuiper.spec.reserved import RESERVED_KEYS
 from kuiper.spec.schema import VALUES
-from kuiper.spec.study import folder_name
+from kuiper.spec.study import folder_name, short_values
 from kuiper.spec.weights import staged_name
 
 SMALL_BYTES = 1 << 20
 """The largest input file that is included."""
 _DATASETS = "dataset", "client_dataset"
 _KEYS = "job_name", "mode", "allow", "labels", "study", "job_conf"
+_GLOBAL = "# @package _global_\n"
 _VERSION = "kuiper/__init__.py"
 """The one file of kuiper that is always listed, so that a replay notices another release."""
 
@@ -46,6 +50,7 @@ class Sources:
         warnings: for the author.
         requirements: the packages that the spec requires, without those that it names by URL or path.
         specs: the content of each spec, by its name.
+        sweep: the arguments that the spec needs, such as `+experiment=a,b`.
         with_older_code: the number of runs whose code differs from the files beside the spec.
     """
 
@@ -64,6 +69,9 @@ class Sources:
         required = (read_json(runs[0].job.paths.setup) or {}).get("spec", {}).get("requirements") or ()
         self.requirements = [each for each in required if not re.search(r"[/@:]|\.txt$", each)]
         self.specs: dict[str, dict[str, Any]] = {}
+        self._cells = {run: cell_of(run, study) for run in runs}
+        folders = {key: texts for key, texts in (study.axes if study else {}).items() if _is_folder_axis(key, runs[0])}
+        self.sweep = [f"+{key}={','.join(texts)}" for key, texts in folders.items() if len(folders) == 1 and texts[1:]]
 
     def of_run(self, run: RunRecords) -> Files:
         """Add the code and inputs of a run. Return the records that describe them, by their names in its folder."""
@@ -73,6 +81,7 @@ class Sources:
         if setup := read_json(run.job.paths.setup):
             spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
             kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
+            kept |= {"sweep": self.sweep} if self.sweep else {}
             if "job_conf" in setup:
                 written = without_variables(_without_site(source.parse(setup["job_conf"], name).data), [run])
                 job_conf = self._written(run, written, str(ARTIFACT)) | _trackers(run)
@@ -84,21 +93,55 @@ class Sources:
         return self._aliases.written(Relocation.of(run.job.run_dir).values(settings), folder)
 
     def _add_spec(self, run: RunRecords) -> str:
-        """Add the newest spec, and return its name. A sweep over files, as `+experiment=a,b`, has one for each."""
-        is_own = run.job.series == self._newest.job.series
-        swept = {axis: text for axis, text in run.job.cell.items() if is_own and _is_folder_axis(axis, run)}
-        suffix = "".join(f"-{folder_name(text)}" for text in swept.values())
+        """Add the newest spec, and return its name. A sweep over files of several folders has one per combination."""
+        swept = {axis: text for axis, text in self._cells[run].items() if _is_folder_axis(axis, run)}
+        apart = {} if self.sweep else swept
+        suffix = "".join(f"-{folder_name(text)}" for text in apart.values())
         if (name := f"{self._stem}{suffix}.yml") not in self.specs:
-            runs = [each for each in self._runs if swept.items() <= each.job.cell.items()]
-            spec = self.specs[name] = self._spec(runs, name)
+            spec = self.specs[name] = self._spec(self._runs_with(apart), name)
             spec["job_name"] += suffix
-            for axis in swept:
+            for axis in apart:
                 spec["study"]["grid"].pop(axis, None)
-            if swept and not any(spec["study"].values()):
+                spec["labels"] = {
+                    key: text for key, text in spec.get("labels", {}).items() if key.split("=")[0] != axis
+                }
+            if apart and not any(spec["study"].values()):
                 del spec["study"]
-            self.files[name] = source.dump(spec).encode()
             self._add_groups(run, spec)
+            spec = spec if apart else self._with_file_names(spec)
+            self._add_settings(name, spec | {"job_conf": {}} if self.sweep else spec)
+        for axis, text in swept.items() if self.sweep else ():
+            if (file := f"{axis}/{text}.yml") not in self.files:
+                variant = some(self._spec(self._runs_with(swept), name), ["job_conf"])
+                self._add_groups(run, variant)
+                self._add_settings(file, variant, _GLOBAL)
         return name
+
+    def _runs_with(self, labels: Mapping[str, str]) -> list[RunRecords]:
+        return [run for run in self._runs if labels.items() <= self._cells[run].items()]
+
+    def _add_settings(self, name: str, settings: Mapping[str, Any], header: str = "") -> None:
+        self.files[name] = (header + source.dump(settings)).encode()
+        lost = [path for path, alias in self._aliases.paths.items() if str(path).count("${") > alias.count("${")]
+        if lost or ENVIRONMENT in str(settings):
+            what = lost[0] if lost else "oc.env"
+            self.warnings[f"{name} lacks the values that {what} had in each run, so only a replay repeats them"] = None
+
+    def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""
+        study, defaults = deepcopy(spec.get("study", {})), list[dict[str, str]]()
+        known = axis_values(self._runs, self._study)
+        for axis in (study.get("grid", {}), *study.get("together", ())):
+            for key in (key for key in axis if key in RESERVED_KEYS):
+                texts = self._study.axes.get(key, []) if self._study else some(self._newest.job.cell, [key]).values()
+                values = {text: self._written(self._newest, known.get((key, text), text)) for text in texts}
+                names = [next((text for text in values if values[text] == value), "?") for value in axis[key]]
+                if names != short_values(axis[key]) and all(re.fullmatch(r"\w[\w.+=-]*", name) for name in names):
+                    for name in names:
+                        self._add_settings(f"{key}/{name}.yml", {"job_conf": {key: values[name]}}, _GLOBAL)
+                    axis[key] = names
+                    defaults.append({key: names[0]})
+        return {"defaults": defaults, **spec, "study": study} if defaults else dict(spec)
 
     def _spec(self, runs: Sequence[RunRecords], name: str) -> dict[str, Any]:
         """Return the spec with its overrides applied, and with the aliases of its hosts."""
@@ -179,6 +222,8 @@ class Sources:
         """Add the small files that a run has read. A dataset is never added, since it may not be the author's."""
         conf, recorded = run.config["conf"], read_json(run.job.run_dir / "ps" / inputs.RECORD) or {}
         named = inputs.sources(conf) | {"topology.path": {"path": conf.get("topology", {}).get("path"), "below": []}}
+        if (graph := conf.get("topology", {})).get("path") and graph.get("edges"):  # This path may be relative.
+            self._compare_graph(self._aliases.path(graph["path"]), graph)
         for key, given in named.items():
             group, path = key.partition(".")[0], self._aliases.located(given["path"] or "/")
             name = self._aliases.paths.get(path) if given["path"] else None
@@ -199,6 +244,11 @@ class Sources:
                 self.files |= {str(each): _snapshot(run) / each for each in both}
             else:
                 self.absent[str(file)] = "init_from"
+
+    def _compare_graph(self, name: str, graph: Mapping[str, Any]) -> None:
+        now = {**graph, "edges": None}
+        if read_edges(now, self._aliases.project, lambda *problem: None) and now["edges"] not in (None, graph["edges"]):
+            self.warnings[f"{name} has changed since some runs read it, so only a replay repeats them"] = None
 
     def _compare(self, name: str, given: Mapping[str, Any], digest: str) -> None:
         if digest != inputs.UNKNOWN and (given["path"], digest) not in self._compared:
@@ -222,4 +272,4 @@ def _trackers(run: RunRecords) -> dict[str, list[str]]:
 
 
 def _is_folder_axis(axis: str, run: RunRecords) -> bool:
-    return axis not in run.conf and axis not in VALUES and (run.job.project.folder / axis).is_dir()
+    return axis not in {*run.conf, *VALUES, *RESERVED_KEYS} and (run.job.project.folder / axis).is_dir()

@@ -240,7 +240,8 @@ RATES = {"optimizer.lr": [0.1, 0.2]}
     ({}, {"together": [RATES | {"batch_size": [4, 8]}]}, "-o batch_size=8", [(0.2, 8)]),
     ({}, {"grid": {"optimizer": ["adam"]}}, "optimizer.lr=0.3", [(0.3, 32)]),
     ({"validation": 0.2}, {"search": {"space": RATES | {"batch_size": [4, 8]}}}, "-o batch_size=6", [(0.1, 6), (0.2, 6)]),
-], ids=["parameter", "variable", "axis", "together", "argument", "search"])
+    ({"optimizer": {"sgd": {"lr": "${oc.decode:${oc.env:RATE}}"}}}, {"grid": RATES}, "", [(0.1, 32), (0.2, 32)]),
+], ids=["parameter", "variable", "axis", "together", "argument", "search", "replaced variable"])
 def test_the_spec_needs_no_option_or_variable_of_the_author(author, monkeypatch, conf, study, options, expected):
     monkeypatch.setenv("RATE", "0.3")
     submitted("paper", conf, *options.split(), study=study)
@@ -321,3 +322,62 @@ def test_models_and_checkpoints_are_added_on_request(author, tmp_path, monkeypat
 ])
 def test_wrong_options_are_refused(words, said):
     assert said in says(*words.split(), code=2).stderr
+
+
+def results(name):
+    """Return the final model of each job of a study."""
+    return {run.config["job"]["job_name"]: events(run.folder, "evaluation")[-1]["digest"] for run in kuiper.load(name)}
+
+
+def submit_as_the_readme_says():
+    shutil.rmtree("logs")
+    [command] = [line.split()[1:] for line in Path("README.md").read_text().splitlines() if "kuiper submit" in line]
+    assert "warning" not in says(*command).stderr
+
+
+def test_a_rerun_has_the_graph_and_the_names_of_the_authors_files(author, tmp_path, monkeypatch):
+    files = {
+        "graphs/line.csv": "source,target\n0,1\n1,2\n", "optimizer/fast.yml": "sgd: {lr: 0.5}",
+        "experiment/small.yml": "job_conf: {batch_size: 4}", "experiment/large.yml": "job_conf: {batch_size: 16}",
+    }
+    for name, text in files.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+    conf = {"algorithm": "d_psgd", "num_workers": 3, "topology": {"file": {"path": "graphs/line.csv"}}}
+    submitted("paper", conf, "-m", "+experiment=small,large", defaults=[{"optimizer": "fast"}],
+              study={"grid": {"optimizer": ["fast"]}}, labels={"experiment=small": "Ours", "optimizer=fast": "Fast"})
+    expected = results("paper")
+    assert written("paper", tmp_path / "paper.zip")["warnings"] == []
+    replaced(Path("graphs/line.csv"), "1,2", "0,2")
+    assert "graphs/line.csv" in written("paper", tmp_path / "edited.zip")["warnings"][0]
+    unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
+    submit_as_the_readme_says()
+    assert results("paper") == expected and "paper/optimizer=fast,experiment=small" in expected
+
+
+LOADER = """
+import numpy, torch
+
+def load(path):
+    x = torch.tensor(numpy.loadtxt(path), dtype=torch.float32)
+    return (torch.utils.data.TensorDataset(x, x[:, 0].long() % 2),) * 2
+"""
+
+
+def test_a_dataset_below_a_variable_is_asked_for_and_then_found(author, tmp_path, monkeypatch):
+    (author / "mine.py").write_text(LOADER)
+    for seed in (1, 2):
+        (author.parent / f"fold{seed}.txt").write_text("".join(f"{row % 4} {seed}\n" for row in range(80)))
+    monkeypatch.setenv("FOLDS", str(author.parent))
+    submitted("paper", {"dataset": {"_target_": "mine.load", "path": "${oc.env:FOLDS}/fold${seed}.txt"}, "seed": [1, 2]})
+    monkeypatch.delenv("FOLDS")
+    expected, said = results("paper"), written("paper", tmp_path / "paper.zip")
+    assert not said["warnings"] and not traces(tmp_path / "paper.zip", ["marker", "oc.env"])
+    unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
+    error = says("run", "paper", "--from-step", "0", "--allow", "mine", code=3).stderr
+    assert "fold1.txt" in error and "Traceback" not in error
+    for path in map(Path, said["left_out"]):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(author.parent / path.name, path)
+    submit_as_the_readme_says()
+    assert results("paper") == expected
