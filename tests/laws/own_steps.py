@@ -81,6 +81,13 @@ def decaying(model, batches, optimizer, step):
             optimizer.param_groups[0]["lr"] *= 0.5
 
 
+def with_scheduler(model, batches, optimizer):
+    scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda number: 0.5 ** (number + 1))
+    for batch in batches:
+        decaying(model, [batch], optimizer, 0)
+        scheduler.step()
+
+
 def setting_rate(model, batches, optimizer, step):
     optimizer.param_groups[0]["lr"] = 0.37 / step
     decaying(model, batches, optimizer, 0)

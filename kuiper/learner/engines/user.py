@@ -162,12 +162,14 @@ class UpdateEngine(StepEngine):
                 add_terms()
 
         rates.set(scales[0])
+        rates.rebase(1.0, scales[0])
         with innermost(optimizer).register_step_pre_hook(before_step):
             loss = own.update(batches, optimizer)
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
             rates.read_factors()
+            rates.rebase(scales[0], 1.0)
             kept["optimizer"] = snapshot(optimizer)
             own.changed_rate[node] = rates.are_changed
         return loss
@@ -230,6 +232,12 @@ class _LearningRates:
         self._scale = scale
         for group, initial, factor in zip(self._optimizer.param_groups, self._initial, self.factors, strict=True):
             group["lr"] = initial * scale * factor
+
+    def rebase(self, old_scale: float, new_scale: float) -> None:
+        """Rescale the `initial_lr` that a scheduler has copied from `lr`. The next call's scheduler starts from it."""
+        for group, initial in zip(self._optimizer.param_groups, self._initial, strict=True):
+            if group.get("initial_lr") == initial * old_scale:
+                group["initial_lr"] = initial * new_scale
 
     def read_factors(self) -> None:
         """Update `factors` with the changes since the last `set`."""

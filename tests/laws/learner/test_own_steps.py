@@ -166,6 +166,16 @@ def test_a_learning_rate_that_a_local_update_changes_lasts_for_that_call(conf, c
     assert caplog.text.count("each call starts at the spec's rate") == 1
 
 
+def test_a_scheduler_that_a_local_update_builds_starts_from_the_scheduled_rate(tmp_path):
+    conf = {"algorithm": "no_comm", "model": own("mlp"), "local_update": own("with_scheduler"), "schedule": {"exponential": {"factor": 0.7}}}
+    plain = Plain(tmp_path, conf, mine.mlp)
+    optimizer = sgd(plain.model)
+    for number in range(1, 7):
+        optimizer.param_groups[0]["lr"] = optimizer.defaults["lr"] * 0.7 ** (number - 1) / 2
+        mine.decaying(plain.model, plain.batches(number), optimizer, 0)
+    close(weights(run(tmp_path, conf)), plain.weights)
+
+
 def test_a_local_update_that_sets_its_learning_rate_in_every_call_draws_no_warning(tmp_path, caplog):
     conf = {"algorithm": "no_comm", "model": own("mlp"), "local_update": own("setting_rate")}
     plain = Plain(tmp_path, conf, mine.mlp)
