@@ -74,7 +74,7 @@ def _of_git(project: Path) -> Iterator[tuple[str, str]]:
         for line in subprocess.run(command, capture_output=True, errors="replace", timeout=10).stdout.splitlines():
             key, _, value = line.partition(" ")
             if key.startswith("remote."):  # Its owner also occurs in URLs of other forms.
-                yield from ((owner, "the git remote's owner") for owner in re.split("[:/]", value)[-2:-1])
+                yield from ((owner, "the git remote's owner") for owner in re.findall("[^:/]+", value)[-2:-1])
             else:
                 yield value, "the git author"
 

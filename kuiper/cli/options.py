@@ -59,7 +59,7 @@ Servers = Annotated[Path | None, typer.Option(metavar="FILE", help="A file with 
 Workers = Annotated[
     Path | None, typer.Option(metavar="FILE", help="A file with one host per line; replaces worker_ips.")
 ]
-Simulate = Annotated[bool, typer.Option("--simulate", help="Simulate the job in one process, on a virtual clock.")]
+Simulate = Annotated[bool, typer.Option("--simulate", help="Simulate the job on this machine, with a virtual clock.")]
 Follow = Annotated[bool, typer.Option("--follow", "-f", help="Show the progress until the job ends.")]
 Checkpoints = Annotated[
     bool, typer.Option("--checkpoints", help="Also fetch the latest complete checkpoint from the hosts.")

@@ -48,7 +48,7 @@ def plot(
         typer.Option(
             "--x",
             help="The x axis: time (train_clock if all jobs have it), the job's clock, steps or rounds, wall time, "
-            "bytes sent, epochs, or the epsilon spent. Default: steps, and time if it shows something else.",
+            "bytes sent, epochs, or the epsilon spent. Default: steps, and time unless it is proportional.",
         ),
     ] = None,
     y: Annotated[
@@ -85,7 +85,7 @@ def plot(
     ] = None,
     ylim: Annotated[
         str | None,
-        typer.Option(metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty, as in 90, for 90 and above."),
+        typer.Option(metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty: '90,' sets only the lower one."),
     ] = None,
     band: Annotated[
         Literal["ci", "std", "range", "none"] | None,

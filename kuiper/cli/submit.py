@@ -51,7 +51,7 @@ def submit(
     detach: Annotated[bool, typer.Option("--detach", help="Return once the job has started (the default).")] = False,
     smoke: Annotated[bool, typer.Option("--smoke", help="Run only two steps or rounds.")] = False,
     needed: Annotated[
-        bool, typer.Option("--needed", help="Skip if an identical run has already succeeded; a study always does.")
+        bool, typer.Option("--needed", help="Skip if an identical run has already succeeded. Studies always skip.")
     ] = False,
     accept_code: AcceptCode = False,
     skip_unreachable: Annotated[

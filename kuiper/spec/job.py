@@ -94,12 +94,12 @@ _AUTH = {
 _ON_FAILURE = {
     "tolerate": Key(
         "int",
-        "worker processes that may be down at once; empty: any that leave n - f nodes (gossip: all but one)",
+        "worker processes that may be down at once; empty: as many as leave n - f nodes (gossip: all but one)",
         low=0,
     ),
     "retry": Key(
         "int",
-        "maximum restarts of each failed process; with checkpoints also of ps, and Slurm requeues the job",
+        "maximum restarts of each failed process; with checkpoints, ps restarts too, and a Slurm job is requeued",
         default=0,
         low=0,
         high=1000,
@@ -195,7 +195,7 @@ class Spec:
         shape="module names such as mypackage.rules",
     )
     mode: Literal["cluster", "simulate"] = declare(
-        "cluster runs real processes; simulate runs all nodes in one process", default="cluster"
+        "cluster runs real processes; simulate runs all nodes on this machine", default="cluster"
     )
     study: Study | None = declare(
         "parameter sweep: one job per combination of values", default={}, null=False, identity=False

@@ -99,7 +99,7 @@ class JobConf:
         "fraction of each client's samples that it is scored on and does not train on", default=0.0, low=0, high=0.99
     )
     scored_clients: int = declare(
-        "most clients that are scored on their own samples, drawn by seed", default=200, low=1
+        "maximum number of clients scored on their own samples, drawn by seed", default=200, low=1
     )
     fine_tune_steps: int = declare(
         "steps on a client's training samples before it is scored, on a copy", default=0, low=0

@@ -81,7 +81,7 @@ SEARCH: dict[str, Key] = {
     "worst_over": TUNE["worst_over"],
 }
 HALVING: dict[str, Key] = {
-    "factor": Key("int", "each rung keeps one in this many candidates", default=4, low=2, high=10_000),
+    "factor": Key("int", "each rung keeps 1/factor of the candidates", default=4, low=2, high=10_000),
 }
 NODES: dict[str, Key] = {
     "workers": Key("int", "number of worker processes", low=1, high=4096, default=1),
@@ -104,7 +104,7 @@ SLURM: dict[str, Key] = {
     ),
     "cpus": Key(
         "int",
-        "cores per process, with which the server also scores; empty: threads plus loader_workers",
+        "cores per process, also used for evaluation; empty: threads plus loader_workers",
         low=1,
         high=4096,
     ),
@@ -121,7 +121,7 @@ SLURM: dict[str, Key] = {
         low=1,
         high=1024,
     ),
-    "share_gpu": Key("bool", "let the server or observer use a worker's GPU; empty: no, with a note", null=True),
+    "share_gpu": Key("bool", "let the server or observer use a worker's GPU; empty: like false, but prints a note", null=True),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
     "extra": Key(
         "list",

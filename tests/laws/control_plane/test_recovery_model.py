@@ -1,4 +1,4 @@
-"""Random sequences of faults and commands keep the five invariants of recovery (see docs/reliability.md)."""
+"""Random sequences of faults and commands keep the five invariants of recovery (see docs/architecture.md)."""
 
 from __future__ import annotations
 
