@@ -39,9 +39,11 @@ def submit_rest(
         for job, changed in lost[:1]:
             more = f" and {len(lost) - 1} more jobs start" if lost[1:] else " starts"
             progress(f"note: {job.job_name}{more} from the beginning, since {changed} changed after {job.run_id}")
+        cells = {job.job_name.partition("/")[2]: job for job in continued}
+        older = {one.spec.job_name for one in found if one.superseded}
+        reused = {**reused, **{cell: str(job.run_dir) for cell, job in cells.items() if job.job_name in older}}
         jobs = []
         if len(continued) < len(spec.each()):
-            cells = [job.job_name.partition("/")[2] for job in continued]
             new = spec.without([*spec.skip, *cells]) if cells else spec
             jobs = submit(new, spec.mode == "simulate", progress, reused)
         elif study := studies.of_spec(spec, reused):

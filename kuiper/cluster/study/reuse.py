@@ -74,7 +74,8 @@ class Finding:
         degraded: the run lost nodes or their state, so it is never reused.
         missing: why the results of the run are neither here nor can be fetched; "" if they are here.
         wrong: a fault of its release may have made its scores wrong, so it is never reused.
-        interrupted: the newest run of this job, if it has ended early and has a checkpoint.
+        interrupted: a run of this job that has ended early and has a checkpoint: the newest one that can be continued,
+            or else the job's newest run.
         obstacles: the settings and files that have changed since, so that it cannot be continued.
     """
 
@@ -174,7 +175,8 @@ def search(
         if good := next((each for each in earlier if each.need is not Need.AGAIN), None):
             found.append(good)
         elif spec_hash(one, config) in running:
-            found.append(Finding(one, Need.RUNNING, running[spec_hash(one, config)]))
+            live = running[spec_hash(one, config)]
+            found.append(Finding(one, Need.RUNNING, live, superseded=newest[live.job_name] is not live))
         elif earlier:
             found.append(earlier[0])
         elif one.job_name in by_name:
@@ -195,13 +197,22 @@ def search(
         files = [] if accept_code else UsedCode(job.run_dir).reachable_changes(now)
         return [*_other_settings(job, one, config), *files] or list(current.changes(job, config))
 
-    over = {job.job_name: job for job, status in seen if newest[job.job_name] is job and _is_interrupted(status)}
-    due = [index for index, each in enumerate(found) if each.need in (Need.NEW, Need.AGAIN)]
-    earlier_runs = {index: over[name] for index in due if (name := jobs[index][0].job_name) in over}
-    statuses = watch.observe(list(earlier_runs.values()), detailed=True)
-    for (index, job), status in zip(earlier_runs.items(), statuses, strict=True):
-        if status.processes[0].checkpoint and not is_paused(status.early_end):
-            found[index] = replace(found[index], interrupted=job, obstacles=obstacles(*jobs[index], job, status))
+    due = {each.spec.job_name: index for index, each in enumerate(found) if each.need in (Need.NEW, Need.AGAIN)}
+    busy = {job.job_name for job, status in seen if status.phase.is_active}
+
+    def may_continue(job: Job) -> bool:
+        """Accept a study's older runs too, so that a mistaken submit in between loses no work."""
+        if newest[job.job_name] is job:
+            return True
+        return bool(job.series) and job.job_name not in busy and job.spec_hash == spec_hash(*jobs[due[job.job_name]])
+
+    over = [job for job, status in seen[::-1] if job.job_name in due and _is_interrupted(status) and may_continue(job)]
+    for job, status in zip(over, watch.observe(over, detailed=True), strict=True):
+        index, is_older = due[job.job_name], newest[job.job_name] is not job
+        if status.processes[0].checkpoint and not is_paused(status.early_end) and not found[index].resumable:
+            changed = obstacles(*jobs[index], job, status)
+            if not (changed and is_older):
+                found[index] = replace(found[index], interrupted=job, obstacles=changed, superseded=is_older)
     return found
 
 
@@ -284,8 +295,11 @@ def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[s
     }
     if all(one.need is Need.DONE for one in found):
         return None, reused
-    running = [(one.spec, one.job) for one in found if one.need is Need.RUNNING and one.job and spec.launcher]
-    queued = [one.cell.name for one, job in running if one.cell and job.job_name == one.job_name]
+    queued = []
+    for one in found if spec.launcher else ():
+        if one.need is Need.RUNNING and one.spec.cell and one.job and one.job.job_name == one.spec.job_name:
+            queued.append(one.spec.cell.name)
+            reused |= {one.spec.cell.name: str(one.job.run_dir)} if one.superseded else {}
     return spec.without([*done, *(queued if len(done) + len(queued) < len(found) else ())]), reused
 
 

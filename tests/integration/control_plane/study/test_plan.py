@@ -51,6 +51,23 @@ def test_submit_continues_an_interrupted_job_unless_something_has_changed(change
     assert not events(again["run_dir"], "resumed") and trajectory(again["run_dir"]) == trajectory(first)
 
 
+@pytest.mark.parametrize("mistake", ["checkpoint_interval=7", "limits.grace=7"])
+def test_a_mistaken_submit_does_not_hide_an_interrupted_run(mistake: str, tmp_path: Path) -> None:
+    (broken := tmp_path / "broken").touch()
+    own_choice(tmp_path, "schedule", "fails", f"import os\ndef fails(step, steps):\n"
+               f"    assert step != 5 or not os.path.exists({str(broken)[:-1]!r} + 'n')\n    return 1.0\n")
+    conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
+    path = str(write_spec(tmp_path, "rules", conf, 0, mode="simulate", allow=["fails"], study={"grid": {"seed": [1]}}))
+    assert manager("submit", path, "--follow").returncode == 100
+    [first] = (tmp_path / "logs" / "rules" / "seed=1").iterdir()
+    assert manager("submit", path, "--follow", "-o", mistake).returncode == 100
+    broken.unlink()
+    for _ in range(2):  # The second submit has nothing to do.
+        says("submit", path, "--follow")
+        assert [(job["run_id"], job["state"]) for job in says("status", "rules")] == [(first.name, "SUCCEEDED")]
+    assert [event["step"] for event in events(first, "resumed")] == [4]
+
+
 @pytest.mark.parametrize("event", ["move", "script", "purge", "late import"])
 def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project := tmp_path / "project").mkdir()
