@@ -23,7 +23,7 @@ from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
 from tests.support import forked
 from tests.support.faults import wait_for
-from tests.support.jobs import manager, trajectory, write_spec
+from tests.support.jobs import events, manager, trajectory, write_spec
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, "silence": 5}
@@ -309,6 +309,27 @@ def test_a_study_that_starts_again_is_not_chained(verb: str, slurm: SlurmLab, tm
     output("stop", "grid")
     output(verb, "grid")
     assert slurm.run("squeue", "-h", "-o", "%E").split() == ["(null)"] * 2
+    output("stop", "grid")
+
+
+def test_an_interrupted_study_continues_with_other_resources(slurm: SlurmLab, tmp_path: Path) -> None:
+    study = {"on_workers": True, "grid": {"seed": [1]}}
+    path = str(write_spec(tmp_path, "grid", CONF, 0, ps_ip=[], study=study, launcher={"slurm": {"time": "1h"}}))
+    output("submit", path)
+    first = Path(status("grid/seed=1")["run_dir"])
+    wait_for(lambda: list(first.glob("ps/checkpoint/*.checkpoint")))
+    output("stop", "grid")
+    reached = max(int(file.stem) for file in first.glob("ps/checkpoint/*.checkpoint"))
+    assert manager("submit", path, "-o", "launcher.slurm.partition=typo").returncode == 4
+    assert list(first.parent.iterdir()) == [first]
+    held = "-o", "launcher.slurm.extra=[--hold]"
+    output("submit", path, *held, "-o", "batch_size=3")  # This newer run must not take the place of the first.
+    output("stop", "grid")
+    output("submit", path, "-o", "launcher.slurm.time=2h")
+    assert slurm.run("squeue", "-h", "-o", "%j %l").split() == [f"grid/seed=1@{first.name}", "2:00:00"]
+    wait_for(lambda: [event["step"] for event in events(first, "resumed")] == [reached])
+    output("submit", path, *held, "--set", "seed=1,2")
+    assert json.loads(manager("status", "grid", "--json").stdout)[0]["run_id"] == first.name
     output("stop", "grid")
 
 

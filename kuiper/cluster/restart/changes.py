@@ -28,6 +28,7 @@ class Changes:
         reached: by run id, the step that a checkpoint must exceed to refill the attempts of `recover`.
         attempts: by run id, the attempts of `recover` that are used once this one has started.
         is_automatic: a watcher asks for the attempt, so a `stop` prevents it.
+        launcher: the scheduler's new options, as in `Spec.launcher`; empty keeps the stored ones.
     """
 
     conf: Mapping[str, Any] = field(default_factory=dict)
@@ -40,6 +41,7 @@ class Changes:
     reached: Mapping[str, int] = field(default_factory=dict)
     attempts: Mapping[str, int] = field(default_factory=dict)
     is_automatic: bool = False
+    launcher: Mapping[str, Any] = field(default_factory=dict)
 
 
 UNCHANGED = Changes()
@@ -57,7 +59,10 @@ def read_changes(overrides: Sequence[str]) -> Changes:
         if edit.path[-1] not in VALUES and get_close_matches(edit.path[-1], LENGTHS, cutoff=0.75):
             raise edit.invalid("is not a key", schema.nearest(edit.path[-1], LENGTHS))
         if edit.prefix or edit.path[0] != "job_conf" or edit.path[1] not in LENGTHS:
-            raise edit.invalid("cannot change when a run is resumed", "submit the job again with this option")
+            remedy = "submit the job again with this option"
+            if edit.path[:2] == ("launcher", "slurm"):
+                remedy += " and --needed, which continues the run if only its time, memory or cpus differ"
+            raise edit.invalid("cannot change when a run is resumed", remedy)
         conf[edit.path[1]], wrong = schema.check(replace(VALUES[edit.path[1]], null=False), edit.value)
         if wrong:
             raise edit.invalid(wrong, "give the new length of the run")
@@ -69,6 +74,8 @@ def changed_config(config: dict[str, Any], changes: Changes) -> dict[str, Any]:
 
     `resume` calls this before it changes anything, and writes a result that differs to every host.
     """
+    if changes.launcher:
+        config = {**config, "job": {**config["job"], "launcher": changes.launcher}}
     if changes.pause_at is not None:
         config = {**config, "job": {**config["job"], "pause_at": changes.pause_at or None}}
     if not changes.conf.items() <= config["conf"].items():  # It no longer has the length of its study's other runs.

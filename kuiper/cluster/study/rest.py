@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from kuiper.cluster.files import read_json, write_json
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.code import Lease, snapshot_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import record_study
 from kuiper.cluster.progress import Progress, silent
+from kuiper.cluster.restart.changes import Changes
 from kuiper.cluster.restart.earlier_run import code_folders, read_orders
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import studies
@@ -50,7 +52,11 @@ def submit_rest(
             record_study(study, absolute(spec.log_path), progress, smoke=spec.smoke_test)
         if continued:
             progress(f"note: interrupted runs continue; `kuiper retry {spec.job_name}` would start from the beginning")
-            jobs += resume(continued, progress)
+            for job in continued if spec.launcher else ():  # `fork` takes the scheduler's options from setup.json.
+                if setup := read_json(job.paths.setup):
+                    setup["spec"]["launcher"] = spec.document.data["launcher"]
+                    write_json(job.paths.setup, setup)
+            jobs += resume(continued, progress, Changes(launcher=spec.launcher))
     return jobs
 
 

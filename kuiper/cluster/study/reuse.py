@@ -19,6 +19,7 @@ from kuiper.agent.protocol import Fingerprint
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare import data
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import spec_hash
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
 
 
 SHOWN = 3
+_RESOURCES = "time", "memory", "cpus", "account", "qos"
+"""Options of launcher.slurm that may differ between the attempts of a run."""
 
 
 class Need(StrEnum):
@@ -222,6 +225,15 @@ def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str
     before = {**(read_json(job.paths.setup) or {}).get("spec", {}), **stored["conf"]}
     before["study.search"] = stored["job"].get("pause_at")
     before, now = json.loads(json.dumps([before, {**setup_keys(spec), **config["conf"]}], default=str))
+    if "slurm" in spec.launcher and "slurm" in stored["job"].get("launcher", {}):
+        old, new = request_of(stored["job"]["launcher"]), request_of(spec.launcher)
+        is_built_for_gpus = new.may_have_gpus and (now.get("environment", "none") != "none" or now.get("requirements"))
+        may_change_nodes = old.may_have_gpus == new.may_have_gpus and not is_built_for_gpus
+        free = {*_RESOURCES, *(new.node_kind if may_change_nodes else ())}
+        for keys in (before, now):
+            block = keys.pop("launcher", None)
+            options = (block.get("slurm") or {}) if isinstance(block, dict) else {}
+            keys.update({f"launcher.slurm.{key}": value for key, value in options.items() if key not in free})
     return [key for key in {**before, **now} if key != "labels" and before.get(key) != now.get(key)]
 
 
