@@ -288,7 +288,7 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert [name.partition("@")[0] for _, name, _ in accepted] == ["grid/seed=1", "grid/seed=2"]
     assert "not submitted" in status("grid/seed=3")["reason"]
     full = manager("submit", str(path))
-    assert full.returncode == 4 and "the job was not submitted" in full.stderr and queue() == accepted
+    assert full.returncode == 104 and "the job was not submitted" in full.stderr and queue() == accepted
 
     accounted.run("scontrol", "release", accepted[0][0])
     output("wait", "grid/seed=1")

@@ -60,7 +60,8 @@ def rollback_on_failure(jobs: list[Job], progress: Progress) -> Iterator[None]:
         if not accepted:
             count = "the job was" if len(jobs) == 1 else f"{len(jobs)} jobs were"
             remedy = "repeat this command when some of your other jobs have ended"
-            raise HostError(f"{limit.message}: {count} not submitted", remedy) from None
+            kind = PartlyDone if jobs[0].series else HostError
+            raise kind(f"{limit.message}: {count} not submitted", remedy) from None
         raise PartlyDone(
             f"{limit.message}: {len(accepted)} of {len(jobs)} jobs were accepted and go on, {len(left)} left",
             f"repeat this command to add the rest when {when} of the accepted jobs have ended",
