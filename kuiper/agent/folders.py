@@ -95,7 +95,10 @@ def _try_lock(lock: IO[str]) -> bool:
 
 def sign(lock: IO[str], **more: bool) -> None:
     """Record this process as the owner. It takes one write of a fixed size, because others read the file meanwhile."""
-    text = json.dumps({**myself(), **more}).ljust(LOCK_BYTES).encode()
+    who = myself()
+    if os.environ.get("SLURMD_NODENAME"):
+        who["slurm_node"] = os.environ["SLURMD_NODENAME"]
+    text = json.dumps({**who, **more}).ljust(LOCK_BYTES).encode()
     with open(lock.name, "r+b", buffering=0) as file:
         file.write(text)
         file.truncate(len(text))

@@ -194,6 +194,7 @@ class Identity(_Identity, total=False):
 
     node: str
     machine_id: str
+    slurm_node: str  # agent.lock: Slurm's NodeName, which need not be the host name
     queued: bool  # agent.lock: this is the queue, not an agent
     attempt: int  # proc.json
     started: float  # proc.json

@@ -252,9 +252,9 @@ class Batch(Direct):
             if (silent := now - beat.get("time", now)) > timeouts.NODE_SILENCE and not beat.get("requeues"):
                 return known | {"lost": f"no sign from its node for {silent:.0f} s"}
             return known | {"agent_alive": True, "alive": facts["proc.json"] is not None}
-        if entry.was_cancelled(_node_of(agent)):
+        if entry.was_cancelled(node_of(agent)):
             return known | {"exit.json": {**CANCELLED, "ended": now}}
-        ended, node = f"{self.name}'s job {entry.number} is {entry.state}", _node_of(agent)
+        ended, node = f"{self.name}'s job {entry.number} is {entry.state}", node_of(agent)
         return known | {"lost": f"node failure of {node}; {ended}" if entry.has_lost(node) else ended}
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
@@ -354,9 +354,9 @@ class Batch(Direct):
 
 def _ran_in(job: Entry | None, agent: Identity | None) -> bool:
     """Return whether a process was there until its job was stopped; `agent` is what its agent wrote of itself."""
-    return job is not None and not job.has_lost(_node_of(agent))
+    return job is not None and not job.has_lost(node_of(agent))
 
 
-def _node_of(agent: Identity | None) -> str:
+def node_of(agent: Identity | None) -> str:
     """Return the node where a process began, as schedulers name it; "" if it did not."""
-    return agent.get("node", "").partition(".")[0] if agent else ""
+    return (agent.get("slurm_node") or agent.get("node", "").partition(".")[0]) if agent else ""

@@ -12,12 +12,12 @@ from typing import Any
 
 from kuiper._base.roles import SERVER
 from kuiper.agent import timeouts
-from kuiper.agent.protocol import REQUEUES
+from kuiper.agent.protocol import REQUEUES, ProcessFacts
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Check, Request, SubmitLimit
-from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, output_of
+from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, node_of, output_of
 from kuiper.cluster.launchers.slurm_commands import (
     FIXED_LIMIT,
     ask,
@@ -105,6 +105,9 @@ class Slurm(Batch):
         found = self.entries(host, run_ids)
         return found | recorded(host, sorted(set(run_ids) - found.keys()))
 
+    def facts(self, facts: ProcessFacts, entry: Entry | None, now: float) -> ProcessFacts:
+        return super().facts(facts, entry, now) | {"node": node_of(facts["agent"]) or None}
+
     def stop_processes(self, host: Host, folders: Mapping[str, str], grace: float, jobs: Mapping[str, Entry]) -> None:
         def stop_on_nodes(name: str) -> None:
             own = {folder: run_id for folder, run_id in folders.items() if run_id == name}
@@ -164,7 +167,7 @@ class Slurm(Batch):
         return Check("nodes", "wrong", said, "choose a folder and an interpreter that every node has")
 
     def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:
-        names = ",".join(node.partition(".")[0] for node in nodes)  # as Slurm has them
+        names = ",".join(nodes)
         where = [f"--nodelist={names}", f"--nodes={len(nodes)}", "--ntasks-per-node=1"]
         done = host.run([*_srun_now(config, where), host.python, "-I", host.agent, *words], PROBE_TIMEOUT)
         if done.code:

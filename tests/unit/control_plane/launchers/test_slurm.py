@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from kuiper.agent import folders
 from kuiper.agent import slurm as script
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Result
@@ -223,3 +224,13 @@ def test_the_agent_is_sent_before_a_job_can_start() -> None:
 
     Slurm().start(Login(), ["/runs/job/1/ps"])
     assert done == ["agent", "sbatch"]
+
+
+@pytest.mark.parametrize("name", ["queue1-dy-7", "gpu7.example.org"])
+def test_a_node_has_slurms_name_and_not_its_host_name(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SLURMD_NODENAME", name)
+    with (tmp_path / "agent.lock").open("a+") as lock:
+        folders.sign(lock)
+    facts = {**BEGUN, "agent": json.loads((tmp_path / "agent.lock").read_text())}
+    seen = process_status("ps", "login", Slurm().facts(facts, Entry(7, "CANCELLED", "", name), 1000.0), "here", 1000.0)
+    assert (seen.state, seen.host) == (State.STOPPED, name)
