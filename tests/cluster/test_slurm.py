@@ -321,6 +321,12 @@ def test_an_interrupted_study_continues_with_other_resources(slurm: SlurmLab, tm
     output("stop", "grid")
     reached = max(int(file.stem) for file in first.glob("ps/checkpoint/*.checkpoint"))
     assert manager("submit", path, "-o", "launcher.slurm.partition=typo").returncode == 4
+    slurm.run("scontrol", "create", "PartitionName=short", "Nodes=ALL", "MaxTime=10")
+    try:
+        assert "may never start" in manager("submit", path, "-o", "launcher.slurm.partition=short").stderr
+    finally:
+        output("stop", "grid")
+        slurm.run("scontrol", "delete", "PartitionName=short")
     assert list(first.parent.iterdir()) == [first]
     held = "-o", "launcher.slurm.extra=[--hold]"
     output("submit", path, *held, "-o", "batch_size=3")  # This newer run must not take the place of the first.

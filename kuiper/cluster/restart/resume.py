@@ -125,7 +125,13 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
-        start_all(taken, [configs[job.run_id] for job in taken], progress, changes.pause_at is not None)
+        start_all(
+            taken,
+            [configs[job.run_id] for job in taken],
+            progress,
+            of_search=changes.pause_at is not None,
+            is_new_request=bool(changes.launcher),
+        )
     return taken
 
 

@@ -113,7 +113,11 @@ def end_defunct(jobs: Sequence[Job], progress: Progress) -> None:
 
 
 def start_all(
-    jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], progress: Progress, of_search: bool = False
+    jobs: Sequence[Job],
+    configs: Sequence[Mapping[str, Any]],
+    progress: Progress,
+    of_search: bool = False,
+    is_new_request: bool = True,
 ) -> None:
     """Start the processes of jobs; returns when each of them runs or is queued.
 
@@ -122,6 +126,7 @@ def start_all(
     Args:
         configs: their configurations, in the same order.
         of_search: a job that ends at once is no error even if it is the only one, because its search judges it.
+        is_new_request: warn if the scheduler may never grant the requested resources.
 
     Raises:
         HostError, JobFailed: a process did not start.
@@ -152,7 +157,7 @@ def start_all(
         progress("all processes are running" + (" or queued" if queued else ""))
     if queued:
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
-    for warning in () if jobs[0].resumes else _queue_warnings(jobs[0], configs[0], statuses[0]):
+    for warning in _queue_warnings(jobs[0], configs[0], statuses[0]) if is_new_request else ():
         progress(warning)
     if reason := next((status.reason for status in statuses if status.reason.startswith(NO_GPU)), ""):
         progress(f"{reason}; to start without waiting, stop and submit with `-o wait_for_gpus=false`")
