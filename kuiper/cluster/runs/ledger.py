@@ -386,10 +386,18 @@ def _find(key: str, project: Project | None, destructive: bool) -> tuple[list[Jo
     cells = [job for job in _within(newest.project, named) if job.series == key and job.smoke == newest.smoke]
     folder = newest.paths.log_path / key
     if newest.series != key and (not cells or studies.submitted(folder) < newest.created):
-        return [newest], []
+        return [_continued_instead(newest, found) or newest], []
     if study := studies.load(folder):
         return _runs_of(study, folder, [] if newest.smoke and reuses_results(study) else cells)
     return list({job.job_name: job for job in cells}.values()), []
+
+
+def _continued_instead(newest: Job, runs: Sequence[Job]) -> Job | None:
+    """Return the older run of a cell that its study has continued in place of the newest one, if any."""
+    study = studies.load(newest.paths.log_path / newest.series) if newest.series and runs[1:] else None
+    if study is None or study.submitted < newest.created:
+        return None
+    return next((job for job in runs if job.resumes and str(job.run_dir) in study.reused.values()), None)
 
 
 def reuses_results(study: studies.StudyRecord | None) -> bool:

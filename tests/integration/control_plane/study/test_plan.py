@@ -64,7 +64,8 @@ def test_a_mistaken_submit_does_not_hide_an_interrupted_run(mistake: str, tmp_pa
     broken.unlink()
     for _ in range(2):  # The second submit has nothing to do.
         says("submit", path, "--follow")
-        assert [(job["run_id"], job["state"]) for job in says("status", "rules")] == [(first.name, "SUCCEEDED")]
+        for name in ("rules", "rules/seed=1"):
+            assert [(job["run_id"], job["state"]) for job in says("status", name)] == [(first.name, "SUCCEEDED")]
     assert [event["step"] for event in events(first, "resumed")] == [4]
 
 
