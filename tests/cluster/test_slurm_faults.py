@@ -132,9 +132,9 @@ def test_others_meet_a_resume_half_way(slurm: SlurmLab, tmp_path: Path, monkeypa
     before, start_all = ledger.find("job"), resume.start_all
     second: list[subprocess.CompletedProcess] = []
 
-    def start_late(*arguments: object) -> None:
+    def start_late(*arguments: object, **options: object) -> None:
         second.append(manager("resume", "job"))
-        start_all(*arguments)
+        start_all(*arguments, **options)
 
     monkeypatch.setattr(resume, "start_all", start_late)
     resume.resume(ledger.find("job"))
