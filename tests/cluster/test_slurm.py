@@ -23,7 +23,7 @@ from tests.cluster.sites import Site, Slurm
 from tests.cluster.slurm_lab import SlurmLab
 from tests.support import forked
 from tests.support.faults import wait_for
-from tests.support.jobs import manager, trajectory, write_spec
+from tests.support.jobs import events, manager, trajectory, write_spec
 
 pytestmark = [pytest.mark.slurm, pytest.mark.usefixtures("forked_jobs")]
 CONF = {**LONG, "dataset": "iris", "num_workers": 4, "checkpoint_interval": 10, "silence": 5}
@@ -288,7 +288,7 @@ def test_a_study_is_submitted_in_parts_at_a_submit_limit(limit: list[str], accou
     assert [name.partition("@")[0] for _, name, _ in accepted] == ["grid/seed=1", "grid/seed=2"]
     assert "not submitted" in status("grid/seed=3")["reason"]
     full = manager("submit", str(path))
-    assert full.returncode == 4 and "the job was not submitted" in full.stderr and queue() == accepted
+    assert full.returncode == 104 and "the job was not submitted" in full.stderr and queue() == accepted
 
     accounted.run("scontrol", "release", accepted[0][0])
     output("wait", "grid/seed=1")
@@ -309,6 +309,33 @@ def test_a_study_that_starts_again_is_not_chained(verb: str, slurm: SlurmLab, tm
     output("stop", "grid")
     output(verb, "grid")
     assert slurm.run("squeue", "-h", "-o", "%E").split() == ["(null)"] * 2
+    output("stop", "grid")
+
+
+def test_an_interrupted_study_continues_with_other_resources(slurm: SlurmLab, tmp_path: Path) -> None:
+    study = {"on_workers": True, "grid": {"seed": [1]}}
+    path = str(write_spec(tmp_path, "grid", CONF, 0, ps_ip=[], study=study, launcher={"slurm": {"time": "1h"}}))
+    output("submit", path)
+    first = Path(status("grid/seed=1")["run_dir"])
+    wait_for(lambda: list(first.glob("ps/checkpoint/*.checkpoint")))
+    output("stop", "grid")
+    reached = max(int(file.stem) for file in first.glob("ps/checkpoint/*.checkpoint"))
+    assert manager("submit", path, "-o", "launcher.slurm.partition=typo").returncode == 4
+    slurm.run("scontrol", "create", "PartitionName=short", "Nodes=ALL", "MaxTime=10")
+    try:
+        assert "may never start" in manager("submit", path, "-o", "launcher.slurm.partition=short").stderr
+    finally:
+        output("stop", "grid")
+        slurm.run("scontrol", "delete", "PartitionName=short")
+    assert list(first.parent.iterdir()) == [first]
+    held = "-o", "launcher.slurm.extra=[--hold]"
+    output("submit", path, *held, "-o", "batch_size=3")  # This newer run must not take the place of the first.
+    output("stop", "grid")
+    output("submit", path, "-o", "launcher.slurm.time=2h")
+    assert slurm.run("squeue", "-h", "-o", "%j %l").split() == [f"grid/seed=1@{first.name}", "2:00:00"]
+    wait_for(lambda: [event["step"] for event in events(first, "resumed")] == [reached])
+    output("submit", path, *held, "--set", "seed=1,2")
+    assert json.loads(manager("status", "grid", "--json").stdout)[0]["run_id"] == first.name
     output("stop", "grid")
 
 
