@@ -70,8 +70,11 @@ def console(stderr: bool = False, quiet: bool = False) -> Console:
 
 def note(line: str) -> None:
     """Tell the user something beside the result."""
-    sys.stderr.write(f"{as_called(line)}\n")  # at once: several threads may have something to tell
-    sys.stderr.flush()
+    try:
+        sys.stderr.write(f"{as_called(line)}\n")  # at once: several threads may have something to tell
+        sys.stderr.flush()
+    except BrokenPipeError:  # A reader that has left, as in `submit 2>&1 | head`, must not cancel the command.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
 
 
 def job_json(job: Job, status: JobStatus) -> dict[str, Any]:

@@ -54,6 +54,15 @@ def test_a_reader_that_has_gone_is_no_error() -> None:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+def test_a_command_goes_on_when_the_reader_of_its_notes_has_gone() -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
+    program = "from kuiper.display.progress import Lines; say = Lines(); say('one'); say('two'); print('started')"
+    with open(writing, "w") as pipe:
+        done = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, stderr=pipe)
+    assert (done.returncode, done.stdout) == (0, b"started\n")
+
+
 def by_typer(name: str, words: list[str]) -> dict[str, Any]:
     values = command().commands[name].make_context(name, words).params
     assert not values.pop("verbose")
