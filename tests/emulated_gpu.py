@@ -128,8 +128,8 @@ def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
 
 def _rounded_as_cuda(function: Callable[..., Any], args: Any, kwargs: dict[str, Any]) -> Any:
     """Call a function on tensors of the GPU."""
-    name = function.__name__
-    if name in IN_TF32 and torch.backends.cuda.matmul.fp32_precision == "tf32":
+    name, matmul = function.__name__, torch.backends.cuda.matmul
+    if name in IN_TF32 and (matmul.fp32_precision == "tf32" if hasattr(matmul, "fp32_precision") else matmul.allow_tf32):
         return function(*tree_map_only(Tensor, _in_tf32, args[:2]), *args[2:], **kwargs)
     if name in ("div", "div_") and kwargs.get("rounding_mode") == "trunc" and args[0].is_floating_point() and np.isscalar(args[1]):
         result = (args[0] * (args[0].new_ones(()) / args[1])).trunc()

@@ -85,7 +85,9 @@ def plot(
     ] = None,
     ylim: Annotated[
         str | None,
-        typer.Option(metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty: '90,' sets only the lower one."),
+        typer.Option(
+            metavar="LOW,HIGH", help="Limits of the y axis. Either may be empty: '90,' sets only the lower one."
+        ),
     ] = None,
     band: Annotated[
         Literal["ci", "std", "range", "none"] | None,

@@ -121,7 +121,9 @@ SLURM: dict[str, Key] = {
         low=1,
         high=1024,
     ),
-    "share_gpu": Key("bool", "let the server or observer use a worker's GPU; empty: like false, but prints a note", null=True),
+    "share_gpu": Key(
+        "bool", "let the server or observer use a worker's GPU; empty: like false, but prints a note", null=True
+    ),
     "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
     "extra": Key(
         "list",

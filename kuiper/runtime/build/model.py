@@ -128,8 +128,8 @@ class ModelBuilder(DataBuilder):
 
     def model(self, data: Dataset, device: str) -> FlatModel:
         precision = getattr(torch, self.values.precision)
-        emulated = device != "cpu" and not torch.cuda.is_bf16_supported(including_emulation=False)
-        if precision is torch.bfloat16 and emulated:
+        needs_bfloat16 = precision is torch.bfloat16 and str(device) != "cpu"
+        if needs_bfloat16 and not torch.cuda.is_bf16_supported(including_emulation=False):
             raise SpecError(
                 f"{torch.cuda.get_device_name()} only emulates bfloat16, which is slower",
                 "write `precision: float32`",

@@ -105,8 +105,13 @@ def test_a_small_difference_from_the_cpu_only_warns(caplog: pytest.LogCaptureFix
     "torch.backends.cudnn.benchmark = True", "torch.set_deterministic_debug_mode('error')",
 ])
 def test_the_checks_leave_the_users_settings_as_they_were(setting: str) -> None:
+    has_precision = hasattr(torch.backends.cuda.matmul, "fp32_precision")
+    if "fp32_precision" in setting and not has_precision:
+        pytest.skip("this PyTorch has no fp32_precision")
+
     def settings() -> list[Any]:
-        return [gpu_settings(), batched.multiplies_in_tf32(), torch.backends.mkldnn.matmul.fp32_precision, torch.get_deterministic_debug_mode()]
+        on_cpu = torch.backends.mkldnn.matmul.fp32_precision if has_precision else torch.get_float32_matmul_precision()
+        return [gpu_settings(), batched.multiplies_in_tf32(), on_cpu, torch.get_deterministic_debug_mode()]
 
     exec(setting)
     with emulated_gpu():

@@ -102,14 +102,15 @@ def test_inner_products_keep_their_bound(case: str) -> None:
     assert (np.abs(found - exact) <= (1.6e-5 if in_float32 else 1e-12) * np.outer(sizes, sizes)).all()
 
 
-@pytest.fixture(params=["allow_tf32", "fp32_precision"])
+@pytest.fixture(params=[name for name in ("allow_tf32", "fp32_precision") if hasattr(torch.backends.cuda.matmul, name)])
 def tf32(request: pytest.FixtureRequest) -> Iterator[None]:
     """Enable TF32 with the older or the newer interface."""
     owner, on, off = (torch.backends.cuda.matmul, True, False) if request.param == "allow_tf32" else (torch.backends, "tf32", "none")
     setattr(owner, request.param, on)
     yield
     setattr(owner, request.param, off)
-    torch.backends.cuda.matmul.fp32_precision = "none"
+    if hasattr(torch.backends.cuda.matmul, "fp32_precision"):
+        torch.backends.cuda.matmul.fp32_precision = "none"
 
 
 @pytest.mark.usefixtures("tf32")

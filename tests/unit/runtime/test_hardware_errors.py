@@ -17,6 +17,7 @@ def test_an_error_of_torch_is_recognized_also_as_the_cause_of_another(name, caus
     assert hardware_cause(error) is hardware_cause(wrapper) is cause
 
 
+@pytest.mark.skipif(not hasattr(torch, "AcceleratorError"), reason="this PyTorch has no AcceleratorError")
 def test_a_failed_assertion_in_a_kernel_is_not_the_hosts_fault():
     error = torch.AcceleratorError("any text")
     error.error_code = 710  # cudaErrorAssert
