@@ -8,6 +8,7 @@ gradients nondeterministic. Its kernels and random numbers are not emulated, and
 
 from __future__ import annotations
 
+import importlib
 import random
 import threading
 from collections import Counter
@@ -344,6 +345,8 @@ def emulated_gpu() -> Iterator[None]:
         with _Rules():
             run(thread)
 
+    if torch.__version__ < "2.6":
+        importlib.import_module("torch._dynamo")  # Its import checks the class that is replaced below.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kuiper.runtime.process.device_of", lambda *_: "cuda")
         patch.setattr(threading.Thread, "_bootstrap_inner", run_under_rules)  # subclasses replace `run`
