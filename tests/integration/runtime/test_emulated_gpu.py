@@ -35,7 +35,7 @@ GROUPS = {
     "federated": (FEDERATED, "compressor optimizer selector server_optimizer local_dp"),
 }
 """A job, and the groups of which it takes each choice in turn."""
-NOT_FOR_MODELS = ("fltrust_root", "foolsgold", "rlr")
+NOT_FOR_MODELS = ("fltrust_root", "foolsgold", "rlr", "sign_majority")
 """Aggregators that gossip refuses. The job "attacked" runs them."""
 VIRTUAL = {f"virtual-{name}": conf | {"clock": "virtual"} for name, conf in (virtual.STARS | virtual.QUORUMS).items()}
 
