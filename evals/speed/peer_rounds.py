@@ -28,7 +28,7 @@ def samples_of(client: int, samples: int) -> tuple[torch.Tensor, torch.Tensor]:
 
 
 def pfl(kind: str, clients: int, per_round: int, samples: int, batch: int, processes: int, turn: Turn) -> None:
-    """One process: others need Horovod or torchrun."""
+    """One process, with PyTorch's default threads: others need Horovod or torchrun."""
     from pfl.aggregate.simulate import SimulatedBackend
     from pfl.algorithm.base import NNAlgorithmParams
     from pfl.algorithm.federated_averaging import FederatedAveraging
@@ -74,6 +74,7 @@ def flower(kind: str, clients: int, per_round: int, samples: int, batch: int, pr
     from flwr.serverapp.strategy import FedAvg
     from flwr.simulation import run_simulation
 
+    torch.set_num_threads(1)
     client_app, server_app = ClientApp(), ServerApp()
 
     @client_app.train()
@@ -115,7 +116,6 @@ def main() -> None:
         if not sys.stdin.readline():
             os._exit(0)
 
-    torch.set_num_threads(1)
     try:
         {"pfl": pfl, "flower": flower}[peer](kind, *map(int, numbers), turn)
     except Exception:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,9 +30,9 @@ ATTEMPTS = 3
 TICKS = os.sysconf("SC_CLK_TCK")
 BY_HAND = "by hand, 1 process"
 DEFAULT = ["mlp-32", "mlp-10", "cnn-32", "cnn-10", "shufflenet-10"]
-PEERS = {"pfl, 1 process": ("pfl", 1), f"Flower, {CORES} actors": ("flower", CORES)}
+PEERS = {"pfl": ("pfl", 1), f"Flower, {CORES} actors": ("flower", CORES)}
 LIBRARIES = ("pfl", "flwr", "ray", "torch")
-LABELS = [BY_HAND, "kuiper", f"kuiper, pool: {CORES}", *PEERS]
+LABELS = [BY_HAND, "kuiper", *PEERS]
 HEAD = "| clients, per round, samples, batch | " + " | ".join(LABELS) + " |\n|---|" + "---|" * len(LABELS)
 
 
@@ -52,14 +53,13 @@ def processor_seconds(root: int) -> float:
 
 
 def play(name: str, python: str | None, rounds: int) -> dict[str, tuple[float, float]]:
-    """Return the least seconds of a round, and the processor's seconds of the mean one, of each contender."""
+    """Return the median seconds of a round, and the processor's seconds of the mean one, of each contender."""
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         contenders: dict[str, tuple[Contender, int]] = {}
-        for label, pool in (("kuiper", None), (f"kuiper, pool: {CORES}", CORES)):
-            contender, _ = ours(name, pool, rounds + WARM_UP, Path(folder))
-            stack.callback(contender.end)
-            stack.callback(lambda one=contender: print(file=one.go, flush=True))
-            contenders[label] = contender, pid_of(Path(folder) / f"speed-{pool}")
+        kuiper, _ = ours(name, "auto", rounds + WARM_UP, Path(folder))
+        stack.callback(kuiper.end)
+        stack.callback(lambda: print(file=kuiper.go, flush=True))
+        contenders["kuiper"] = kuiper, pid_of(Path(folder) / "speed-auto")
         by_itself = by_hand(name, 1)
         stack.callback(by_itself.end)
         contenders[BY_HAND] = by_itself, by_itself.process.pid
@@ -83,14 +83,14 @@ def play(name: str, python: str | None, rounds: int) -> dict[str, tuple[float, f
                 if turn >= WARM_UP:
                     times[label].append(seconds)
                     used[label] += processor_seconds(pid) - before
-        return {label: (min(times[label]), used[label] / len(times[label])) for label in contenders}
+        return {label: (statistics.median(times[label]), used[label] / len(times[label])) for label in contenders}
 
 
 def started_peer(label: str, words: list[str], log: Path) -> Contender | None:
     for _ in range(ATTEMPTS):
         try:
             with log.open("w") as stderr:
-                return Contender(words, stderr=stderr, PYTHONPATH=str(ROOT), OMP_NUM_THREADS="1")
+                return Contender(words, stderr=stderr, PYTHONPATH=str(ROOT))
         except SystemExit:
             said = log.read_text().strip().splitlines() or ["it said nothing"]
             print(f"{label}: {said[-1]}", file=sys.stderr)
@@ -128,7 +128,7 @@ def with_row(page: str, setup: str, row: str) -> str:
             tables.setdefault(current, []).append(line)
     tables[setup].append(row)
     order = list(titles().values())
-    parts = ["Seconds for the fastest round, with the mean CPU time per round in parentheses."]
+    parts = ["Median wall time of a round in seconds, with the mean CPU time per round in parentheses."]
     for current, rows in tables.items():
         parts += [current, "\n".join([HEAD, *sorted(rows, key=lambda line: order.index(title_of(line)))])]
     return "\n\n".join(parts) + "\n"

@@ -82,7 +82,7 @@ def by_hand(name: str, processes: int) -> Contender:
     return Contender(words, OMP_NUM_THREADS="1", MKL_NUM_THREADS="1")
 
 
-def ours(name: str, pool: int | None, rounds: int, folder: Path) -> tuple[Contender, float]:
+def ours(name: str, pool: int | str | None, rounds: int, folder: Path) -> tuple[Contender, float]:
     """And the seconds from its start to its first round."""
     kind, clients, per_round, samples, batch = WORKLOADS[name]
     pipes = folder / f"go-{pool}", folder / f"done-{pool}"
@@ -91,7 +91,7 @@ def ours(name: str, pool: int | None, rounds: int, folder: Path) -> tuple[Conten
     options = {
         "job_name": f"speed-{pool}", "log_path": str(folder), "num_workers": clients, "batch_size": batch,
         "algorithm.clients_per_round": per_round, "algorithm.local_steps": samples // batch, "pool": pool,
-        "dataset.samples": clients * samples, "rounds": rounds, "model": MODELS[kind], "engine": "sequential",
+        "dataset.samples": clients * samples, "rounds": rounds, "model": MODELS[kind],
         "selector.go": str(pipes[0]), "selector.done": str(pipes[1]),
     }  # fmt: skip
     words = [sys.executable, "manager.py", "submit", str(HERE / "fedavg.yml"), "--follow", "-q"]

@@ -33,20 +33,20 @@ COLUMNS = {"plain": "Plain loop", "by_hand": "By hand", "kuiper": "kuiper"}
 Contenders = Mapping[str, Callable[[], float]]
 
 
-def comparisons(pool: ProcessPoolExecutor) -> Iterator[tuple[str, str, Contenders]]:
-    """Iterate over the name, the unit and the contenders of each line of the table. Simulations run in the pool."""
+def comparisons(pool: ProcessPoolExecutor) -> Iterator[tuple[str, Contenders]]:
+    """Iterate over the name and the contenders of each line of the table. Simulations run in the pool."""
 
     def call(function: Callable[..., float], *arguments: Any) -> float:
         return pool.submit(function, *arguments).result()
 
     for name, workload in simulations.WORKLOADS.items():
         loops = {kind: partial(call, simulations.in_loop, workload, kind) for kind in ("plain", "by_hand")}
-        yield name, "CPU ms per step", loops | {"kuiper": partial(call, simulations.in_kuiper, workload)}
+        yield name, loops | {"kuiper": partial(call, simulations.in_kuiper, workload)}
     steps = {"plain": commands.gloo_step, "kuiper": commands.quickstart_step}
-    yield "The quickstart, three processes", "ms per step", steps
+    yield "The quickstart, three processes", steps
 
 
-def line(name: str, unit: str, seconds: Mapping[str, list[float]]) -> str:
+def line(name: str, seconds: Mapping[str, list[float]]) -> str:
     """Return the medians of a comparison, and of kuiper's ratios within each turn, as a line of the table."""
     times = [f"{1000 * statistics.median(seconds[kind]):.3g}" if kind in seconds else "" for kind in COLUMNS]
     ratios = [
@@ -55,11 +55,11 @@ def line(name: str, unit: str, seconds: Mapping[str, list[float]]) -> str:
         else ""
         for kind in list(COLUMNS)[:-1]
     ]
-    return f"| {' | '.join([name, unit, *times, *ratios])} |"
+    return f"| {' | '.join([name, *times, *ratios])} |"
 
 
 def table(results: Mapping[str, Any]) -> str:
-    headings = ["Job", "Unit", *COLUMNS.values(), "Ratio to plain loop", "To by hand"]
+    headings = ["Job", *COLUMNS.values(), "Ratio to plain loop", "To by hand"]
     lines = [f"| {' | '.join(headings)} |", "|---" * len(headings) + "|", *(line(**each) for each in results["lines"])]
     return "\n".join([results["measured_with"], "", *lines, ""])
 
@@ -74,12 +74,12 @@ def main() -> None:
         os.environ.update(ENVIRONMENT, XDG_STATE_HOME=state, ATEN_CPU_CAPABILITY="avx2")
         compileall.compile_dir(ROOT / "kuiper", quiet=2)  # as an installation does
         pool = stack.enter_context(ProcessPoolExecutor(1, get_context("spawn")))
-        for name, unit, contenders in comparisons(pool):
+        for name, contenders in comparisons(pool):
             if arguments.only in name:
                 each_turn = [{kind: measure() for kind, measure in contenders.items()} for _ in range(arguments.turns)]
                 seconds = {kind: [turn[kind] for turn in each_turn] for kind in contenders}
-                lines.append({"name": name, "unit": unit, "seconds": seconds})
-                print(line(name, unit, seconds), flush=True)
+                lines.append({"name": name, "seconds": seconds})
+                print(line(name, seconds), flush=True)
     if not arguments.only:
         results = {"measured_with": measured_with(), "lines": lines}
         RESULTS.write_text(json.dumps(results, indent=1) + "\n")

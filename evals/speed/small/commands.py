@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from evals.speed.small.simulations import steps_after_warm_up
+from evals.speed.small.simulations import seconds_per_step
 
 ROOT = Path(__file__).parents[3]
 
@@ -18,8 +18,7 @@ def quickstart_step() -> float:
         submit = [sys.executable, "manager.py", "submit", "configs/quickstart.yml", "--follow"]
         options = ["-o", f"log_path={folder}", "-o", "eval_interval=300"]
         subprocess.run([*submit, *options], cwd=ROOT, check=True, capture_output=True)
-        steps = steps_after_warm_up(Path(folder))
-    return (steps[-1]["time"] - steps[0]["time"]) / (len(steps) - 1)
+        return seconds_per_step(Path(folder))
 
 
 def gloo_step() -> float:

@@ -1,4 +1,4 @@
-"""The CPU time of one simulated step."""
+"""The wall time of one simulated step."""
 
 from __future__ import annotations
 
@@ -55,11 +55,12 @@ def job_conf(workload: Workload) -> dict[str, Any]:
     }
 
 
-def steps_after_warm_up(folder: Path) -> list[dict[str, Any]]:
-    """Return the step lines of the only run below a folder."""
+def seconds_per_step(folder: Path) -> float:
+    """Return the mean wall time of a step of the only run below a folder, after its warm-up."""
     [file] = {path.resolve() for path in folder.glob("**/ps/metrics.jsonl")}
     events = map(json.loads, file.read_text().splitlines())
-    return [event for event in events if event["event"] == "step"][WARM_UP:]
+    ends = [event["time"] for event in events if event["event"] == "step"][WARM_UP:]
+    return (ends[-1] - ends[0]) / (len(ends) - 1)
 
 
 def in_kuiper(workload: Workload) -> float:
@@ -70,8 +71,8 @@ def in_kuiper(workload: Workload) -> float:
     with tempfile.TemporaryDirectory() as folder, chdir(folder):
         shutil.copy(Path(__file__).with_name("own_mlp.py"), folder)
         with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
-            kuiper.simulate(spec | ({"allow": ["own_mlp"]} if workload.changes else {}), in_process=True)
-        return sum(step["cpu"] for step in steps_after_warm_up(Path(folder))) / workload.steps
+            kuiper.simulate(spec | ({"allow": ["own_mlp"]} if workload.changes else {}))
+        return seconds_per_step(Path(folder))
 
 
 def in_loop(workload: Workload, method: str) -> float:
@@ -86,7 +87,7 @@ def in_loop(workload: Workload, method: str) -> float:
         step = loops.ring(problem, gradients, workload.nodes)
     for _ in range(WARM_UP):
         step()
-    began, steps = time.process_time(), min(workload.steps, 150)
+    began, steps = time.perf_counter(), min(workload.steps, 150)
     for _ in range(steps):
         step()
-    return (time.process_time() - began) / steps
+    return (time.perf_counter() - began) / steps
