@@ -1,6 +1,7 @@
 """Reproduce published results without computing anything twice.
 
 python -m evals.reproductions run [STUDY ...]    # run or resume the cells that have no line yet; Ctrl-C stops
+python -m evals.reproductions recheck            # repeat each study's cheapest run; see README.md
 python -m evals.reproductions collect            # add the lines of finished runs, and start nothing
 python -m evals.reproductions page               # write the tables of all pages from the lines
 
@@ -15,7 +16,7 @@ import signal
 import sys
 from pathlib import Path
 
-from evals.reproductions import runner
+from evals.reproductions import rechecks, runner
 from evals.reproductions.controls import CONTROLS, CTMA_DIFFERENCES
 from evals.reproductions.results import EVALS, Study
 from evals.reproductions.studies import SUMMARIES
@@ -37,6 +38,9 @@ def page(path: Path = PAGE) -> str:
         try:
             if table := TABLES.get(found[2]):
                 text = table.text(Study(EVALS / table.spec))
+            elif found[2] == "rechecks":
+                files = dict.fromkeys(spec for specs in SPECS.values() for spec in specs)
+                text = rechecks.table({file: rechecks.Recheck(EVALS / file) for file in files})
             else:
                 text = CONTROLS[found[2]]() if found[2] in CONTROLS else SUMMARIES[found[2]].text()
         except RecordError:
@@ -50,7 +54,7 @@ def page(path: Path = PAGE) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("action", choices=["run", "collect", "page"])
+    parser.add_argument("action", choices=["run", "recheck", "collect", "page"])
     parser.add_argument("studies", nargs="*", metavar="STUDY", help=f"{', '.join(SPECS)}; default: all")
     parser.add_argument("--logs", type=Path, default=Path("logs/reproductions"), help="folder of the runs")
     parser.add_argument("--parallel", type=int, default=2, help="jobs at a time")
@@ -60,7 +64,8 @@ def main() -> None:
     if arguments.parallel < 1:
         parser.error("--parallel must be at least 1")
     specs = dict.fromkeys(spec for name in arguments.studies or SPECS for spec in SPECS[name])
-    studies = [Study(EVALS / spec) for spec in specs]
+    kind = rechecks.Recheck if arguments.action == "recheck" else Study
+    studies = [kind(EVALS / spec) for spec in specs]
     if arguments.action == "page":
         for path in PAGES:
             path.write_text(page(path))

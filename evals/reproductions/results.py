@@ -57,6 +57,7 @@ class Study:
             "settings": settings(cell),
             "code": json.loads((run_dir / "code.json").read_text())["digest"],
             "commit": None if git.get("modified") else git.get("commit"),
+            "kuiper": environment["packages"]["kuiper"],
             "torch": environment["packages"]["torch"],
             "cpu": environment["cpu"],
             "cpu_seconds": round(sum(event.get("cpu", 0) for event in events), 1),

@@ -15,7 +15,7 @@ from torch.nn import functional as F
 
 from evals.byzfl import byzfl_split
 from evals.reproductions import __main__ as reproductions
-from evals.reproductions import studies, tables
+from evals.reproductions import rechecks, studies, tables
 from evals.robust_gossip import masks
 from evals.robust_gossip.cliques import cliques
 from kuiper import aggregation, attacks, registry
@@ -173,6 +173,16 @@ def test_tables_tell_agreement_misses_and_missing_runs(tmp_path: Path) -> None:
     text = table.text(study_with(tmp_path, {"random": [9, 95, 89.5], "oort": [9, 90, 88]}, seconds))
     assert "| random | 90 | 89.50 | -0.50, agrees | 1 | 1.5 |" in text and "-2.00, **miss**" in text
     assert "| Oort | 90 | not run yet |  | 1 | 0 of 1 |" in table.text(study_with(tmp_path, {"random": [9, 9, 9]}, seconds))
+
+
+def test_a_recheck_compares_the_cheapest_run_at_every_evaluation(tmp_path: Path) -> None:
+    study = study_with(tmp_path, {"random": [9, 50, 60], "oort": [9, 70, 80]}, {"random": 1, "oort": 1})
+    dear, cheap = study.lines()
+    study.file.write_text(f"{json.dumps(dear)}\n{json.dumps(cheap | {'cpu_seconds': 1})}\n")
+    recheck = rechecks.Recheck(tmp_path / "s.yml", tmp_path / "again.jsonl")
+    assert [cell.job_conf["selector"] for cell in recheck.missing()] == ["oort"]
+    recheck.file.write_text(json.dumps(cheap | {"scores": [9, 73, 79.5], "metric": "top_1", "kuiper": "9.9"}))
+    assert not recheck.missing() and "| 80.00 | 79.50 | 3.00 | 9.9 |" in rechecks.table({"s": recheck})
 
 
 def test_the_target_is_what_every_selector_reaches(tmp_path: Path) -> None:
