@@ -77,7 +77,7 @@ def test_wrong_jobs_are_still_refused(conf: dict[str, Any], always: bool, says: 
 
 
 def test_a_fault_in_scoring_is_still_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kuiper.learner.evaluation.evaluate.reestimate", lambda *_: [])
+    monkeypatch.setattr("kuiper.learner.evaluation.evaluate.estimate_statistics", lambda *_: [])  # not for the plain loop
     conf = {"model": own("net", norm=True), "buffers": "reestimate", "train_step": own("step")}
     assert "fails: the score" in verdict(configure(tmp_path, conf), 1, always=True)
 

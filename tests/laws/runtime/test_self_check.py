@@ -105,7 +105,7 @@ def test_a_fault_in_the_running_statistics_is_found(tmp_path, monkeypatch):
 
 
 def test_a_fault_in_scoring_is_found(tmp_path, monkeypatch):
-    monkeypatch.setattr("kuiper.learner.evaluation.evaluate.reestimate", lambda *_: [])
+    monkeypatch.setattr("kuiper.learner.evaluation.evaluate.estimate_statistics", lambda *_: [])  # not for the plain loop
     with pytest.raises(SpecError, match="the score (loss|top_1) is"):
         run(tmp_path, {"model": own("net", norm=True), "buffers": "reestimate", "train_step": own("step")})
 
