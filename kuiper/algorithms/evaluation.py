@@ -40,9 +40,10 @@ class Evaluator:
             buffers.release()
             self.compare_with_start(step, theta[None, : learner.parameters])
             each = []
-            for node in () if isinstance(learner.data, ClientData) else peers:  # Such data has no common test set.
-                with learner.model.messages.scoring(node):
-                    each.append(learner.evaluate(theta))
+            if peers and not isinstance(learner.data, ClientData):  # Such data has no common test set.
+                for node in peers:
+                    with learner.model.messages.scoring(node):
+                        each.append(learner.evaluate(theta))
             scores = mean_of_defined(each) if each else learner.evaluate(theta)
             scores |= self.scores_of_nodes(theta, [one[learner.model.task.leading.name] for one in each or [scores]])
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))

@@ -141,9 +141,7 @@ def relative_paths(conf: Mapping[str, Any]) -> list[str]:
     """Warn of arguments that are paths relative to this directory, which a check finds and a job does not."""
     return [
         f"{group}.{key} looks like a relative path, but jobs run in a copy of the code: "
-        f"write {os.path.abspath(value)}, or a path from the spec's folder that begins with ./"
-        if os.path.exists(value)
-        else f"{group}.{key} looks like a relative path, but there is no {value} beside the spec"
+        f"write {os.path.abspath(value)}, or a path that begins with ./ and exists in the spec's folder"
         for group in GROUPS
         if isinstance(conf.get(group), Mapping) and conf[group].get("_inline_")
         for key, value in registry.target_parameters(conf[group]).items()
