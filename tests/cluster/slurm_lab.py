@@ -259,6 +259,17 @@ class SlurmLab:
         self.running["slurmctld"].terminate()
         self.running.pop("slurmctld").wait()
 
+    def skip_used_numbers(self) -> None:
+        """Use up the numbers of the jobs that a crashed controller has forgotten.
+
+        While a node is still killing such a job, it also kills the tasks of a new job with the same number.
+        """
+        logs = "".join(path.read_text(errors="replace") for path in self.folder.glob("slurmd.*.log"))
+        highest, number = max(map(int, re.findall(r"(?:StepId=|batch job )(\d+)", logs))), 0
+        while number < highest:
+            number = int(self.run("sbatch", "--parsable", "--hold", "--wrap=true"))
+            self.run("scancel", str(number))
+
     def fail(self, node: str) -> None:
         """Have a node fail with all that runs on it, and Slurm notice at once."""
         self.kill(node)

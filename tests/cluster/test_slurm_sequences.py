@@ -218,6 +218,8 @@ class Sequence:
         """Stop the run and resume it to its end."""
         self.heal()
         assert self.verbs("stop")[0][0] == 0
+        if self.crashed:
+            self.lab.skip_used_numbers()
         if self.settle() is not State.SUCCEEDED:
             [(code, said)] = self.verbs("resume")
             if "without a checkpoint" in said or "submit the job again" in said:  # it was hit that early
