@@ -108,7 +108,7 @@ def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
 def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, nudge: int) -> None:
     (run_dir / "ps").mkdir(parents=True, exist_ok=True)
     (run_dir / "config.yaml").write_text(dump(config))
-    process = Process(config, run_dir, 0, resume=resume, pool=Cores(1) if fixed_pool(config["conf"]) else None)
+    process = Process(config, run_dir, 0, resume=resume, pool=Cores(config["conf"]["threads"]) if fixed_pool(config["conf"]) else None)
     record, build = process.recorder.step, process.builder.module
 
     def leave():
