@@ -193,7 +193,10 @@ def test_a_dataset_is_named_and_not_included(author, tmp_path):
     assert not any(name.endswith((".csv", ".txt")) for name in files) and events(run.folder, "start")[0]["data"]["train"].encode() in files["README.md"]
 
 
-def test_lines_that_identify_the_author_are_named(author, tmp_path):
+@pytest.mark.parametrize("remote", ["git@example.org:lab-marker/paper.git", "https://example.org/lab-marker/paper/"], ids=["ssh", "slash"])
+def test_lines_that_identify_the_author_are_named(remote, author, tmp_path):
+    if shutil.which("git"):
+        subprocess.run(["git", "remote", "set-url", "origin", remote], check=True)
     (author / "helper.py").write_text(f"# Name Marker\nSCALE = 0.5\nKEY = 'secret-marker'\nHERE = '{author}/x'\nURL = 'https://lab-marker.example.org'\n")
     submitted("one", {"aggregator": OWN}, secrets=["TOKEN"])
     done = says("collect", "one", "--artifact", str(tmp_path / "one.zip"))
