@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from math import fsum
 from statistics import mean
 
 import numpy as np
@@ -55,7 +56,7 @@ class Summary:
         machines = {f"{line['cpu']} with PyTorch {line['torch']}" for line in lines}
         return (
             f"{markdown(*self.rows(groups))}\n\nFrom {len(lines)} recorded runs of code {', '.join(sorted(commits))}: "
-            f"{sum(line['cpu_seconds'] for line in lines) / 60:.1f} CPU minutes on {', '.join(sorted(machines))}."
+            f"{fsum(line['cpu_seconds'] for line in lines) / 60:.1f} CPU minutes on {', '.join(sorted(machines))}."
         )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from math import fsum
 from statistics import mean
 from typing import Any
 
@@ -122,7 +123,7 @@ class Table:
                 *self.results(labels, done if len(done) == len(runs) else [], lines),
                 str(len({seed for seed, _ in runs})),
                 *[f"{len(done)} of {len(runs)}"] * unfinished,
-                f"{sum(line['cpu_seconds'] for line in done) / 60:.1f}" if done else "",
+                f"{fsum(line['cpu_seconds'] for line in done) / 60:.1f}" if done else "",
             ])  # fmt: skip
         return markdown(headings, *rows)
 
