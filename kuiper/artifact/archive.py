@@ -16,6 +16,7 @@ from kuiper.artifact.readme import readme
 from kuiper.artifact.records import Files, RunRecords, encoded
 from kuiper.artifact.sources import Sources
 from kuiper.cluster.files import read_json
+from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.watch import observe
@@ -85,7 +86,9 @@ def write_artifact(key: str, jobs: Sequence[Job], path: Path, checkpoints: bool 
     _write(path, name.partition("/")[0], files)
     found = findings(files, clues_of(runs, aliases))
     own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
-    size, warnings = path.stat().st_size, list(sources.warnings)
+    remedy = "The archive holds the code that ran; to publish the current code, submit again first."
+    stale = [f"{note} {remedy}" for note in stale_notes(job.run_dir for job in jobs)]
+    size, warnings = path.stat().st_size, [*sources.warnings, *stale]
     return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
 
 

@@ -76,9 +76,12 @@ def test_a_study_is_read_and_verified_by_a_stranger(author, tmp_path, monkeypatc
     expected, table = outputs("paper"), str(kuiper.table(kuiper.load("paper")))
     (author / "helper.py").write_text("SCALE = 0.7\n")
     said = written("paper", tmp_path / "paper.zip")
-    assert (said["runs"], said["findings"], said["warnings"]) == (2, [], [])
+    assert (said["runs"], said["findings"]) == (2, [])
+    [warning] = said["warnings"]
+    assert "changed since 2 of 2 runs used it: helper.py" in warning
     says("status", "paper")
-    written("paper", tmp_path / "again.zip")
+    (author / "helper.py").write_text("SCALE = 0.5\n")
+    assert written("paper", tmp_path / "again.zip")["warnings"] == []
     assert (tmp_path / "paper.zip").read_bytes() == (tmp_path / "again.zip").read_bytes()
 
     submitted("traces", {"devices": {"trace": {}}, "steps": 2}, study={"grid": {"devices.path": paths}})
