@@ -93,7 +93,8 @@ def _training_classes(train: Store, column: str) -> list[str]:
             "remove such rows, or list all classes under `classes` if it is one",
             key="dataset.train",
         )
-    if markers := [value for value in missing if value != "None"]:  # None is a common class, as in None, Mild, Severe.
+    # None is a common class, as in None, Mild, Severe.
+    if markers := [value for value in missing if value != "None"] or _stray_texts(train):
         warn(
             "dataset.train",
             f"data row {_first_row(train, markers[0])} has the label {markers[0]!r}, which counts as a class; "
@@ -108,6 +109,14 @@ def _training_classes(train: Store, column: str) -> list[str]:
                 key="dataset.label",
             )
     return names
+
+
+def _stray_texts(train: Store) -> list[str]:
+    """Return the texts among mostly numeric labels, if each occurs only once and so is unlikely to be a class."""
+    values = train.values("label")
+    texts = [value for value in values if is_text(value)]
+    is_minority = 0 < len(texts) < len(values) - len(texts)
+    return texts if is_minority and (train.numbered("label", texts) >= 0).sum() == len(texts) else []
 
 
 def _first_row(store: Store, value: str) -> int:

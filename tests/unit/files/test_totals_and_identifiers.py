@@ -135,9 +135,17 @@ def test_ids_that_a_spreadsheet_has_rounded_get_one_warning(tmp_path, caplog):
     assert "t.csv:3" in message and "1.23457E+11" in message
 
 
-@pytest.mark.parametrize("cell", ["#DIV/0!", "#VALUE!", "\uff11.\uff10"])
+@pytest.mark.parametrize("cell", ["#DIV/0!", "#VALUE!", "see note", "\uff11.\uff10"])
 def test_a_damaged_label_is_reported(tmp_path, caplog, cell):
     path = tmp_path / "t.csv"
     pd.DataFrame({"x": [1, 5, 2], "label": ["0.0", cell, "1.0"]}).to_csv(path, index=False)
     table(1, str(path), str(path))
     assert cell in caplog.text
+
+
+@pytest.mark.parametrize("labels", [["1", "2", "3+", "3+"], ["a", "b", "c", "1"]])
+def test_classes_may_mix_numbers_and_text(tmp_path, caplog, labels):
+    path = tmp_path / "t.csv"
+    pd.DataFrame({"x": [1, 5, 2, 9], "label": labels}).to_csv(path, index=False)
+    table(1, str(path), str(path))
+    assert "counts as a class" not in caplog.text
