@@ -10,6 +10,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
+from kuiper.analysis.labels import FUNCTIONS, show
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version, stale_notes
 from kuiper.compat.keys import with_defaults
@@ -131,6 +132,24 @@ def compression_notes(runs: Iterable[Run]) -> list[str]:
         " in runs without compression_cost" if len(free) < len(compressed) else ""
     )
     return [f"Compression took no virtual time ({which}). To calibrate its cost, run plan with --measure."]
+
+
+def batch_norm_notes(runs: Sequence[Run]) -> list[str]:
+    """Return a sentence if methods are compared with different `buffers`, whose default depends on the method."""
+
+    def method(run: Run) -> str:
+        return " + ".join(show(run.config["conf"][key]) for key in FUNCTIONS if run.config["conf"].get(key))
+
+    reestimated = [run for run in runs if run.is_reestimated]
+    models = [run.config["conf"]["model"] for run in reestimated]
+    same_model = [run for run in runs if run.config["conf"].get("model") in models]
+    aggregated = {method(run) for run in same_model if run.config["conf"].get("buffers") == "aggregate"}
+    if not (methods := sorted(aggregated - {"", *map(method, reestimated)})):
+        return []
+    return [
+        f"BatchNorm statistics were aggregated with {', '.join(methods)} and re-estimated in other runs, which affects "
+        "the scores. To compare only the methods, set buffers to aggregate for all runs."
+    ]
 
 
 def caveat_notes(runs: Sequence[Run]) -> list[str]:

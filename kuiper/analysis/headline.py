@@ -8,7 +8,7 @@ from typing import Any
 from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.clocks import time_text
 from kuiper.analysis.curves import Curve
-from kuiper.analysis.groups import code_notes
+from kuiper.analysis.groups import batch_norm_notes, code_notes
 from kuiper.analysis.inputs import input_notes
 from kuiper.analysis.labels import differing_keys, is_other_data, show
 from kuiper.analysis.panels import WHOLE, View, marks_note, start_note
@@ -99,7 +99,7 @@ def cautions(curves: Sequence[Curve], of_bytes: bool = False) -> list[str]:
     runs = [run for curve in curves for run in curve.runs]
     distinct = {(curve.label, run.code_key): run.folder for curve in curves for run in curve.runs}
     stale = stale_notes(distinct.values()) and stale_notes(run.folder for run in runs)  # Seeds use the same files.
-    return said + code_notes(runs) + input_notes(runs) + stale
+    return said + code_notes(runs) + input_notes(runs) + batch_norm_notes(runs) + stale
 
 
 def _differing_data(different: set[str]) -> str:

@@ -12,7 +12,7 @@ from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
-_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update")  # named only if set
+FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update")  # named only if set
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
 _NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
 """Choices that, like `none`, do not tell a run from one whose algorithm lacks the group."""
@@ -162,7 +162,7 @@ def _join(settings: dict[str, _Setting], keys: Sequence[str]) -> str:
     last_words = [key.rpartition(".")[2] for key in keys]
     parts = []
     for key, word in zip(keys, last_words, strict=True):
-        if key in settings and not (key in _FUNCTIONS and settings[key].text == "none"):
+        if key in settings and not (key in FUNCTIONS and settings[key].text == "none"):
             text, is_choice = settings[key]
             parts.append(text if is_choice else f"{word if last_words.count(word) == 1 else key}={text}")
     return ", ".join(parts) or (settings["algorithm"].text if "algorithm" in settings else "")

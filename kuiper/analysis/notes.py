@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from kuiper.analysis.environments import environment_notes
-from kuiper.analysis.groups import code_notes, compression_notes, fork_notes
+from kuiper.analysis.groups import batch_norm_notes, code_notes, compression_notes, fork_notes
 from kuiper.analysis.inputs import input_notes
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run, read_json
@@ -32,10 +32,10 @@ class MethodsNote(str):
 
 
 def run_notes(runs: Sequence[Run]) -> list[str]:
-    """Return the notes on the environments, privacy, code, input files, forks and compression of some runs."""
+    """Return the notes on the environments, privacy, code, input files, forks, compression and buffers of some runs."""
     notes = environment_notes([read_json(run.folder / "environment.json") for run in runs])
     notes += privacy_notes([(run.config["conf"], run.evaluations) for run in runs])
-    notes += code_notes(runs) + input_notes(runs) + fork_notes(runs) + compression_notes(runs)
+    notes += code_notes(runs) + input_notes(runs) + fork_notes(runs) + compression_notes(runs) + batch_norm_notes(runs)
     return [*map(_RunsNote, notes)]
 
 

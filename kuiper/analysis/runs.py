@@ -93,6 +93,8 @@ class Run:
         disturbances: rollbacks, resumes, moves and stalls, each with its `kind` and the last `step` before it.
         code_key: runs with equal keys cannot have used different versions of a file.
         is_primary: False if `values` are of another metric than the primary one.
+        is_reestimated: True if the record says that evaluations re-estimated the model's BatchNorm statistics.
+        step_numbers: the numbers that the user's functions returned in the last step, as `train_NAME`.
     """
 
     label: str
@@ -130,6 +132,8 @@ class Run:
     is_primary: bool = field(default=True, repr=False)
     _training_loss: float | None = field(default=None, repr=False, compare=False)
     _attack_shares: AttackShares = field(default_factory=dict, repr=False, compare=False)
+    is_reestimated: bool = field(default=False, repr=False, compare=False)
+    step_numbers: dict[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def _excluded(self) -> bool:
@@ -304,6 +308,7 @@ def _run(
     # DiLoCo records only the steps that synchronize.
     following = {step: step + 1 for step in found.rounds} | dict(pairwise([0, *steps]))
     begun = next((event for event in events if event.get("event") == "start"), {})
+    last: Mapping[str, Any] = next((event for event in reversed(events) if event.get("event") == "step"), {})
     passes = _passes(conf, begun)
     privacy = privacy_by_round(events)
 
@@ -334,7 +339,9 @@ def _run(
         next_clock=tuple(clock.get(following.get(step, -1), math.nan) for step in found.rounds),
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
-        _training_loss=next((each.get("loss") for each in reversed(events) if each.get("event") == "step"), None),
+        _training_loss=last.get("loss"),
+        is_reestimated=bool(begun.get("reestimated")),
+        step_numbers={name: value for name, value in last.items() if name.startswith("train_") and name != X.TRAIN},
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
         train_clock=at(dict(sorted(train_clock.items()))),
         next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),

@@ -229,7 +229,7 @@ class Runs(Sequence[Run]):
         ...), clock, wall (seconds) and bytes; training_loss of the last step;
         best_<leading score>, before it diverged. An axis with the name of
         another column, such as `loss`, is called `job_conf.loss`. The last columns are train_clock (None if it is not
-        on record) and disturbed ("stalled" or "moved" if the times include that).
+        on record), disturbed ("stalled" or "moved" if the times include that), and each train_NAME of the last step.
         """
         return _frame(self.rows())
 
@@ -530,6 +530,7 @@ def _summary(run: Run) -> dict[str, Any]:
         f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
+        **{name: value for name, value in run.step_numbers.items() if name not in last},
     }  # fmt: skip
 
 

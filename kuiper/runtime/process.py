@@ -393,6 +393,7 @@ class Process:
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
             **({} if self.builder.shortcuts else {"shortcuts": False}),
+            **({"reestimated": True} if job.learner.model.reestimated else {}),
         )
 
     def continue_from(self, job: JobParts, step: int, now: float | None = None) -> None:
