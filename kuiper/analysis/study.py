@@ -218,7 +218,11 @@ class Runs(Sequence[Run]):
 
     def rows(self) -> list[dict[str, Any]]:
         """Return `summary` as dicts, without pandas."""
-        return [self._axes_of(run, _summary(run)) for run in self]
+        rows = [self._axes_of(run, _summary(run)) for run in self]
+        for run, row in zip(self, rows, strict=True):
+            for name, value in run.step_numbers.items():
+                row.setdefault(name, value)  # An axis such as `train_step`, or a score, keeps its column.
+        return rows
 
     def summary(self) -> pandas.DataFrame:
         """Return a row for each run.
@@ -530,7 +534,6 @@ def _summary(run: Run) -> dict[str, Any]:
         f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
-        **{name: value for name, value in run.step_numbers.items() if name not in last},
     }  # fmt: skip
 
 

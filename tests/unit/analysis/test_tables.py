@@ -281,6 +281,13 @@ def test_the_training_loss_is_tabulated_at_the_last_step(tmp_path: Path) -> None
     assert made.cells["median", ""].mean == 2.0 and made.score.lower_is_better
 
 
+def test_a_number_of_the_users_step_displaces_no_axis_or_score(tmp_path: Path) -> None:
+    [run] = load_runs([write_run(tmp_path / "run", {}, top_1=50.0, train_error=0.25)])
+    run = replace(run, step_numbers={"train_step": 7.0, "train_error": 0.5, "train_margin": 1.5})
+    [row] = Runs([run], [{"train_step": "mine.step"}]).rows()
+    assert (row["train_step"], row["train_error"], row["train_margin"]) == ("mine.step", 0.25, 1.5)
+
+
 def test_axes_of_jobs_are_the_settings_that_differ(tmp_path: Path) -> None:
     ipm = {"_name_": "ipm", "_target_": "x"}
     settings = [{"attack": {**ipm, "eps": 10.0}}, {"attack": {**ipm, "eps": 0.5}}, {"attack": {"_name_": "none"}, "loss": "mse"}]
