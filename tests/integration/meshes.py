@@ -61,7 +61,9 @@ class Recorder:
             self.changed.notify_all()
 
     def joined(self, rank, attempt):
-        self.came.append((rank, attempt))
+        with self.changed:
+            self.came.append((rank, attempt))
+            self.changed.notify_all()
 
     def gone(self, rank, reason):
         with self.changed:
