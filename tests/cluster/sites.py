@@ -15,7 +15,7 @@ from kuiper.record.metrics import read_metrics
 from tests.cluster import jobs
 from tests.cluster.lab import Lab
 from tests.cluster.slurm_lab import SlurmLab
-from tests.support.faults import wait_for
+from tests.support.faults import kill_together, wait_for
 from tests.support.jobs import write_spec
 
 
@@ -51,8 +51,7 @@ class Site:
 
     def lose(self, job: dict[str, Any], process: str) -> None:
         """Have the node of a process fail: what ran there is gone, and of another boot."""
-        for who in processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process):
-            processes.send(who, signal.SIGKILL)
+        kill_together([who["pid"] for who in processes.marked(KUIPER_RUN=job["run_id"], KUIPER_PROCESS=process)])
         for name in ("agent.lock", "proc.json"):
             path = self.folder(job, process) / name
             path.write_text(json.dumps({**(read(str(path)) or {}), "boot_id": "another"}))

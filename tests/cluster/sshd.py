@@ -140,12 +140,11 @@ def worker() -> int:
 
 
 def descendants(root: int) -> list[int]:
-    """The pids of the processes below one."""
+    """The pids of the processes below one, parents first. Pids wrap around, so a child's may be lower than its parent's."""
+    parents = {pid: stat[1] for pid in processes.pids() if (stat := processes.stat(pid))}
     found = [root]
-    for pid in sorted(int(path.name) for path in Path("/proc").glob("[0-9]*")):
-        with suppress(OSError):
-            if int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]) in found:
-                found.append(pid)
+    for known in found:
+        found.extend(pid for pid, parent in parents.items() if parent == known)
     return found[1:]
 
 

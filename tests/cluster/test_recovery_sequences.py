@@ -27,7 +27,7 @@ from tests.cluster.lab import Lab
 from tests.cluster.masters import open_master, ssh
 from tests.support import forked
 from tests.support.disks import Disk, disk  # noqa: F401
-from tests.support.faults import wait_for
+from tests.support.faults import kill_together, wait_for
 from tests.support.jobs import events, manager, only, own_choice, write_spec
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")
@@ -84,8 +84,7 @@ class Scene:
 
     def kill(self, name: str) -> None:
         """Kill a process with its agent."""
-        for who in processes.marked(KUIPER_RUN=self.job["run_id"], KUIPER_PROCESS=name):
-            processes.send(who, signal.SIGKILL)
+        kill_together([who["pid"] for who in processes.marked(KUIPER_RUN=self.job["run_id"], KUIPER_PROCESS=name)])
 
     def finish(self, *command: str) -> list[str]:
         """Let the job end, compare it with an undisturbed simulation, and return its last hosts."""

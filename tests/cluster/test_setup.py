@@ -23,9 +23,9 @@ from kuiper.agent import processes
 from tests.cluster.jobs import SHORT, cmdline, few, held, submit
 from tests.cluster.lab import SSHD, Lab
 from tests.cluster.slurm_lab import SlurmLab
-from tests.cluster.sshd import LabHost, signalled
+from tests.cluster.sshd import LabHost
 from tests.cluster.wheelhouse import TORCH, UV, Index, only_this, publish, publish_libraries, served
-from tests.support.faults import wait_for
+from tests.support.faults import kill_together, wait_for
 from tests.support.jobs import PYTHON, ROOT, follow, manager
 
 pytestmark = pytest.mark.skipif(UV is None or SSHD is None, reason="needs uv and sshd")
@@ -218,7 +218,7 @@ def test_hosts_that_share_a_folder_build_once_and_interruptions_leave_nothing(si
 
     with held_up() as command:  # a power cut here and there
         command.kill()
-    signalled(installers(), signal.SIGKILL)
+    kill_together(installers())
     wait_for(lambda: not installers())
     assert list(code.glob(".env-*/venv")) and not list(code.glob("env-*"))
 

@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,14 @@ def wait_for(condition: Any, seconds: float = 150) -> None:
 
 def kill(job: dict[str, Any], process: str, number: int = signal.SIGKILL) -> None:
     os.kill(pid_of(job, process), number)
+
+
+def kill_together(pids: list[int]) -> None:
+    """Kill processes as a power cut does: all are suspended first, so that none can react to the death of another."""
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
 
 
 def pid_of(job: dict[str, Any], process: str) -> int:
