@@ -10,6 +10,7 @@ import pytest
 
 from kuiper.agent import processes, protocol
 from tests.support.agents import AGENT, LONG, RUN_ID, sleepers, until
+from tests.support.faults import kill_together
 
 
 @pytest.mark.parametrize(("script", "seconds", "code"), [
@@ -51,9 +52,6 @@ def test_what_both_supervisors_of_a_trial_leave_is_ended_later(later: list[str])
         until(lambda: len(sleepers()) == 2)
         subprocess.run([*AGENT, *later], check=True)
         assert len(sleepers()) == 2
-        both = supervisors(trial.pid)
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for pid in both:
-                os.kill(pid, number)
+        kill_together(supervisors(trial.pid))
     subprocess.run([*AGENT, *later], check=True)
     assert not sleepers()
