@@ -58,6 +58,22 @@ def resolve_named_files(dataset: dict[str, Any], spec_folder: Path) -> None:
             entry[:] = [named[path] for path in entry]
             if any(path.lower().endswith((".parquet", ".pq")) for path in entry):
                 dataset["_requires_"] = {"pyarrow": "parquet"}
-            relative = [path for path in entry if not path.startswith(("/", "~", "$"))]
+            relative = _relative(entry)
             if dataset["root"] is None and relative and all(os.path.isfile(spec_folder / path) for path in relative):
                 dataset["root"] = str(spec_folder)
+
+
+def missing_beside_spec(dataset: Mapping[str, Any], spec_folder: Path) -> str:
+    """Return the parameter whose file is not beside the spec although another file of the dataset is, or ""."""
+    keys = {value: key for key, value in dataset.items() if isinstance(value, str)}
+    for entry in dataset.get("_files_", {}).get("root", ()):
+        if isinstance(entry, list) and all(path in keys for path in entry):
+            relative = _relative(entry)
+            missing = [path for path in relative if not os.path.isfile(spec_folder / path)]
+            if missing and missing != relative:
+                return keys[missing[0]]
+    return ""
+
+
+def _relative(paths: list[str]) -> list[str]:
+    return [path for path in paths if not path.startswith(("/", "~", "$"))]

@@ -19,6 +19,7 @@ from kuiper.agent.survey import has_driver
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.torch_builds import pip_arguments
 from kuiper.compat.keys import fixed_pool
+from kuiper.config.named_files import missing_beside_spec
 from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import ConflictError, SpecError
@@ -184,7 +185,10 @@ def _files_of(group: str, spec: Spec, conf: Mapping[str, Any]) -> Iterator[Probl
             yield Problem(where, "", error.message, error.remedy)
             continue
         missing = [first_missing(str(folder), entry) for entry in paths]
-        if all(missing):
+        if all(missing) and given is None and (key := missing_beside_spec(conf, spec.path.parent)):
+            wrong = f"is {shown(conf[key])}, and there is no such file beside the spec"
+            yield Problem(where, f"job_conf.{group}.{key}", wrong, "correct the name, or write its full path")
+        elif all(missing):
             looked = " or ".join(str(folder / path) for path in missing)
             called, remedy = spec.missing(group, conf["_name_"], parameter)
             if given is None:
