@@ -157,7 +157,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     continue from their checkpoints.
 
     Args:
-        simulate: run each in one process on this machine.
+        simulate: run each as a simulation on this machine.
 
     Raises:
         InvalidSpec: the spec is wrong; nothing was started.

@@ -164,6 +164,7 @@ def summary(config: dict[str, Any]) -> list[str]:
         ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
         *_attack_rows(config),
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
+        ("task", _call(conf["task"])),
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
         *schedule.summary_rows(conf),
@@ -190,7 +191,7 @@ def summary(config: dict[str, Any]) -> list[str]:
     if conf["clock"] == "virtual":
         clock += "".join(f", {group} {_call(conf[group])}" for group in ("devices", "availability") if group in conf)
     if job["mode"] == "simulate":
-        rows.append(("runs", f"in one process, {clock}"))
+        rows.append(("runs", f"as a simulation, {clock}"))
         rows.append(("device", config["processes"][0]["device"]))
     else:
         security = "TLS" if conf["security"] == "tls" else "no TLS"

@@ -13,7 +13,7 @@ from kuiper.cli.shipped import copied_text, modules_of, shipped_specs
 
 SCHEMA = Path(__file__).parents[1] / "spec" / "schema.json"
 SIMULATION = """\
-# Simulates all workers in one process; `check` shows a summary, `submit` runs it.
+# Simulates all workers on this machine; `check` shows a summary, `submit` runs it.
 job_name: {name}
 mode: simulate
 log_path: logs                       # run directories: <log_path>/<job_name>/<run_id>

@@ -341,3 +341,17 @@ def test_check_is_fast_enough(write: Write) -> None:
             "sys.exit([name for name in ('torch', 'numpy', 'sklearn') if name in sys.modules] or None)")
     done = subprocess.run([sys.executable, "-c", code, write({"dataset": "iris"})], capture_output=True, text=True)
     assert done.returncode == 0 and done.stdout.startswith("ok"), done.stderr
+
+
+@pytest.mark.parametrize(("written", "task"), [("", "custom"), (", task: classification", "classification")])
+def test_the_summary_shows_the_task_of_a_train_step(written, task, tmp_path, capsys):
+    (tmp_path / "summed.py").write_text("def step(model, batch):\n    return model(batch[0]).sum()\n")
+    (tmp_path / "conf.yml").write_text(
+        f"job_name: job\nmode: simulate\nallow: [summed]\nlog_path: {tmp_path}/logs\n"
+        "job_conf: {algorithm: all_reduce, num_workers: 2, steps: 1, model: mlp, dataset: digits,\n"
+        f"  train_step: {{_target_: summed.step}}{written}}}\n"
+    )
+    assert check(tmp_path / "conf.yml") == 0
+    rows = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert rows["task"] == task
+    assert rows["runs"].startswith("as a simulation")
