@@ -62,4 +62,4 @@ class StepFacts:
     @property
     def may_branch(self) -> bool:
         """True if a later call can know that it is not the trial call, and so may train other parameters."""
-        return not self.takes.isdisjoint({"node", "step", "state", "received"})
+        return not self.takes.isdisjoint({"node", "step", "state", "received", "byzantine"})

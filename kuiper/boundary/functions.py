@@ -31,12 +31,13 @@ class Signature:
         return *self.offered, *self.with_messages, *self.if_required
 
 
+_OF_NODE = ("local_data", "byzantine")
 ON_NODES = {
     TRAIN_STEP: Signature(
         ("model", "batch"),
         offered=("node", "step", "state", "global_model", "label_counts"),
         with_messages=("received",),
-        if_required=("local_data",),
+        if_required=_OF_NODE,
         withheld={
             "optimizer": "a train_step only returns the loss; name a function that steps under `local_update`",
             "upload": "a train_step is called for each batch; name a function that trains a round under `local_update`",
@@ -46,10 +47,10 @@ ON_NODES = {
         ("model", "batches"),
         offered=("node", "step", "state", "global_model", "label_counts", "optimizer"),
         with_messages=("received", "upload"),
-        if_required=("local_data",),
+        if_required=_OF_NODE,
     ),
-    PEER_UPDATE: Signature(("model", "neighbours"), offered=("node", "step", "state"), if_required=("local_data",)),
-    EVALUATE: Signature(("model", "batches"), with_messages=("node", "state", "received"), if_required=("local_data",)),
+    PEER_UPDATE: Signature(("model", "neighbours"), offered=("node", "step", "state"), if_required=_OF_NODE),
+    EVALUATE: Signature(("model", "batches"), with_messages=("node", "state", "received"), if_required=_OF_NODE),
 }
 ON_SERVER = {
     SERVER_UPDATE: Signature(("model", "clients"), offered=("step", "state", "global_model", "aggregate")),

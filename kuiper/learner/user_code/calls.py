@@ -97,6 +97,8 @@ class NodeCalls:
         takes, messages = function.takes, self.messages
         state = kept.setdefault("state", {}) if "state" in takes else {}
         found = {"node": node, "step": step, "state": state, "upload": {}, "label_counts": self._equal_counts}
+        if "byzantine" in takes:
+            found["byzantine"] = batches is not None and node in batches.adversary.byzantine
         if "received" in takes:
             found["received"] = messages.received(node)
         if "label_counts" in takes and batches is not None:

@@ -112,7 +112,7 @@ class _Loop:
         self._optimizers: list[torch.optim.Optimizer] = []
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
-        self._arguments: dict[str, Any] = {"node": node, "state": {}}
+        self._arguments: dict[str, Any] = {"node": node, "state": {}, "byzantine": node in batches.adversary.byzantine}
 
     def step(self, number: int, numbers: range) -> None:
         self._module.zero_grad()

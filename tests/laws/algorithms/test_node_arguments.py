@@ -52,3 +52,16 @@ def test_local_data_is_augmented_anew_in_each_step(tmp_path):
     for augment, versions in ((["random_crop"], 4), ([], 1)):
         dataset = {"npz": {"path": str(tmp_path / "images.npz"), "augment": augment}}
         assert len({number(step, "pixels_0") for step in steps(tmp_path / str(versions), report_data, dataset=dataset)}) == versions
+
+
+def report_role(model, neighbours, node, byzantine):
+    assert byzantine is (node == 1)
+
+
+def keep_default(model, neighbours, byzantine="mine"):
+    assert byzantine == "mine"
+
+
+@pytest.mark.parametrize("function", [report_role, keep_default])
+def test_byzantine_marks_the_attackers_unless_it_has_a_default(function, tmp_path):
+    assert len(steps(tmp_path, function, num_byzantine=1, byzantine=[1])) == 4
