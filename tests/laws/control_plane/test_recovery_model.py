@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import sys
+import random
 from dataclasses import replace
 
 import pytest
-from hypothesis import HealthCheck, Phase, seed, settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from kuiper.cluster.restart import decide, health, resume
 from kuiper.cluster.restart.observation import Access, Observation
@@ -16,80 +13,107 @@ from kuiper.cluster.runs import active
 from kuiper.cluster.runs.states import JobStatus
 from tests.support.modelled_cluster import FAULTS, HOSTS, Cluster
 
-hosts, ticks = st.sampled_from(HOSTS), st.sampled_from([0, 1, 4])
-kinds = st.sampled_from(["job", "greedy", "race", "default"])
+TICKS, KINDS = [0, 1, 4], ["job", "greedy", "race", "default"]
+# The methods of `Sequences` that are events, with their relative frequency and the values of their arguments.
+EVENTS = {
+    "begin": (0, {"kind": KINDS, "then": TICKS}),
+    "host_fails": (4, {"host": HOSTS, "fault": FAULTS, "then": TICKS}),
+    "host_is_repaired": (1, {"host": HOSTS, "then": TICKS}),
+    "reboot": (2, {"rebooted": ["abc", "a", "b"], "then": TICKS}),
+    "submitter_changes": (2, {"fault": ["", "offline", "full", "no agent", "suspended", "dead"], "then": TICKS}),
+    "submit": (1, {"kind": KINDS}),
+    "submit_is_interrupted": (1, {"started": [0, 1, 2], "is_killed": [False, True], "then": TICKS}),
+    "submit_with_an_earlier_release_and_stop": (1, {}),
+    "command": (4, {"name": ["stop", "stop_elsewhere", "resume", "clean", "wait"], "then": TICKS}),
+}
 
 
-class Sequences(RuleBasedStateMachine):
-    """Each rule is one event, followed by some time."""
+class Sequences:
+    """Each method is one event, followed by some time."""
 
     def __init__(self) -> None:
-        super().__init__()
         self.cluster = Cluster()
 
     def run(self, count: int) -> None:
         for _ in range(count):
             self.cluster.tick()
 
-    @initialize(kind=kinds, then=ticks)
     def begin(self, kind: str, then: int) -> None:
         self.cluster.submit(kind)
         self.run(then)
 
-    @rule(host=hosts, fault=st.sampled_from(FAULTS), then=ticks)
     def host_fails(self, host: str, fault: str, then: int) -> None:
         self.cluster.set_fault(host, fault)
         self.run(then)
 
-    @rule(host=hosts, then=ticks)
     def host_is_repaired(self, host: str, then: int) -> None:
         self.cluster.faults.pop(host, None)
         self.run(then)
 
-    @rule(rebooted=st.sampled_from(["abc", "a", "b"]), then=ticks)
     def reboot(self, rebooted: str, then: int) -> None:
         for host in rebooted:
             self.cluster.set_fault(host, "off")
             del self.cluster.faults[host]
         self.run(then)
 
-    @rule(fault=st.sampled_from(["", "offline", "full", "no agent", "suspended", "dead"]), then=ticks)
     def submitter_changes(self, fault: str, then: int) -> None:
         self.cluster.wait()
         self.cluster.submitter = fault
         self.run(then)
 
-    @rule(kind=kinds)
     def submit(self, kind: str) -> None:
         self.cluster.submit(kind)
 
-    @rule(started=st.sampled_from([0, 1, 2]), is_killed=st.booleans(), then=ticks)
     def submit_is_interrupted(self, started: int, is_killed: bool, then: int) -> None:
         self.cluster.stop()
         self.cluster.interrupt_submit(started, is_killed)
         self.run(then)
 
-    @rule()
     def submit_with_an_earlier_release_and_stop(self) -> None:
         self.cluster.submit("job", unchecked=True)
         self.cluster.stop()
 
-    @rule(name=st.sampled_from(["stop", "stop_elsewhere", "resume", "clean", "wait"]), then=ticks)
     def command(self, name: str, then: int) -> None:
         getattr(self.cluster, name)()
         self.run(then)
 
     def teardown(self) -> None:
-        if sys.exception() is None:
-            self.cluster.settle()
+        self.cluster.settle()
 
 
-def explore(sequences: int, shrink: bool = True, number: int = 0) -> None:
-    chosen = settings(
-        max_examples=sequences, stateful_step_count=8, deadline=None, database=None, suppress_health_check=list(HealthCheck),
-        phases=[Phase.generate, *[Phase.shrink] * shrink], report_multiple_bugs=False,
-    )
-    run_state_machine_as_test(seed(number)(Sequences), settings=chosen)
+def draw_events(rng: random.Random) -> list:
+    """Draw a sequence. Each one leaves out some kinds of event, so that the others meet more often."""
+    weights = [weight * (rng.random() < 0.6) for weight, _ in EVENTS.values()]
+    names = rng.choices(list(EVENTS), weights, k=rng.randint(2, 8)) if any(weights) else []
+    return [(name, {key: rng.choice(values) for key, values in EVENTS[name][1].items()}) for name in ["begin", *names]]
+
+
+def violation(events: list) -> AssertionError | None:
+    state = Sequences()
+    try:
+        for name, arguments in events:
+            getattr(state, name)(**arguments)
+        state.teardown()
+    except AssertionError as error:
+        return error
+    return None
+
+
+def explore(sequences: int, number: int = 0) -> None:
+    """Raise the first violation, with the events that are needed for it.
+
+    The sequences are independent. Hypothesis derives many of its examples from earlier ones, and missed planted faults.
+    """
+    rng = random.Random(number)
+    for _ in range(sequences):
+        events = draw_events(rng)
+        if violation(events):
+            for index in reversed(range(1, len(events))):
+                if violation(shorter := events[:index] + events[index + 1 :]):
+                    events = shorter
+            error = violation(events)
+            error.add_note("\n".join(f"state.{name}(**{arguments})" for name, arguments in events))
+            raise error
 
 
 @pytest.mark.parametrize("number", range(10))
@@ -234,24 +258,9 @@ EARLIER_FAULTS = {
 }
 
 
-def lose_all_hosts() -> None:
-    """Give a command right after all hosts of a young job have rebooted. Random sequences rarely get there."""
-    for kind, command in (("job", "clean"), ("default", "resume"), ("job", "stop_elsewhere")):
-        state = Sequences()
-        state.begin(kind=kind, then=1)
-        for host in "abc":
-            state.reboot(rebooted=host, then=0)
-        state.command(name=command, then=4 * (command == "stop_elsewhere"))
-
-
-def test_the_invariants_hold_when_all_hosts_of_a_young_job_reboot() -> None:
-    lose_all_hosts()
-
-
 @pytest.mark.parametrize("fault", EARLIER_FAULTS)
 def test_the_sequences_find_planted_faults(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     module, name, faulty, invariant = EARLIER_FAULTS[fault]
     monkeypatch.setattr(module, name, faulty)
     with pytest.raises(AssertionError, match=f"^{invariant}: "):
-        lose_all_hosts()
-        explore(5000, shrink=False)
+        explore(5000)
