@@ -82,7 +82,7 @@ class Runs(Sequence[Run]):
             for name, value in cell.items():
                 present.setdefault(name, {})[value] = None
         self.axes: dict[str, list[str]] = {
-            name: sorted(values, key=(given.get(name) or list(values)).index)
+            name: sorted(values, key=lambda value: given[name].index(value) if value in given.get(name, ()) else -1)
             for name, values in present.items()
             if values
         }

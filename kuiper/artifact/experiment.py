@@ -135,13 +135,15 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
     search = record.search or {}
     keys = [key for key in record.axes if key not in search.get("space", ())]
     zipped = [some(axis, keys) for axis in written.get("together") or ()]
+    cells = [cell for cell in record.cells.values() if all(cell[key] in record.axes[key] for key in keys)]
+    cells += [*record.skipped, *record.merged]
     axes = []
     for names in dict.fromkeys(next((tuple(axis) for axis in zipped if key in axis), (key,)) for key in keys):
-        rows = {tuple(cell[key] for key in names): None for cell in record.cells.values()}
+        rows = {tuple(cell[key] for key in names): None for cell in cells}
         rows = {row: None for row in zip(*(record.axes[key] for key in names), strict=False) if row in rows} | rows
         axes.append({key: [known.get((key, row[at]), row[at]) for row in rows] for at, key in enumerate(names)})
     every = Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells
-    wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys} for cell in record.cells.values()]
+    wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys} for cell in cells]
     unwanted, exclude = [cell.settings for cell in every if cell.settings not in wanted], []
     for rule in [*(some(rule, keys) for rule in written.get("exclude") or ()), *unwanted]:
         if any(matches(rule, cell) for cell in unwanted) and not any(matches(rule, cell) for cell in wanted):

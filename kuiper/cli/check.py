@@ -262,6 +262,8 @@ def _study(spec: Spec) -> str:
     assert spec.study
     keys = [f"{len(axis)} {' and '.join(axis.values)}" for axis in spec.study.axes]
     line = f"  {'study':<10} {len(spec.each())} jobs like this one: {' x '.join(keys)}"
+    line += f"; {len(spec.study.skipped)} skipped" if spec.study.skipped else ""
+    line += "; those with zero attackers run once, without an attack" if spec.study.unattacked else ""
     return f"{line}\n  {'search':<10} {cost_text(spec.study)}" if spec.study.search else line
 
 

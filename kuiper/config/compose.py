@@ -33,6 +33,7 @@ from kuiper.results.wandb_run import with_variables
 from kuiper.spec import schema
 from kuiper.spec.job import Recover, Spec
 from kuiper.spec.placement import assign_processes
+from kuiper.spec.problems import Kind
 from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
 from kuiper.spec.validation import default_of
@@ -202,8 +203,8 @@ class _Composer:
         """Groups of which the spec says nothing."""
         self.tracker_options: dict[str, dict[str, Any]] = {}
 
-    def report(self, key: str, message: str, remedy: str, *overrides: str) -> None:
-        self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy, overrides))
+    def report(self, key: str, message: str, remedy: str, *overrides: str, kind: Kind | None = None) -> None:
+        self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy, overrides, kind))
 
     def location(self, key: str) -> str:
         """Return the location of "seed", "optimizer" or "optimizer.lr"."""

@@ -66,6 +66,10 @@ def load(
     )  # fmt: skip
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
     require_consent(spec.path.parent, [*spec.allow, *remote], allow)
+    if spec.study:
+        from kuiper.config.study_cells import with_runnable_cells  # imports Hydra
+
+        spec = with_runnable_cells(spec, simulate)
     if problems:
         from kuiper.config import compose  # imports Hydra
 

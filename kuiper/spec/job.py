@@ -286,10 +286,11 @@ class Spec:
             if any(f"{key}.".startswith(f"{axis}.") for axis in cell.settings)
             if self.location("job_conf", key).startswith(ARGUMENT)
         }
+        job_conf = laid(self.job_conf, kept | cell.settings, self.path.parent / "groups")
         return replace(
             self,
             job_name=f"{self.job_name}/{cell.name}",
-            job_conf=laid(self.job_conf, kept | cell.settings, self.path.parent / "groups"),
+            job_conf=laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf,
             document=replace(self.document, locations=self.document.locations | moved),
             study=None,
             cell=cell,

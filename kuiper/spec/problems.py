@@ -6,15 +6,23 @@ import re
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Protocol
 
 from kuiper.errors import SpecError
 
 
+class Kind(Enum):
+    """Problems of a job that a study resolves by itself."""
+
+    NO_ATTACKERS = auto()
+    BEYOND_BOUND = auto()  # The aggregator is defined only for a smaller f.
+
+
 class Report(Protocol):
     """A function that records a problem of job_conf; see `Problem`."""
 
-    def __call__(self, key: str, message: str, remedy: str, /, *overrides: str) -> None: ...
+    def __call__(self, key: str, message: str, remedy: str, /, *overrides: str, kind: Kind | None = None) -> None: ...
 
 
 @dataclass(frozen=True)
@@ -34,6 +42,7 @@ class Problem:
     message: str
     remedy: str
     overrides: tuple[str, ...] = ()
+    kind: Kind | None = None
 
     @property
     def fault(self) -> str:

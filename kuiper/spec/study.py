@@ -51,12 +51,20 @@ class Cell:
         settings: key of job_conf -> value.
         labels: key -> a short text for its value.
         origin: key -> path of its value in the spec.
+        unattacked: True if it runs without the attack in its settings or in job_conf, because it has no attackers.
     """
 
     name: str
     settings: dict[str, Any]
     labels: dict[str, str]
     origin: dict[str, KeyPath]
+    unattacked: bool = False
+
+    def without_attack(self) -> Cell:
+        """Return the cell that runs in place of this one, and of all that differ from it only in the attack."""
+        labels = without_attack(self.labels)
+        settings = self.settings | {key: "none" for key in labels if labels[key] != self.labels[key]}
+        return Cell(_cell_name(labels), settings, labels, self.origin, unattacked=True)
 
 
 @dataclass(frozen=True)
@@ -111,6 +119,8 @@ class Study:
         parallel: runs at once on a host; None: as many as fit.
         on_workers: whether each job is a simulation on a host of the workers, instead of on this machine.
         file_values: see `Document`. A value from a file is called by the file's name.
+        skipped: names of the combinations that are beyond their aggregator's bound.
+        unattacked: names of the combinations that have an attack and zero attackers.
     """
 
     axes: tuple[Axis, ...]
@@ -121,6 +131,8 @@ class Study:
     on_workers: bool = False
     search: Search | None = None
     file_values: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
+    skipped: frozenset[str] = frozenset()
+    unattacked: frozenset[str] = frozenset()
     cells: tuple[Cell, ...] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -152,28 +164,46 @@ class Study:
         """Return how many combinations a part of `exclude` matches."""
         return sum(matches(rule, cell.settings) for cell in self._every)
 
+    def labels_of(self, names: frozenset[str]) -> list[dict[str, str]]:
+        """Return the labels of the named combinations."""
+        return [cell.labels for cell in self._every if cell.name in names]
+
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        chosen = (cell for cell in self._every if matches(self.only, cell.settings))
-        return [cell for cell in chosen if not any(matches(rule, cell.settings) for rule in self.exclude)]
+        chosen = (cell for cell in self._every if matches(self.only, cell.settings) and cell.name not in self.skipped)
+        cells = [cell for cell in chosen if not any(matches(rule, cell.settings) for rule in self.exclude)]
+        if not self.unattacked:
+            return cells
+        merged = (cell.without_attack() if cell.name in self.unattacked else cell for cell in cells)
+        return list({cell.name: cell for cell in merged}.values())
 
     @cached_property
     def _every(self) -> list[Cell]:
-        labels, words = self.labels(), short_keys(self.keys)
+        labels = self.labels()
         found = []
         for indices in itertools.product(*(range(len(axis)) for axis in self.axes)):
             chosen = [(key, axis, index) for axis, index in zip(self.axes, indices, strict=True) for key in axis.values]
             texts = {key: labels[key][index] for key, _, index in chosen}
             found.append(
                 Cell(
-                    name=folder_name(",".join(f"{words[key]}={text}" for key, text in texts.items())),
+                    name=_cell_name(texts),
                     settings={key: axis.values[key][index] for key, axis, index in chosen},
                     labels=texts,
                     origin={key: axis.origin[key] + (() if axis.drawn else (index,)) for key, axis, index in chosen},
                 )
             )
         return found
+
+
+def _cell_name(labels: Mapping[str, str]) -> str:
+    words = short_keys(list(labels))
+    return folder_name(",".join(f"{words[key]}={text}" for key, text in labels.items()))
+
+
+def without_attack(labels: Mapping[str, str]) -> dict[str, str]:
+    """Return the labels of a cell with `none` for the attack and its parameters."""
+    return {key: "none" if key.partition(".")[0] == "attack" else text for key, text in labels.items()}
 
 
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:

@@ -33,6 +33,8 @@ class StudyRecord:
         continued: run id -> its number of resumes, for interrupted runs that the last submit lets a search continue.
         runs: cell -> id of its own run at the last submit. Releases up to 0.5.0 recorded none.
         submitted: unix seconds; 0 in records of those releases.
+        skipped: the labels of the combinations that are beyond their aggregator's bound.
+        merged: the labels of those with zero attackers, for which a cell without an attack runs.
     """
 
     name: str
@@ -44,6 +46,8 @@ class StudyRecord:
     continued: dict[str, int] = field(default_factory=dict)
     runs: dict[str, str] = field(default_factory=dict)
     submitted: float = 0.0
+    skipped: list[dict[str, str]] = field(default_factory=list)
+    merged: list[dict[str, str]] = field(default_factory=list)
 
     def save(self, folder: Path) -> None:
         """Write study.json to the folder of the study.
@@ -52,7 +56,9 @@ class StudyRecord:
             KuiperError: it cannot be written.
         """
         reused = {cell: os.path.relpath(run_dir, folder) for cell, run_dir in self.reused.items()}
-        write_json(folder / FILE, asdict(self) | {"reused": reused})
+        # Releases up to 0.7.0 cannot read a record with these keys.
+        content = {key: value for key, value in asdict(self).items() if value or key not in ("skipped", "merged")}
+        write_json(folder / FILE, content | {"reused": reused})
 
 
 def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
@@ -64,7 +70,8 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
     if search and not search["race"]:  # Release 0.4.0 cannot read this key.
         del search["race"]
-    return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
+    skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
+    return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search, skipped=skipped, merged=merged)
 
 
 def save_labels(spec: Spec) -> None:

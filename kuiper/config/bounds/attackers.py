@@ -10,7 +10,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.config.bounds.rows import arrival, declared
 from kuiper.spec.job import Spec
-from kuiper.spec.problems import Report
+from kuiper.spec.problems import Kind, Report
 from kuiper.spec.schema import shown
 
 _IDENTITIES = {"kuiper.attacks.own.drop": ("p", 0), "kuiper.attacks.own.reverse": ("c", -1)}
@@ -75,6 +75,7 @@ def attack(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             "attack",
             f"is {attack['_name_']}, and num_byzantine is 0: no node would attack",
             "write `num_byzantine: 1` or more, or `attack: none`" + baseline,
+            kind=Kind.NO_ATTACKERS,
         )
     derived, n, count = attack.get("_derives_"), conf["num_workers"], conf["num_byzantine"]
     if derived and attack[derived] is None and not 0 < n - count - (n // 2 + 1 - count) < n - count:

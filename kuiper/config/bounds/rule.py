@@ -9,7 +9,7 @@ from kuiper.config import sizes
 from kuiper.config.bounds.rows import arrival, declared, expected, grows_with_less_f, silent_nodes
 from kuiper.config.targets import required_of_rule
 from kuiper.spec.job import Spec
-from kuiper.spec.problems import Report
+from kuiper.spec.problems import Kind, Report
 from kuiper.spec.schema import shown
 
 
@@ -35,8 +35,9 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
     if not message:
         return
     least = registry.min_rows_of_chain(pres, rule, f)
+    kind = Kind.BEYOND_BOUND if registry.is_defined(pres, rule, arrival(conf | {"f": 0}).rows, 0) else None
     if arriving.rows >= least:  # a parameter, not the number of rows
-        report("aggregator", message, remedy)
+        report("aggregator", message, remedy, kind=kind)
         return
     missing = least - arriving.rows
     enough = conf[arriving.key] + missing if arriving.key in conf else least
@@ -61,6 +62,7 @@ def needed_rows(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
         f"and {arriving.rows} arrive ({arriving.why})",
         remedy,
         *([f"num_workers={enough}"] if arriving.key == "num_workers" else []),
+        kind=kind,
     )
 
 

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from kuiper import registry
 from kuiper.config.bounds.rows import declared
 from kuiper.errors import SpecError
+from kuiper.spec.problems import Kind, Report
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
-    from kuiper.spec.problems import Report
     from kuiper.topology import Topology
 
 
@@ -48,7 +48,7 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
             check_size(made.nodes, made.nodes * (made.nodes - 1))  # the job will build these edges
         message, remedy = missing(made, algorithm.get("_graph_") or (), algorithm["_name_"])
         if not message and registry.uses(algorithm, "aggregator"):
-            message, remedy = _too_few_neighbours(conf, made)
+            _check_neighbours(conf, made, report)
     except SpecError as error:
         message, remedy = error.message.removeprefix("topology: "), error.remedy
     if message:
@@ -78,16 +78,18 @@ def _topology(conf: dict[str, Any]) -> Topology | None:
     return Topology(registry.function(group), conf["num_workers"], conf["seed"], group["weights"])
 
 
-def _too_few_neighbours(conf: dict[str, Any], made: Topology) -> tuple[str, str]:
-    """Return what is wrong, and a remedy, where the rule is not defined for the smallest neighbourhood."""
+def _check_neighbours(conf: dict[str, Any], made: Topology, report: Report) -> None:
+    """Check that the aggregator is defined for the smallest neighbourhood."""
     pres, rule, f = conf["pre_aggregator"], conf["aggregator"], declared(conf)
     rows = conf["num_workers"]
     if not made.is_complete:
         rows = 1 + min(int(made.exchange(step).degrees(rows)[0].min()) for step in made.steps_of_union())
     message, remedy = registry.refusal(pres, rule, rows, f)
     if not message:
-        return "", ""
+        return
     most = registry.largest_f(f, lambda lower: registry.is_defined(pres, rule, rows, lower))
     if most is not None:
         remedy = f"write `f: {most}` if a node has at most so many Byzantine neighbours, or choose a denser graph"
-    return f"with {rows} rows in the smallest neighbourhood, the node's own among them, {message}", remedy
+    message = f"with {rows} rows in the smallest neighbourhood, the node's own among them, {message}"
+    kind = None if most is None else Kind.BEYOND_BOUND
+    report("topology", f"is {conf['topology']['_name_']}, and {message}", remedy, kind=kind)

@@ -96,14 +96,38 @@ def test_exclude_and_tune_follow_an_axis_that_is_fixed(tmp_path: Path) -> None:
     ({"grid": {"on_nan": ["stop", "x"], "f": [0, 1]}}, "(in on_nan=x,f=0 and 1 more jobs)", "study.exclude: [{on_nan: x}]"),
     ({"grid": {"seed": [1, -2]}}, "(in seed=-2)", "study.exclude: [{seed: -2}]"),
     ({"parallel": 2}, "has no grid", "add what to compare"),
-    ({"grid": {"aggregator": ["average", "median"], "f": [1, 5]}},
+    ({"grid": {"aggregator": ["bulyan", "median"], "f": [5]}},  # No cell would remain.
      "(in aggregator=median,f=5)", "study.exclude: [{aggregator: median, f: 5}]"),
+    ({"grid": {"aggregator": ["median"], "attack": ["none", "ipm"]}}, "num_byzantine is 0", "num_byzantine: 1"),
 ])
 def test_what_is_wrong_is_told_with_its_remedy(study: dict, says: str, remedy: str, tmp_path: Path) -> None:
     with pytest.raises(InvalidSpec) as caught:
         composed(spec(tmp_path, study), True)
     text = str(caught.value)
     assert says in text and remedy in text and re.search(r"conf.yml:\d+", text), text
+
+
+@pytest.mark.parametrize(("grid", "conf", "name", "attacked"), [
+    ({"attack": ["ipm", {"alie": {"z": 2}}]}, {}, "attack=none,num_byzantine=0", 2),
+    ({"attack": ["ipm", "none"]}, {}, "attack=none,num_byzantine=0", 2),
+    ({"attack.z": [1, 2, 3]}, {"attack": "alie"}, "z=none,num_byzantine=0", 3),
+    ({}, {"attack": "alie", "attack.z": 2}, "num_byzantine=0", 1),
+])
+def test_cells_with_zero_attackers_run_once_without_an_attack(grid: dict, conf: dict, name: str, attacked: int, tmp_path: Path) -> None:
+    warnings: list[str] = []
+    jobs = composed(spec(tmp_path, {"grid": grid | {"num_byzantine": [0, 2]}}, **conf), True, warnings.append)
+    clean = [(job.job_name, config["conf"]["attack"]["_name_"]) for job, config in jobs if not config["conf"]["num_byzantine"]]
+    assert clean == [(f"s/{name}", "none")] and len(jobs) == 1 + attacked and not warnings
+
+
+@pytest.mark.parametrize("conf", [{}, {"algorithm": "robust_gossip", "topology": "complete"}])
+def test_cells_beyond_the_bound_are_listed_and_skipped(conf: dict, tmp_path: Path) -> None:
+    grid = {"aggregator": ["bulyan", "median"], "num_byzantine": [1, 2, 5]}  # 10 >= 4f + 3, and 10 >= 2f + 1
+    whole = spec(tmp_path, {"grid": grid}, seed=[1, 2], attack="sign_flip", **conf)
+    assert {(config["conf"]["aggregator"]["_name_"], config["conf"]["f"]) for _, config in composed(whole, True)} == {
+        ("bulyan", 1), ("median", 1), ("median", 2)}
+    assert [note.partition(":")[0] for note in whole.notes] == [
+        f"skipping 2 jobs with aggregator={name}, num_byzantine={f}" for name, f in (("bulyan", 2), ("bulyan", 5), ("median", 5))]
 
 
 def test_an_axis_of_seeds_replaces_the_list_in_job_conf(tmp_path: Path) -> None:
