@@ -129,6 +129,12 @@ def unit(conf: Mapping[str, Any]) -> str:
     return "round" if conf.get("rounds") is not None else "step"
 
 
+def is_federated(conf: Mapping[str, Any]) -> bool:
+    """Return True if a resolved job counts in rounds, and is not gossip with local training."""
+    algorithm = conf["algorithm"]
+    return unit(conf) == "round" and (has_server(algorithm) or algorithm.get("_unit_") == "round")
+
+
 def needing_f(pres: Sequence[Conf], rule: Conf) -> Conf | None:
     """Return the first part of a composition whose bound on n has f in it; None where none does."""
     parts = (*pres, *_within(rule))

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.messages import pack, unpack
-from kuiper.learner.user_code.results import NUMBERS
 from kuiper.link import Gathered
 from kuiper.link.channel import ATTACHED
 from kuiper.link.gathered import attached_column

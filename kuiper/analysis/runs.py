@@ -390,9 +390,11 @@ def _moved(evaluations: Sequence[Mapping[str, Any]], server: bool) -> dict[int, 
 
 def _passes(conf: Mapping[str, Any], begun: Mapping[str, Any]) -> float:
     """Return the passes over the training set of one step of all nodes; 0 where that is not known."""
-    if registry.unit(conf) != "step" or not begun.get("samples"):
+    if not begun.get("samples") or registry.is_federated(conf):
         return 0.0
-    return float(conf["batch_size"] * conf.get("grad_accumulation", 1) * conf["num_workers"] / begun["samples"])
+    local = {} if registry.has_server(conf["algorithm"]) else conf["algorithm"]
+    batches = (local.get("local_steps") or 1) * conf.get("grad_accumulation", 1) * conf["num_workers"]
+    return float(local.get("local_epochs") or conf["batch_size"] * batches / begun["samples"])
 
 
 def _number(value: float) -> float:

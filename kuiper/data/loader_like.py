@@ -43,6 +43,9 @@ class _LengthOnly:
     def __len__(self) -> int:
         return self.length
 
+    def set_epoch(self, epoch: int) -> None:
+        """Do nothing, since each round has its own order already."""
+
 
 @dataclass(eq=False)
 class _Pass(_LengthOnly, Iterator[Any]):

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper import random
+from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
 from kuiper.boundary.messages import unpack
@@ -22,7 +23,7 @@ from kuiper.errors import JobFailed
 from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.server_code import require_only
-from kuiper.learner.user_code.results import NUMBERS, read_result
+from kuiper.learner.user_code.results import read_result
 from kuiper.optim.layout import shaped_views
 
 

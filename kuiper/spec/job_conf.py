@@ -60,7 +60,7 @@ class JobConf:
     )
     steps: int | None = declare("length of the run in steps", low=1)
     epochs: float | None = declare("length of the run in passes over the training set", above=0)
-    rounds: int | None = declare("length of a federated run in rounds", low=1)
+    rounds: int | None = declare("length in rounds of a federated run, or of gossip with local training", low=1)
     stop_at: dict[str, Any] | None = declare(
         "end the run at the first evaluation that reaches one of these values, such as {top_1: 90}"
     )

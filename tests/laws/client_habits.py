@@ -151,6 +151,8 @@ RESULTS = {
     "weights alone": lambda model, old: model.state_dict(),
     "other weights": lambda model, old: (old.state_dict(), 0.25),
     "statistic": lambda model, old: ({"per_class": torch.ones(3), "confusion": np.eye(3), "loss": 0.25}, 6),
+    "with prototypes": lambda model, old: (torch.ones(3, 8), 0.25),
+    "prefixed": lambda model, old: {"train_loss": 0.25},
     "other list": lambda model, old: (list(old.parameters()), 0.25),
     "other bias": lambda model, old: ({"last.bias": old.last.bias}, 0.25),
     "other module": lambda model, old: old,
@@ -190,6 +192,18 @@ def counts():
 def ticketed(model, batches):
     next(TICKETS)
     train(model, batches)
+
+
+def prefixed(model, batches, optimizer, step):
+    batches.sampler.set_epoch(step)
+    assert list(batches.dataset.targets) == [y for _, y in batches.dataset]
+    return {"train_loss": train(model, batches, optimizer), "train_step": step, "train_x": 1, "x": 2}
+
+
+def with_targets(kind):
+    data = Noisy("fixed")
+    data.targets = {"list": list, "Tensor": torch.tensor, "ndarray": np.array}[kind]([0, 1, 2] * 8)
+    return torch.utils.data.Subset(data, range(24)), data
 
 
 def pinning(model, batches):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from kuiper._base.score import CLIENT_MEANS, REJECTED, Score
 
 TRAINING, VALIDATION, NODES = "training_", "validation_", "nodes_"
+NUMBERS = "train_"
+"""Prefix of the numbers that the user's functions on nodes return, in messages and records."""
 SERVER_NUMBERS = "server_"
 """Prefix of the numbers that the user's `server_update` returns."""
 NODE_COUNTS = (f"{NODES}scored", f"{NODES}left_out")
@@ -137,3 +139,10 @@ def is_from(name: str, entry: str) -> bool:
 def label_of(name: str) -> str:
     """Return a metric's name as it is shown on an axis: `macro F1` for `macro_f1`."""
     return " ".join(word.upper() if word in ("f1", "auc", "fid") else word for word in name.split("_"))
+
+
+def as_recorded(name: str, known: Container[str]) -> str:
+    """Return the spelling of a name in a record. Up to 0.7.0, a returned `train_x` was recorded as `train_train_x`."""
+    short = name.replace(2 * NUMBERS, NUMBERS, 1)
+    spellings = name, NUMBERS + name, TRAINING_LOSS if short == f"{NUMBERS}loss" else short
+    return next((each for each in spellings if each in known), name) if name.startswith(NUMBERS) else name

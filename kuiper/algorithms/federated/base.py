@@ -17,6 +17,7 @@ import torch
 from kuiper import registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.roles import SERVER, WORKER
+from kuiper._base.score.names import NUMBERS
 from kuiper.algorithms.attachments import opened
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
@@ -28,7 +29,6 @@ from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import Server
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Learner
-from kuiper.learner.user_code.results import NUMBERS
 from kuiper.link import SHARED, Channel, Gathered, Link
 from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State

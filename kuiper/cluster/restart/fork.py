@@ -105,6 +105,8 @@ def parent_record(
 def _refuse_changes(old: Mapping[str, Any], new: Mapping[str, Any], changed: Sequence[str], step: int) -> None:
     conf, unit = new["conf"], registry.unit(old["conf"])
     fixed = [key for key in changed if key in ("model", "model.name", "init_from", "the file of init_from")]
+    if registry.unit(conf) == unit and registry.is_federated(conf) != registry.is_federated(old["conf"]):
+        fixed.append("between federated training and gossip")
     if fixed or registry.unit(conf) != unit:
         raise SpecError(
             f"a fork cannot change {fixed[0] if fixed else f'from {unit}s to {registry.unit(conf)}s'}",

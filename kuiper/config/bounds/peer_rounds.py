@@ -31,13 +31,10 @@ def accepts_peer_update(lineage: Any) -> bool:
 
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Report the settings that count single batches, and a `peer_update` that would not be called."""
+    """Report a schedule that counts single batches, and a `peer_update` that would not be called."""
     algorithm = conf["algorithm"]
-    if key := round_key(algorithm):
-        if conf["epochs"] is not None:
-            report("epochs", f"is set, and with algorithm.{key} each step is a round", "give the rounds as `steps`")
-        if step_every(conf["schedule"]) == "epoch":
-            report("schedule.step_every", f"is epoch, and with algorithm.{key} each step is a round", "give a number")
+    if (key := round_key(algorithm)) and conf["steps"] and step_every(conf["schedule"]) == "epoch":
+        report("schedule.step_every", f"is epoch, and with algorithm.{key} each step is a round", "give a number")
     if not conf["peer_update"]:
         return
     if not inline.is_inline(conf["peer_update"]):
@@ -74,4 +71,4 @@ def sets_parameter(written: Mapping[str, Any], name: str, parameter: str) -> boo
     )
 
 
-CHECKS = (({"algorithm", "epochs", "schedule", "peer_update"}, check),)
+CHECKS = (({"algorithm", "schedule", "peer_update"}, check),)

@@ -7,6 +7,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.config.bounds.fragments import synchronization_period
+from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS, shown
@@ -17,6 +18,8 @@ def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
     """Check that the job has one length, in the unit of its algorithm."""
     name = conf["algorithm"]["_name_"]
     allowed = ("rounds",) if conf["algorithm"].get("_unit_") == "round" else ("steps", "epochs")
+    if parameter := round_key(conf["algorithm"]):
+        name, allowed = f"{name} with algorithm.{parameter}", ("rounds", "steps")
     given = [key for key in LENGTHS if conf[key] is not None]
     fitting = [key for key in given if key in allowed]
     for key in given:

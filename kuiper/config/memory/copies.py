@@ -191,7 +191,7 @@ class CopyCounter:
         evaluated = min(honest, self.algorithm.get("evaluated_peers") or honest)
         some = "evaluated_peers" in self.algorithm
         key, remedy = ("algorithm.evaluated_peers", "evaluate fewer peers") if some else ("num_workers", "lower it")
-        once = (self.conf["steps"] or math.inf) <= self.conf["eval_interval"]
+        once = (self.conf["steps"] or self.conf["rounds"] or math.inf) <= self.conf["eval_interval"]
         yield Copies(evaluated * (1 if once else RECEIVED) + 1 + (evaluated > 1), "the evaluated models", key, remedy)
 
     def _of_algorithm(self, number: float, what: str, key: str, remedy: str) -> Copies:

@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -33,11 +33,25 @@ class LocalData(torch.utils.data.Dataset[Any]):
 
     Args:
         read: returns the samples at some positions.
+        labels: returns the classes of all samples; None if their targets are not classes.
     """
 
-    def __init__(self, read: Callable[[Sequence[int]], list[Any]], length: int, device: torch.device | str) -> None:
+    def __init__(
+        self,
+        read: Callable[[Sequence[int]], list[Any]],
+        length: int,
+        device: torch.device | str,
+        labels: Callable[[], Any] | None = None,
+    ) -> None:
         self._read, self._length, self._device = read, length, torch.device(device)
-        self.was_read = False
+        self._labels, self.was_read = labels, False
+
+    @cached_property
+    def targets(self) -> Any:
+        """The class of each sample, on the CPU."""
+        if self._labels is None:
+            raise AttributeError("`targets` needs one class per sample; read the targets from the samples instead")
+        return self._labels()
 
     def __len__(self) -> int:
         return self._length
@@ -122,12 +136,18 @@ def of_node(batches: Batches, node: int, step: int) -> LocalData:
         batch = batches.as_seen(node, batch, key)
         return poisoning.poisoned(node, *batch) if poisoning and is_poisoned[position] else batch
 
+    def labels() -> Any:
+        found = _labels(batches, node).cpu().numpy()
+        found = np.where(is_poisoned, poisoning.target, found) if poisoning else found
+        return found if isinstance(data, ClientData) else _like_targets(source, found)  # as in the trial calls
+
     is_attacked = adversary.acts_on in ("labels", "inputs", "samples") and node in adversary.byzantine
     change = attacked if is_attacked else partial(_augmented, Augmentation.of(data, batches.seed), node)
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
-    return LocalData(_Reader(source, shard, batches.device, keys, change, one_by_one), len(shard), batches.device)
+    reader = _Reader(source, shard, batches.device, keys, change, one_by_one)
+    return LocalData(reader, len(shard), batches.device, None if data.train.labels is None else labels)
 
 
 def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalData:
@@ -142,10 +162,24 @@ def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalDat
         samples = _rows(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
         return [samples[position % len(samples)] for position in positions]
 
-    if isinstance(data, ClientData):
-        return LocalData(repeats, len(chosen), device)
+    def labels() -> Any:
+        if isinstance(data, ClientData):
+            return np.resize(example[1].cpu().numpy(), len(chosen))
+        return _like_targets(data.train.unwrapped(chosen)[0], data.labels.cpu().numpy()[chosen])
+
     masking = partial(_augmented, Augmentation.of(data, 0)._replace(names=()), 0)
-    return LocalData(_Reader(*data.train.unwrapped(chosen), device, np.zeros_like, masking), len(chosen), device)
+    is_private = isinstance(data, ClientData)
+    read = repeats if is_private else _Reader(*data.train.unwrapped(chosen), device, np.zeros_like, masking)
+    return LocalData(read, len(chosen), device, None if data.train.labels is None else labels)
+
+
+def _like_targets(source: Source, labels: np.ndarray) -> Any:
+    """Return labels in the type of the user's `targets`, since `set` and `==` treat lists and tensors differently."""
+    dataset: Any = source
+    while not hasattr(dataset, "targets") and hasattr(dataset, "dataset"):
+        dataset = dataset.dataset
+    own = getattr(dataset, "targets", None)
+    return torch.from_numpy(labels) if isinstance(own, Tensor) else labels.tolist() if isinstance(own, list) else labels
 
 
 def _augmented(augmentation: Augmentation, node: int, batch: Batch, key: int, position: int) -> Batch:
@@ -162,9 +196,16 @@ def label_counts(batches: Batches, node: int) -> torch.Tensor:
             "remove that argument, or give each sample one integer label",
             key="dataset",
         )
-    shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
-    labels = batches._attack_labels(np.array([node]), data.labels[shard.to(data.labels.device)][None])[0]
+    labels = _labels(batches, node)
     return labels[labels >= 0].bincount(minlength=data.classes)
+
+
+def _labels(batches: Batches, node: int) -> Tensor:
+    shard, labels = (
+        torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]]),
+        batches.data.labels,
+    )
+    return batches._attack_labels(np.array([node]), labels[shard.to(labels.device)][None])[0]
 
 
 def explain_loader(error: Exception, device: torch.device) -> None:

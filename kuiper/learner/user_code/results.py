@@ -11,6 +11,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import same_values
 from kuiper.boundary.functions import LOCAL_UPDATE, PEER_UPDATE, TRAIN_STEP
 from kuiper.boundary.state import leaves_by_path
@@ -18,8 +19,6 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.tasks.calling import is_number
 from kuiper.tasks.notices import announce_once, warn_once
 
-NUMBERS = "train_"
-"""Prefix of the numbers that a function returns, in messages and records."""
 _NAME_THEM = "return a dict such as {'loss': loss, 'accuracy': accuracy}"
 _LOAD = "if you have trained a copy, end with model.load_state_dict(copy.state_dict())"
 
@@ -64,6 +63,8 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         weights = {name: items.pop(name) for name in module.state_dict() if name in items}
         if name := _foreign_tensor(weights, module, before or {}):
             warn_once(module, f"{key}: it returns {name}, which is not the model's and is not sent; {_LOAD}")
+    if key != PEER_UPDATE:
+        items = {_without_prefix(name, items): value for name, value in items.items()}
     loss = items.get("loss")
     if not (is_number(loss) or key == PEER_UPDATE or (loss is None and key == LOCAL_UPDATE)):
         remedy = "return one number for the loss, or a dict with `loss` and other numbers"
@@ -73,6 +74,12 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         text = f"it returns {_described(items[name])} as {name}, which is neither recorded nor sent"
         warn_once(module, f"{key}: {text}; return one number per name")
     return numbers
+
+
+def _without_prefix(name: Any, items: Mapping[Any, Any]) -> Any:
+    """Return `loss` for a number named `train_loss`, unless both were returned. The record adds the prefix again."""
+    short = str(name).removeprefix(NUMBERS)
+    return short if short not in ("", "clock", *items) and is_number(items[name]) else name
 
 
 def _described(value: Any) -> str:
@@ -86,11 +93,11 @@ def _names_weights(result: Mapping[Any, Any], module: nn.Module) -> bool:
 
 def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, Tensor]) -> dict[Any, Any]:
     """Return the numbers of a tuple such as (state_dict, loss) by name, after checking its weights."""
-    named, unnamed, foreign = {}, [], {}
+    named, unnamed, foreign, fields = {}, [], {}, getattr(items, "_fields", None)
+    items = [item.state_dict() if isinstance(item, nn.Module) else item for item in items]
     for index, item in enumerate(items):
-        item = item.state_dict() if isinstance(item, nn.Module) else item
-        if is_number(item) and (name := getattr(items, "_fields", None)):
-            named[name[index]] = item
+        if is_number(item) and fields:
+            named[fields[index]] = item
         elif not is_number(item) and _holds_weights(item, module):
             foreign[index] = _foreign_tensor(item, module, before)
         elif isinstance(item, Mapping):
@@ -102,7 +109,7 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
     for index, name in (item for item in foreign.items() if item[1]):
         text = f"it returns {name}" + f" in item {index}" * (len(items) > 1)
         has_trained = any(not _equal(before.get(key, each), each.detach()) for key, each in module.named_parameters())
-        if all(foreign.values()) or not has_trained:
+        if not has_trained or (all(foreign.values()) and _holds_weights(items[index], module, at_least=2)):
             raise SpecError(
                 f"{text}, which is neither the model's weights nor their change, and only those are sent",
                 f"{_LOAD}; apply a scaled or clipped update to the model; send other tensors in `upload`",
@@ -110,7 +117,7 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
             )
         warn_once(module, f"local_update: {text}, which is not sent with the model; to send it, put it in `upload`")
     is_one_float = len(unnamed) == 1 and is_number(unnamed[0]) and torch.as_tensor(unnamed[0]).is_floating_point()
-    if is_one_float and "loss" not in named:
+    if is_one_float and named.keys().isdisjoint(("loss", f"{NUMBERS}loss")):
         announce_once(module, f"local_update: the number in its result is taken as the loss; otherwise {_NAME_THEM}")
         return named | {"loss": unnamed[0]}
     if unnamed:
@@ -118,22 +125,21 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
     return named
 
 
-def _holds_weights(tree: Any, module: nn.Module) -> bool:
-    """Return True if a tensor of a tree has the name or the size of weights, and is not just a statistic.
+def _holds_weights(tree: Any, module: nn.Module, at_least: int = 1) -> bool:
+    """Return True if a tree has the names of weights, the model's size, or `at_least` different sizes of its weights.
 
-    The size of a bias proves nothing, since a vector with one value per class has it too.
+    One such size may be chance: class prototypes are shaped like the last layer. The size of a bias never counts.
     """
     own, parameters = module.state_dict(), list(module.parameters())
     trained = [each for each in parameters if each.requires_grad]
     tensors = [each for each in own.values() if isinstance(each, Tensor)]
     floats = [each for each in tensors if each.is_floating_point()]
     sizes = {each.numel() for each in [each for each in trained if each.ndim > 1] or trained}
-    sizes |= {sum(each.numel() for each in group) for group in (parameters, trained, tensors, floats)}
-    return any(
-        not own.keys().isdisjoint(path) or math.prod(leaf.shape) in sizes
-        for path, leaf in leaves_by_path(tree)
-        if getattr(leaf, "ndim", 0)
-    )
+    totals = {sum(each.numel() for each in group) for group in (parameters, trained, tensors, floats)}
+    found = {path: math.prod(leaf.shape) for path, leaf in leaves_by_path(tree) if getattr(leaf, "ndim", 0)}
+    if any(own.keys() & path for path in found) or totals & {*found.values(), sum(found.values())} - {0}:
+        return True
+    return len(sizes.intersection(found.values())) >= at_least
 
 
 def _foreign_tensor(tree: Any, module: nn.Module, before: Mapping[str, Tensor]) -> str:

@@ -15,6 +15,7 @@ import torch
 from torch import Tensor, nn
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
+from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import named_tensors, storage_of
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.attributes import fingerprint
@@ -33,7 +34,7 @@ from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.global_model import GlobalModel
-from kuiper.learner.user_code.results import NUMBERS, copy_weights, may_hold_weights, read_result
+from kuiper.learner.user_code.results import copy_weights, may_hold_weights, read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.trial import first_calls, norms
 from kuiper.learner.user_code.work import WorkMeter

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from kuiper import random, registry
+from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EXCHANGING, LOCAL_UPDATE, ON_NODES, TRAIN_STEP
 from kuiper.config.bounds.peer_rounds import round_key
@@ -22,7 +23,6 @@ from kuiper.data.source import Batch
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
 from kuiper.learner.user_code.calls import NodeCalls
-from kuiper.learner.user_code.results import NUMBERS
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.learner.user_code.work import TRAINED_SAMPLES
 from kuiper.runtime.build.torch_objects import own_function, plain_optimizers
@@ -51,7 +51,7 @@ def user_step(conf: Mapping[str, Any], allow: Sequence[str], calls: NodeCalls) -
         return plain_optimizers(conf["optimizer"], allow, module)[0]
 
     step = UserUpdate(*arguments, make_optimizer=make_optimizer, max_norm=conf["clip_grad_norm"])
-    step.keep_optimizer(registry.unit(conf) == "step")
+    step.keep_optimizer(not registry.is_federated(conf))
     return step
 
 
@@ -84,10 +84,8 @@ def batches_per_call(conf: Mapping[str, Any], data: Dataset) -> int:
     if epochs := algorithm.get("local_epochs"):
         samples = len(data.train) * (1 - conf["client_holdout"]) / conf["num_workers"]
         return max(1, math.ceil(round(max(epochs, epochs * samples / conf["batch_size"]), 9)))
-    if registry.unit(conf) == "round":
+    if registry.is_federated(conf) or round_key(algorithm):
         return int(algorithm.get("local_steps", DEFAULT_LOCAL_STEPS))
-    if round_key(algorithm):
-        return int(algorithm["local_steps"])
     return int(min(algorithm.get("local_steps") or 1, conf["steps"] or math.inf))
 
 

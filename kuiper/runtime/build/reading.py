@@ -13,10 +13,11 @@ from kuiper.runtime.build import inferred
 
 
 def announce_reading(data: Dataset) -> None:
-    """Log how the user's torch Datasets are read, with one line for all sets and clients that are read alike."""
+    """Log which torch Datasets are cached or read slowly, with one line for all that are read alike."""
     names: dict[str, dict[str, None]] = {}
     for name, source in _torch_sources(data):
-        names.setdefault(source.reading, {})[name] = None
+        if source.reading != "in whole batches":
+            names.setdefault(source.reading, {})[name] = None
     for reading, sets in names.items():
         inferred.log.info("%s samples are read %s", " and ".join(sets), reading)
 

@@ -108,7 +108,7 @@ class _Loop:
         self._builder, self._conf, self._step = builder, builder.conf, builder.user_step
         self._module, self._batches, self._node = module, batches, node
         self._updates = self._step is not None and self._step.facts.gives_update
-        self._in_one_round = registry.unit(self._conf) == "round" and not self._updates
+        self._in_one_round = registry.is_federated(self._conf) and not self._updates
         self._optimizers: list[torch.optim.Optimizer] = []
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
@@ -142,7 +142,7 @@ class _Loop:
         """Begin a step or a round: build what the node gets anew, and seed the generators."""
         own, group = self._step, self._conf["optimizer"]
         needed = "optimizer" in own.facts.takes if own and self._updates else is_torch_optimizer(group)
-        if needed and (step == 1 or registry.unit(self._conf) == "round"):
+        if needed and (step == 1 or registry.is_federated(self._conf)):
             self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
             self._arguments["optimizer"] = self._optimizers[0]
             if self._updates:

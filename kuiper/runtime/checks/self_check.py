@@ -122,7 +122,7 @@ def _once_per_study(builder: Builder, batches: Batches) -> _Verdict:
         entry.values.update(_check(builder, batches)._asdict())
 
     attack = conf["attack"] if _attacks_data(batches) else None
-    objects = json.dumps([registry.unit(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))], sort_keys=True)
+    objects = json.dumps([registry.is_federated(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))], sort_keys=True)
     found = cached(("self-check", series, batches.device.type, objects), digest_of(code, torch.__version__), check)
     return _Verdict(bool(found.values["shortcuts"]), str(found.values["unchecked"]))
 
@@ -289,7 +289,7 @@ class _Trial:
                 for number in range(first, first + steps):
                     numbers = numbers_of(number, learner.trial_batches)
                     theta = theta + learner.updates(theta, nodes, numbers.start, len(numbers), optimizer, 1.0)[0][0]
-            elif registry.unit(self._builder.conf) == "round":
+            elif registry.is_federated(self._builder.conf):
                 theta = theta + learner.updates(theta, nodes, first, steps, optimizer, 1.0)[0][0]
             else:
                 state = optimizer.init(theta)

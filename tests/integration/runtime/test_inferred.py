@@ -58,8 +58,8 @@ def test_a_build_says_how_torch_datasets_are_read(tmp_path):
     conf = {"algorithm": "parameter_server", "num_workers": 2, "steps": 1, "model": "softmax", "dataset": {"_target_": f"{__name__}.three_ways"}}
     report = trial(compose(load(write_spec(tmp_path, "job", conf, 0, allow=[__name__]), simulate=True), True, "run"))
     assert not report["problems"] and not report["warnings"]
-    train, test, validation = report["job"]["inferred"]
-    assert (train, test) == ("train samples are read in whole batches", "test samples are read once, and cached")
+    test, validation = report["job"]["inferred"]
+    assert test == "test samples are read once, and cached"
     assert validation.startswith("validation samples are read one at a time, because list is not a known")
 
 

@@ -11,6 +11,8 @@ import torch
 from torch.nn import functional as F
 from torch.utils.data import DataLoader, Subset
 
+from kuiper._base.score import ACCURACY
+from kuiper.analysis.measures import series
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -145,7 +147,7 @@ def test_returned_weights_must_be_the_modules(result, tmp_path, caplog):
             run(tmp_path, conf)
         return
     assert last_loss(run(tmp_path, conf)) == plain_loop("train")
-    assert ["item 0" in each and "upload" in each for each in warnings_in(caplog)] == [True] * (result == "with masks")
+    assert ["item 0" in each and "upload" in each for each in warnings_in(caplog)] == [True] * result.startswith("with")
     assert events(tmp_path, "step")[-1].get("loss") == (None if result in ("two numbers", "count", "weights alone") else 0.25)
 
 
@@ -232,3 +234,30 @@ def test_local_data_pads_crops_with_black(tmp_path):
 def test_the_workers_of_an_attacker_get_attacked_samples(tmp_path):
     data = local_data(tmp_path, "fixed", attack="label_flip", num_byzantine=1, byzantine=[1], f=0)
     assert [int(y) for _, y in pickle.loads(pickle.dumps(data))] == [2, 1, 0, 2, 1, 0]
+
+
+@pytest.mark.parametrize("kind", ["list", "Tensor", "ndarray"])
+def test_targets_are_attacked_and_have_the_type_of_the_users_own(kind, tmp_path):
+    data = local_data(tmp_path, "", dataset=own("with_targets", kind=kind), attack="label_flip", num_byzantine=1, byzantine=[1], f=0)
+    assert type(data.targets).__name__ == kind and list(data.targets) == [2, 1, 0, 2, 1, 0]
+
+
+def test_targets_are_poisoned_like_the_samples(tmp_path):
+    conf = {"dataset": "digits", "partition": "iid"}
+    data = local_data(tmp_path, "", **conf, attack="backdoor", num_byzantine=1, byzantine=[1], f=0)
+    assert list(data.targets) == [y for _, y in data] != list(local_data(tmp_path, "", **conf).targets)
+
+
+def test_the_prefix_of_a_number_is_not_doubled_and_its_released_name_still_works(tmp_path):
+    steps = events(run(tmp_path, {"local_update": own("prefixed"), "stop_at": {"train_train_step": {"at_least": 2}}}), "step")
+    assert [steps[-1][name] for name in ("train_step", "train_train_x", "train_x")] == [2, 1, 2]
+    assert series("train_train_loss", ACCURACY, [], steps).values == tuple(each["loss"] for each in steps)
+
+
+@pytest.mark.parametrize("conf", [{}, {"local_update": own("prefixed")}])
+@pytest.mark.parametrize("local", ["local_steps", "local_epochs"])
+def test_gossip_with_local_training_counts_in_rounds_or_steps(local, conf, tmp_path, caplog):
+    conf = PEERS | conf | {"algorithm": {"d_psgd": {local: 2}}, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}}
+    (other := tmp_path / "other").mkdir()
+    assert last_loss(run(tmp_path, conf)) == last_loss(run(other, conf | {"rounds": 4, "steps": None}))
+    assert not warnings_in(caplog)
