@@ -6,6 +6,9 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.nn.utils.prune import BasePruningMethod
+from torch.nn.utils.spectral_norm import SpectralNorm
+from torch.nn.utils.weight_norm import WeightNorm
 
 
 def named_tensors(module: nn.Module) -> dict[str, Tensor]:
@@ -23,6 +26,22 @@ def is_persistent(module: nn.Module, name: str) -> bool:
     """Return True if a tensor is part of the module's state dict."""
     layer, attribute = owner(module, name)
     return attribute not in layer._non_persistent_buffers_set
+
+
+class DerivedWeights:
+    """The weights that the hooks of `torch.nn.utils` compute before each forward pass, as pruning does."""
+
+    def __init__(self, module: nn.Module) -> None:
+        hooks: list[Any] = [(layer, hook) for layer in module.modules() for hook in layer._forward_pre_hooks.values()]
+        self._hooks = [each for each in hooks if isinstance(each[1], BasePruningMethod | SpectralNorm | WeightNorm)]
+        self.entries = [(vars(layer), getattr(hook, "_tensor_name", "") or hook.name) for layer, hook in self._hooks]
+
+    def recompute(self) -> None:
+        """Replace the values that another node's forward pass has left."""
+        for layer, hook in self._hooks:
+            was_training, layer.training = layer.training, False  # Spectral normalization must not iterate.
+            hook(layer, ())
+            layer.training = was_training
 
 
 def storage_of(tensor: Tensor) -> int:

@@ -8,6 +8,7 @@ import os
 import re
 import sys
 import time
+from collections import Counter
 from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any
@@ -191,8 +192,8 @@ def nvidia_driver() -> dict[str, Any] | None:
 
 def memory_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | None:
     """Return the bytes of RAM and swap that this process may use; None if the system does not say."""
-    kilobytes = dict(re.findall(r"^(\w+):\s*(\d+)", _text(proc + "/meminfo"), re.MULTILINE))
-    if "MemTotal" not in kilobytes:
+    sizes = memory_sizes(proc + "/meminfo")
+    if "MemTotal" not in sizes:
         return None
     folders = _cgroup_folders("memory", proc, cgroups)
 
@@ -200,9 +201,39 @@ def memory_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | 
         values = [_text(os.path.join(folder, name)).strip() for folder in folders for name in files]
         return min([total, *(int(value) for value in values if value.isdigit())])  # no limit is "max"
 
-    ram = limited(1024 * int(kilobytes["MemTotal"]), "memory.max", "memory.limit_in_bytes")
-    swap = limited(1024 * int(kilobytes.get("SwapTotal", 0)), "memory.swap.max")
+    ram = limited(sizes["MemTotal"], "memory.max", "memory.limit_in_bytes")
+    swap = limited(sizes["SwapTotal"], "memory.swap.max")
     return limited(ram + swap, "memory.memsw.limit_in_bytes")
+
+
+def available_memory(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int:
+    """Return the bytes of RAM that the machine and this process's cgroups have left. Cached files count as free."""
+    left = [memory_sizes(proc + "/meminfo")["MemAvailable"]]
+    for folder in _cgroup_folders("memory", proc, cgroups):
+        for names in (("max", "current"), ("high", "current"), ("limit_in_bytes", "usage_in_bytes")):
+            limit, used = (_text(folder + "/memory." + name).strip() for name in names)
+            if limit.isdigit() and used.isdigit():  # In version 1, the totals with all descendants come last.
+                cached = dict(re.findall(r"((?:in)?active)_file (\d+)", _text(folder + "/memory.stat")))
+                left.append(int(limit) - int(used) + sum(map(int, cached.values())))
+    return min(left)
+
+
+def memory_sizes(path: str) -> Counter[str]:
+    """Return the sizes in a file of /proc in bytes, added up by name."""
+    sizes: Counter[str] = Counter()
+    for name, kilobytes in re.findall(r"(?m)^(\w+):\s*(\d+) kB", _text(path)):
+        sizes[name] += 1024 * int(kilobytes)
+    return sizes
+
+
+def allocated_cores() -> int | None:
+    """Return the cores per host in an allocation of Slurm, PBS, Torque, Grid Engine or LSF; None outside of one."""
+    get = os.environ.get
+    counts = [get(name, "") for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "NCPUS", "PBS_NUM_PPN")]
+    if get("NSLOTS", "").isdigit() and get("NHOSTS", "1").isdigit():
+        counts.append(str(int(get("NSLOTS", "")) // max(1, int(get("NHOSTS", "1")))))
+    counts += [*get("LSB_MCPU_HOSTS", "").split()[1:2], get("LSB_DJOB_NUMPROC", "")]  # A script runs on the first host.
+    return next((int(count) for count in counts if count.isdigit()), None)
 
 
 def cpu_limit(proc: str = "/proc", cgroups: str = "/sys/fs/cgroup") -> int | None:

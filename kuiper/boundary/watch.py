@@ -30,12 +30,12 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from kuiper._base.tensors import same_values
+from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
 from kuiper.boundary.attributes import GENERATORS, generator_state
 
 _VALUES = (int, float, complex, str, bytes, type(None), np.generic)
-_CONSTANT = (*_VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType, logging.Filterer)
+_CONSTANT = (*_VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
 _OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")
@@ -81,7 +81,8 @@ class Watch:
 
     Attributes:
         obstacle: why no check can tell whether the objects have changed; "" if one can.
-        data_bytes: the size of the arrays that were given to `sample`.
+        threaded: the objects that belong to a library's background thread. They are not watched, and a fork, which
+            lacks that thread, must not use them.
         addresses: of the user's other tensors and arrays, with their names.
     """
 
@@ -93,7 +94,7 @@ class Watch:
         ignored: Iterable[tuple[dict[str, Any], str]] = (),
         allow: Collection[str] = (),
     ) -> None:
-        self.obstacle, self.data_bytes = "", 0
+        self.obstacle, self.threaded = "", list[Any]()
         self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
         self._names: list[str] = []
@@ -112,6 +113,7 @@ class Watch:
         self._data_arrays: list[Any] = []
         self._unversioned: list[np.ndarray] = []
         try:
+            self._of_threads = self._held_by_library_threads()
             self._search([_Found(data, "the dataset", True, False)])
             self.sample("an array of the dataset", self._data_arrays)
             self._mark_smallest("an array of the dataset", self._unversioned)
@@ -124,9 +126,8 @@ class Watch:
             self.obstacle = f"your objects cannot be inspected ({type(error).__name__}: {error})"
         for thread in threading.enumerate():
             started = getattr(thread, "_target", None) or getattr(thread, "function", type(thread))
-            if (id(thread) in self._seen and id(thread) not in self._unwatched) or self._is_users(
-                getattr(started, "__module__", None)
-            ):
+            is_used = id(thread) in self._seen and id(thread) not in self._unwatched
+            if (is_used and id(thread) not in self._of_threads) or self._is_users(getattr(started, "__module__", None)):
                 self.obstacle = f"your code uses the thread {thread.name}"
 
     def mark(self, name: str, read: Callable[[], Any]) -> None:
@@ -138,7 +139,6 @@ class Watch:
         dense = [each for each in arrays if not isinstance(each, Tensor) or each.layout is torch.strided]
         tensors = [each for each in dense if isinstance(each, Tensor) and not each.is_inference()]
         largest = list(map(_bits, sorted(dense, key=lambda each: -each.nbytes)[:_SAMPLED_ARRAYS]))
-        self.data_bytes += sum(each.nbytes for each in dense)
         self.mark(name, lambda: list(map(operator.attrgetter("_version"), tensors)))
         self.mark(name, lambda: list(map(_sample, largest)))
 
@@ -156,6 +156,17 @@ class Watch:
             if not (_equal(now := read(), first) or _same(now, first)):
                 return name
         return ""
+
+    def _held_by_library_threads(self) -> set[int]:
+        """Return the ids of the running threads whose class is a library's, and of the instances that they hold."""
+        held, shared = set(), (ModuleType, logging.Filterer)
+        waiting: list[Any] = [each for each in threading.enumerate() if _package(each) not in LIBRARIES]
+        for each in waiting:
+            is_instance = hasattr(each, "__dict__") and not (callable(each) or isinstance(each, shared))
+            if is_instance and id(each) not in held and not self._is_users(type(each).__module__):
+                held.add(id(each))
+                waiting += vars(each).values()
+        return held
 
     def _mark_smallest(self, name: str, arrays: list[np.ndarray]) -> None:
         arrays = sorted(arrays, key=lambda each: each.nbytes)
@@ -195,9 +206,12 @@ class Watch:
             yield from self._visit_array(found)
         elif kind in _CONTAINERS:
             yield from self._items(found)
-        elif kind.__module__.partition(".")[0] == "kuiper" and not issubclass(kind, nn.Module):
+        elif issubclass(kind, logging.Filterer) and not self._is_users(kind.__module__):
+            parts = [vars(value).get(key) for key in ("handlers", "filters", "formatter", "buffer", "queue", "stream")]
+            yield from (_Found(each, name, False, True) for each in parts if type(each) is not io.TextIOWrapper)
+        elif _package(value) == "kuiper" and not issubclass(kind, nn.Module):
             yield from (_Found(each, name, is_data, False) for each in getattr(value, "__dict__", {}).values())
-        elif is_watched or kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
+        elif is_watched or _package(value) not in sys.stdlib_module_names:
             self._unwatched.discard(id(value))
             yield from self._visit_instance(found._replace(is_watched=True))
 
@@ -244,13 +258,15 @@ class Watch:
             self.addresses[_bits(value).ctypes.data] = name
             if isinstance(value, Tensor) and value.is_leaf:
                 self.mark(name, lambda: (value.requires_grad, id(value.grad), value.is_inference() or value._version))
-                self.obstacle = f"{name} is in shared memory" if value.is_shared() else ""
+                self.obstacle = f"{name} is in shared memory" if storage_of(value) and value.is_shared() else ""
                 yield found._replace(value=value.grad)
 
     def _visit_instance(self, found: _Found) -> Iterator[_Found]:
         value, name = found.value, found.name.removesuffix(".")
         kind = type(value)
-        if issubclass(kind, GENERATORS):
+        if id(value) in self._of_threads:
+            self.threaded.append(value)
+        elif issubclass(kind, GENERATORS):
             self.mark(name, partial(generator_state, value))
             if issubclass(kind, np.random.Generator):
                 yield found._replace(value=getattr(value.bit_generator, "seed_seq", None))
@@ -314,6 +330,10 @@ class Watch:
         yield from (_Found(each, name, is_data, is_watched) for each in items)
 
 
+def _package(instance: Any) -> str:
+    return type(instance).__module__.partition(".")[0]
+
+
 def _global_hooks() -> list[Any]:
     """Return the tables of the hooks that PyTorch calls for every module or optimizer."""
     owners = [vars(sys.modules[name]) for name in ("torch.nn.modules.module", "torch.optim.optimizer")]
@@ -363,6 +383,9 @@ def _sample(array: np.ndarray) -> bytes:
 
 def _checksum(value: Tensor | np.ndarray) -> tuple[Any, ...]:
     """Return the CRC of a small array. Of a large one, return a sample, and sums of its bits by column."""
+    if isinstance(value, Tensor) and value.layout is not torch.strided:
+        entries = value.detach().to_sparse_coo()
+        return _checksum(entries._indices()), _checksum(entries._values())
     if (array := _bits(value)).nbytes <= _SMALL_BYTES:
         return array.shape, zlib.crc32(array.tobytes())
     raw = array.ravel("K").view(np.uint8)
@@ -382,7 +405,7 @@ def _same(now: Any, before: Any) -> bool:
     if now is before:
         return True
     if isinstance(now, Tensor) and isinstance(before, Tensor):
-        return not now.requires_grad and same_values(now, before)
+        return not now.requires_grad and now.layout is before.layout is torch.strided and same_values(now, before)
     if isinstance(now, np.ndarray) and isinstance(before, np.ndarray):
         return now.dtype == before.dtype and np.array_equal(now, before)
     if isinstance(now, Mapping) and isinstance(before, Mapping):

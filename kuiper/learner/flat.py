@@ -16,7 +16,7 @@ from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.pieces import Sink, is_aligned
-from kuiper._base.tensors import named_tensors, owner
+from kuiper._base.tensors import DerivedWeights, named_tensors, owner
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.guard import FrozenGuard
 from kuiper.boundary.seeding import seed_with_gpu
@@ -216,6 +216,7 @@ class FlatModel:
             else:
                 tensor.data = view  # not the view itself: autograd counts the writes to each of them apart
         self._owners = {name: owner(self.module, name) for name in self._copies if name not in self.trainable}
+        self._derived = DerivedWeights(self.module)
         self.parts = [views[name] for name in self.trainable]
         self._views = [(held[name], view) for name, view in views.items() if name not in self._copies]
         viewed = [name for name in views if name not in self._copies and name not in self.trainable]
@@ -281,6 +282,7 @@ class FlatModel:
             if tensor.grad_fn is not None:
                 tensor.detach_()
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
+        self._derived.recompute()
 
     def reattach(self) -> None:
         """Make tensors views into theta again, with their values, after user code has assigned them or `.data`."""

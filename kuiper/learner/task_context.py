@@ -12,13 +12,14 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from kuiper._base.tensors import named_tensors, owner, same_values
+from kuiper._base.tensors import DerivedWeights, named_tensors, owner, same_values
 from kuiper.boundary.seeding import global_states, set_global_states
 from kuiper.boundary.watch import Watch
 from kuiper.learner.engines.builtin import Batched, Sequential
 from kuiper.learner.engines.poisoned import Poisoned
 from kuiper.learner.learner import Learner
 from kuiper.learner.peer_code import PeerCode
+from kuiper.learner.pool.output import configured_loggers, logging_settings
 from kuiper.learner.pool.tasks import Task
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.optim import Optimizer
@@ -63,16 +64,18 @@ class TaskContext:
         if self._adversary.acts_on in _IN_TASKS:
             roots["attack"] = [self._adversary.attack, batches.poisoning]
         roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}
+        roots["a logger"] = configured_loggers()
         frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter)]
         parameters = list(model.module.parameters())
         loaded: list[Any] = [*model.trainable.values(), *model.statistics.values()]
-        ignored = [(vars(layer), "training") for layer in model.module.modules()]
+        ignored = [(vars(layer), "training") for layer in model.module.modules()] + DerivedWeights(model.module).entries
         for layer, name in (owner(model.module, name) for name in model.statistics):  # `forward` may assign them
             ignored += [(table, name) for table in (vars(layer), layer._buffers) if name in table]
             loaded += [layer.num_batches_tracked] if isinstance(layer, _BatchNorm) else []
         if (global_model := roots.get("global_model")) is not None:
             loaded += named_tensors(global_model).values()
             ignored += [(vars(layer), "training") for layer in global_model.modules()]
+            ignored += DerivedWeights(global_model).entries
         watch = Watch(
             roots,
             self._learner.data,
@@ -85,6 +88,7 @@ class TaskContext:
         watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
         watch.mark("the set of imported modules", lambda: len(sys.modules))
         watch.mark("a setting of PyTorch or of the process", _process_settings)
+        watch.mark("the configuration of logging", logging_settings)
         watch.mark("wandb.config", _wandb_config)
         for each in (model, batches, self._optimizer):  # A subclass of an algorithm may assign these.
             names = [name for name in getattr(each, "__dict__", ()) if not name.startswith("_") and name != "seeds"]
@@ -110,9 +114,9 @@ class TaskContext:
         after = self._generators = global_states()
         keyed = 0 if model.seeds == seeds else len(before) if model.seeds_all else 1
         if after[keyed:] != before[keyed:]:
-            raise NeedsOneProcess("your code draws random numbers that depend on earlier batches")
+            raise NeedsOneProcess("a step draws random numbers that depend on earlier batches")
         if tensors and not all(map(same_values, [model.theta, *model.statistics.values()], tensors)):
-            raise NeedsOneProcess("your code changes the model while it is evaluated")
+            raise NeedsOneProcess("the model changes while it is evaluated")
         generators = pickle.dumps(after[:keyed])  # The pool's pickler would look at each of their 625 numbers.
         kept = states.written, model.step.give_back(), model.messages.give_back()
         return result, (*kept, generators, self._adversary.has_changed)

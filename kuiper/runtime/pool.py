@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import logging
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
@@ -18,6 +19,8 @@ from kuiper.learner.task_context import TaskContext
 from kuiper.runtime.build import Builder, inferred
 from kuiper.runtime.cores import Cores
 
+log = logging.getLogger(__name__)
+
 
 @contextmanager
 def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules: Collection[str]) -> Iterator[None]:
@@ -31,14 +34,16 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     if cores is None or not job.in_process or setting in (None, 1):
         yield
         return
+    # A study's jobs usually have one core each, which its summary need not repeat.
+    explain = (log if setting == "auto" and builder.config["job"].get("series") else inferred.log).info
     if reason := _obstacle(job, cores, setting == "auto"):
-        _announce(f"one process computes, because {reason}")
+        explain("pool: one process computes, because %s", reason)
         yield
         return
     context = TaskContext(
         job.learner, job.optimizer, builder.config["job"]["allow"], earlier_modules, builder, job.peer_code
     )
-    processes = cores.processes if setting == "auto" else lambda shared_bytes: int(setting)
+    processes = cores.processes if setting == "auto" else lambda *memory: int(setting)
     try:
         pool = model.pool = Pool(context, processes, setting != "auto", _announce)
     except OSError as error:
@@ -52,7 +57,7 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     finally:
         model.pool, reason = Runner(), pool.close(cores.limit)
     if reason:
-        _announce(f"one process has computed, because {reason}")
+        explain("pool: one process has computed, because %s", reason)
 
 
 def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:

@@ -8,7 +8,7 @@ from kuiper.runtime import cores
 if "KUIPER_RUN" in os.environ:
     pace.SHORTEST_CALL = pool.WARM_UP_SECONDS = 0.0
     pace._GAIN = float("inf")
-    cores.Cores.processes, cores.Cores.count = lambda self, shared_bytes: 2, property(lambda self: 2)
+    cores.Cores.processes, cores.Cores.count = lambda self, *memory: 2, property(lambda self: 2)
 
 
 def constant(step, steps):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import shutil
-import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import timeouts
 from kuiper.agent.processes import usable_cores
-from kuiper.agent.survey import cpu_limit
+from kuiper.agent.survey import allocated_cores, cpu_limit
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
@@ -90,9 +89,8 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prep
     if len(config["processes"]) > 1:
         return 1
     conf = config["conf"]
-    by_cores = max(
-        1, min(len(usable_cores()), cpu_limit() or sys.maxsize) // (conf["threads"] * (fixed_pool(conf) or 1))
-    )
+    cores = min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))
+    by_cores = max(1, cores // (conf["threads"] * (fixed_pool(conf) or 1)))
     return min(by_cores, jobs_that_fit(spec, config, hosts) or by_cores)
 
 

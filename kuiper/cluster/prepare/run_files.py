@@ -236,6 +236,8 @@ def agent_order(
     }  # fmt: skip
     if process.device == "cpu":  # other processes choose among the visible GPUs themselves
         env["CUDA_VISIBLE_DEVICES"] = ""
+    if config["job"]["mode"] == "simulate":  # OpenMP would bind all processes of a pool or a study to the same core
+        env["OMP_PROC_BIND"] = "false"
     # the same bits on every x86 processor, also if the submitter's is of another kind
     if process.host != LOCAL or platform.machine() in ("x86_64", "AMD64"):
         env["ATEN_CPU_CAPABILITY"] = os.environ.get("ATEN_CPU_CAPABILITY", "avx2")

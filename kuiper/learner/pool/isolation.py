@@ -12,7 +12,7 @@ import stat
 import sys
 import traceback
 import warnings
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import reduce
 from pathlib import Path
@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 
 from kuiper._base.user_code import is_own
 from kuiper.learner.pool.memory import memory_file
+from kuiper.learner.pool.output import Output, file_handlers
 
 _PR_SET_PDEATHSIG = 1
 _WRITES, _CONNECTS, _STARTS = "writes a file", "uses the network", "starts a process"
@@ -38,11 +39,15 @@ class Isolation:
     Args:
         parent: its pid.
         kept: the file descriptors that stay as they are.
+        threaded: see `Watch`.
         refuse: ends the worker, and tells the parent why it has to compute the tasks itself.
     """
 
-    def __init__(self, parent: int, kept: Collection[int], refuse: Callable[[str], NoReturn]) -> None:
+    def __init__(
+        self, parent: int, kept: Collection[int], threaded: Iterable[Any], refuse: Callable[[str], NoReturn]
+    ) -> None:
         self._refuse = refuse
+        self._output: Output = []
         if ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL):
             refuse("this system cannot end a process together with its parent")
         if os.getppid() != parent:
@@ -58,21 +63,33 @@ class Isolation:
             Path("/proc/self/oom_score_adj").write_text("1000")
         gc.freeze()
         self._separate_files(kept)
-        self._intercept_effects()
+        self._intercept_effects(threaded)
 
-    def printed(self) -> list[tuple[int, bytes]]:
-        """Return what was written to the standard streams since the last call, by file descriptor."""
+    def printed(self) -> Output:
+        """Return what was printed and logged since the last call."""
+        self._collect()
+        output, self._output = self._output, []
+        return output
+
+    def _emit(self, handler: logging.Handler, record: logging.LogRecord) -> None:
+        self._collect()
+        try:
+            self._output.append((id(handler), handler.format(record)))
+        except Exception:
+            handler.handleError(record)
+
+    def _collect(self) -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         if (sent := signal.sigtimedwait([signal.SIGTERM], 0)) and sent.si_pid == os.getpid():
             self._refuse("a library refuses to run in a fork")  # Numba signals this, and skips its parallel loop.
         if os.fstat(self._others).st_size:
-            self._refuse("your code writes to an open file")
+            self._refuse("a step writes to an open file")
         found = [(number, os.pread(number, size, 0)) for number in self._streams if (size := os.fstat(number).st_size)]
         for number, _ in found:
             os.ftruncate(number, 0)
             os.lseek(number, 0, os.SEEK_SET)
-        return found
+        self._output += found
 
     def _separate_files(self, kept: Collection[int]) -> None:
         """Give files that are open for reading a position of their own, and divert what is written to any other."""
@@ -94,7 +111,7 @@ class Isolation:
             os.dup2(own, number)
             os.close(own)
 
-    def _intercept_effects(self) -> None:
+    def _intercept_effects(self, threaded: Iterable[Any]) -> None:
         """Refuse before the first effect. Warnings count too, since each process would give its own first one."""
 
         def refusing(effect: str) -> Callable[..., NoReturn]:
@@ -106,11 +123,15 @@ class Isolation:
             if event == "open" and arguments[2] & os.O_ACCMODE != os.O_RDONLY and arguments[0] != os.devnull:
                 refusing(_WRITES)()
 
-        def make_record(name: str, level: int, *args: Any, **kwargs: Any) -> logging.LogRecord:
-            if level >= logging.WARNING or str(name).startswith("kuiper"):
-                refusing("logs a warning")()
-            return usual_record(name, level, *args, **kwargs)
+        def make_record(name: str, level: int, path: str, *args: Any, **kwargs: Any) -> logging.LogRecord:
+            if (level >= logging.WARNING or str(name).startswith("kuiper")) and not is_own(Path(path)):
+                self._refuse(f"{name} logs a warning")
+            return usual_record(name, level, path, *args, **kwargs)
 
+        for handler in file_handlers().values():
+            handler.__class__ = _subclass(handler, emit=lambda handler, record: self._emit(handler, record))
+        for each in threaded:
+            each.__class__ = _subclass(each, __getattribute__=refusing("needs a background thread"))
         usual_record, sys.dont_write_bytecode = logging.getLogRecordFactory(), True
         logging.setLogRecordFactory(make_record)
         warnings.showwarning = refusing("gives a warning")
@@ -127,6 +148,10 @@ class Isolation:
         if owner is None or not hasattr(owner, name):
             self._refuse(f"this version of {library} has no {module}.{path}")
         setattr(owner, name, replacement)
+
+
+def _subclass(instance: Any, **methods: Callable[..., Any]) -> type:
+    return type(type(instance).__name__, (type(instance),), methods)
 
 
 def _is_inherited(number: int) -> bool:

@@ -21,11 +21,13 @@ class Pace:
     Attributes:
         seconds: per unit of size in one process; None until it is measured.
         failures: the number of attempts in a row that have failed, or have not paid.
+        stage: the number of workers that may compute such tasks before their memory is measured again.
     """
 
     def __init__(self) -> None:
         self.seconds: float | None = None
         self.failures = self._rest = self._losses = 0
+        self.stage = 2
 
     def is_due(self, size: float, is_forced: bool) -> bool:
         """Return True if workers should get a call of this size. `is_forced` ignores its time."""

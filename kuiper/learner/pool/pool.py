@@ -18,14 +18,16 @@ from torch import Tensor
 from kuiper.boundary.watch import Watch
 from kuiper.learner.pool.codec import Codec
 from kuiper.learner.pool.memory import SharedMemory
+from kuiper.learner.pool.output import write
 from kuiper.learner.pool.pace import SHORTEST_CALL, SHORTEST_TASK, Pace, chunks
 from kuiper.learner.pool.tasks import Runner, Task
-from kuiper.learner.pool.workers import NeedsOneProcess, Workers
+from kuiper.learner.pool.workers import Answer, NeedsOneProcess, Workers
 
 log = logging.getLogger(__name__)
 
 WARM_UP_SECONDS = 0.5
 """Work that could be shared, after which an automatic pool starts its workers."""
+_GROWTH = 4
 _TASKS_AHEAD = 8
 """Tasks per process that are taken from an iterator at once."""
 
@@ -61,13 +63,13 @@ class Pool(Runner):
     Workers are forked again after that, and whenever this process has changed such an object itself.
 
     Args:
-        processes: returns how many workers may be busy now, given the bytes of data that they would share.
+        processes: returns how many workers may be busy now, given the `peak_bytes` and `inherited_bytes` of `Workers`.
         is_forced: True to use workers whether or not that is faster.
         announce: tells the user how many processes compute, or why only one does.
     """
 
     def __init__(
-        self, context: Context, processes: Callable[[int], int], is_forced: bool, announce: Callable[[str], None]
+        self, context: Context, processes: Callable[..., int], is_forced: bool, announce: Callable[[str], None]
     ) -> None:
         self._context, self._processes, self._is_forced, self._announce = context, processes, is_forced, announce
         self._memory, self._pid = SharedMemory(), os.getpid()
@@ -82,7 +84,7 @@ class Pool(Runner):
     def width(self) -> int:
         if self._most > 1 and os.getpid() == self._pid:
             with self._falling_back():
-                return min(self._most, self._processes(self._watch.data_bytes))
+                return min(self._most, self._processes(self._workers.peak_bytes, self._workers.inherited_bytes))
         return 1
 
     def split(self, kind: str, count: int, size: float = 1.0, unit: int = 1) -> list[slice]:
@@ -176,8 +178,8 @@ class Pool(Runner):
         except Exception as error:
             raise NeedsOneProcess(str(error)) from error
         try:
-            self._fork(min(len(tasks), self.width()))
-            answers = dict(zip(order, self._workers.run(encoded, self.width), strict=True))
+            self._end_outdated_workers()
+            answers = dict(zip(order, self._run_in_stages(pace, encoded), strict=True))
         except BaseException as error:
             self._workers.close()
             if isinstance(error, OSError):
@@ -192,14 +194,27 @@ class Pool(Runner):
             result, changes = self._codec.loads(answer.result)
             self._context.commit(changes)
             results.append(result)
-            _print(answer.printed)
+            write(answer.printed)
         size, computing = sum(task.size for task in tasks), sum(answer.seconds for answer in answers.values())
         pace.note_pooled(size, perf_counter() - began, computing, self._is_forced)
-        self._say("", f"up to {self.width()} processes compute; `pool: null` uses one")
+        self._say("", f"up to {max(2, self.width())} processes compute; `pool: null` uses one")
         return results
 
-    def _fork(self, count: int) -> None:
-        """Make sure that so many workers have the objects that this process has now."""
+    def _run_in_stages(self, pace: Pace, tasks: list[bytes]) -> list[Answer]:
+        """Give a new kind of task to a few workers first. Their memory decides how many more can follow."""
+        answers: list[Answer] = []
+        while left := tasks[len(answers) :]:
+            count = min(len(left), self.width())
+            if count > pace.stage and not self._is_forced:
+                count, left = pace.stage, left[: pace.stage]
+            self._workers.grow(count, self._watch.threaded)
+            answers += self._workers.run(left, self.width)
+            self._workers.close(keep=self.width())
+            pace.stage = max(pace.stage, _GROWTH * count)
+        return answers
+
+    def _end_outdated_workers(self) -> None:
+        """Make sure that all workers will have the objects that this process has now."""
         if not self._workers or self._watch.changed() or self._inherited != len(self._codec.inherited):
             self._workers.close()
             self._watch, self._inherited = self._context.watch(), len(self._codec.inherited)
@@ -209,15 +224,11 @@ class Pool(Runner):
                     raise NeedsOneProcess(f"{name} keeps an update that is in shared memory")
         if self._watch.obstacle:
             raise NeedsOneProcess(self._watch.obstacle)
-        try:
-            self._workers.grow(count)
-        except OSError as error:
-            raise NeedsOneProcess(f"the system refuses more ({error.strerror})") from error
 
     def _compute(self, encoded: bytes) -> bytes:
         computed = self._context.run(*self._codec.loads(encoded))
         if name := self._watch.changed():
-            raise NeedsOneProcess(f"your code changes {name}")
+            raise NeedsOneProcess(f"a step changes {name}")
         return self._codec.dumps(computed)
 
     def _say(self, subject: str, text: str) -> None:
@@ -229,11 +240,3 @@ class Pool(Runner):
 def system_failure(error: OSError) -> str:
     """Return the reason for using one process after a system error."""
     return f"a system call has failed ({error})"
-
-
-def _print(printed: list[tuple[int, bytes]]) -> None:
-    for number, text in printed:
-        sys.stdout.flush()
-        sys.stderr.flush()
-        with open(number, "wb", closefd=False) as stream:
-            stream.write(text)

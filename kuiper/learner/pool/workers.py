@@ -13,13 +13,17 @@ from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
 from time import perf_counter
-from typing import NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
+from kuiper.agent.survey import memory_sizes
 from kuiper.learner.pool.isolation import Isolation
+from kuiper.learner.pool.output import Output
 
 STALL_SECONDS = 30.0
 """Workers that use no CPU for so long are taken to wait for a thread or a lock that the fork has left behind."""
 _OMP_PAUSE_HARD = 2
+_MEASURING = 0.01
+"""The fraction of its time in which a worker measures its memory."""
 
 
 class NeedsOneProcess(Exception):
@@ -27,11 +31,12 @@ class NeedsOneProcess(Exception):
 
 
 class Answer(NamedTuple):
-    """A task's encoded result, what it has printed by file descriptor, and its time."""
+    """A task's encoded result, its output, its time, and the result of `_memory` in its worker."""
 
     result: bytes
-    printed: list[tuple[int, bytes]]
+    printed: Output
     seconds: float
+    memory: tuple[int, int]
 
 
 class Workers:
@@ -43,18 +48,21 @@ class Workers:
 
     Attributes:
         lost: the number of workers that have died.
+        peak_bytes: the most private memory that any worker has needed.
+        inherited_bytes: the memory that each worker still shares with this process, by pid.
     """
 
     def __init__(self, compute: Callable[[bytes], bytes], kept: Sequence[int]) -> None:
         self._compute, self._kept = compute, kept
         self._pids: dict[Connection, int] = {}
-        self.lost = 0
+        self.lost = self.peak_bytes = 0
+        self.inherited_bytes: dict[int, int] = {}
 
     def __len__(self) -> int:
         return len(self._pids)
 
-    def grow(self, count: int) -> None:
-        """Fork workers until there are `count`.
+    def grow(self, count: int, threaded: Sequence[Any]) -> None:
+        """Fork workers until there are `count`. See `Watch` for `threaded`.
 
         Raises:
             OSError: the system refuses another process.
@@ -67,8 +75,8 @@ class Workers:
             (here, there), parent = Pipe(), os.getpid()
             with there:
                 if not (pid := os.fork()):
-                    self._serve(there, parent)
-            self._pids[here] = pid
+                    self._serve(there, parent, threaded)
+            self._pids[here], self.inherited_bytes[pid] = pid, sys.maxsize
 
     def run(self, tasks: Sequence[bytes], at_once: Callable[[], int]) -> list[Answer]:
         """Give each task to the next free worker. The task of a worker that dies goes to another.
@@ -104,39 +112,53 @@ class Workers:
                 if isinstance(answer, str):
                     raise NeedsOneProcess(answer)
                 answers[busy.pop(link)] = answer
+                peak, self.inherited_bytes[self._pids[link]] = answer.memory
+                self.peak_bytes = max(self.peak_bytes, peak)
         return [answers[index] for index in range(len(tasks))]
 
-    def close(self) -> None:
-        """End all workers, and wait until they are gone."""
-        for pid in self._pids.values():
+    def close(self, keep: int = 0) -> None:
+        """End all workers but the first `keep`, and wait until they are gone."""
+        for pid in list(self._pids.values())[keep:]:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        for link in list(self._pids):
+        for link in list(self._pids)[keep:]:
             self._end(link)
 
     def _end(self, link: Connection) -> None:
         link.close()
+        del self.inherited_bytes[self._pids[link]]
         with suppress(ChildProcessError):
             os.waitpid(self._pids.pop(link), 0)
 
     def _cpu_times(self) -> list[list[str]]:
         return [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13] for pid in self._pids.values()]
 
-    def _serve(self, link: Connection, parent: int) -> NoReturn:
+    def _serve(self, link: Connection, parent: int, threaded: Sequence[Any]) -> NoReturn:
         def refuse(reason: str) -> NoReturn:  # It raises nothing, since the user's code could catch that.
             with suppress(OSError):
                 link.send_bytes(pickle.dumps(reason))
             os._exit(0)
 
         try:
-            isolation = Isolation(parent, [*self._kept, link.fileno()], refuse)
+            isolation = Isolation(parent, [*self._kept, link.fileno()], threaded, refuse)
+            measure_at = 0.0
             while True:
                 task, began = link.recv_bytes(), perf_counter()
                 result = self._compute(task)
-                link.send_bytes(pickle.dumps(Answer(result, isolation.printed(), perf_counter() - began)))
+                if (ended := perf_counter()) >= measure_at:
+                    memory = _memory()
+                    measure_at = ended + (perf_counter() - ended) / _MEASURING
+                link.send_bytes(pickle.dumps(Answer(result, isolation.printed(), ended - began, memory)))
         except NeedsOneProcess as reason:
             refuse(str(reason))
         except BaseException as error:  # The parent repeats the task, and so raises it with the user's own frames.
             refuse(f"another process got {type(error).__name__}: {error!s:.200}")
         finally:
             os._exit(0)
+
+
+def _memory() -> tuple[int, int]:
+    """Return the private bytes of this process at its peak, and the bytes that it shares with its parent."""
+    status = memory_sizes("/proc/self/status")
+    private = (memory_sizes("/proc/self/smaps_rollup") or memory_sizes("/proc/self/smaps"))["Private_Dirty"]
+    return private + max(0, status["VmHWM"] - status["VmRSS"]), status["RssAnon"] - private

@@ -7,7 +7,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from kuiper._base.tensors import named_tensors, owner
+from kuiper._base.tensors import DerivedWeights, named_tensors, owner
 from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import Flags, Snapshot
 
@@ -19,6 +19,7 @@ class GlobalModel:
         self.module = frozen_copy(module)
         self._flags, self._snapshot = Flags(self.module), Snapshot(self.module, values=False)
         self._attributes = Objects({"global_model": self.module}, self.module)
+        self._derived = DerivedWeights(self.module)
         originals = named_tensors(module)
         own = [name for name, each in named_tensors(self.module).items() if each is not originals[name]]
         self._places = [(owner(self.module, name)[0], *owner(module, name)) for name in own]
@@ -33,6 +34,7 @@ class GlobalModel:
         for layer, original, name in self._places:
             if (own := getattr(layer, name)).shape == (values := getattr(original, name)).shape:  # A cache may grow.
                 own.detach().copy_(values.detach())
+        self._derived.recompute()
         return self.module
 
 

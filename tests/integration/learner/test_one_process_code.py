@@ -1,13 +1,14 @@
 """Code that works only in one process gives the result, output and files of one process, whatever `pool` is."""
 
 import json
+import os
 import textwrap
 from typing import NamedTuple
 
 import pytest
 
 from tests.support import forked
-from tests.support.jobs import trajectory, write_spec
+from tests.support.jobs import manager, trajectory, write_spec
 
 MINE = """
 import itertools, logging, os, queue, random, threading, warnings
@@ -93,7 +94,48 @@ def update(model, batches, optimizer, node, step, global_model, train=update):
     {}
     return train(model, batches, optimizer, global_model(X).sum().item(), step)
 """ + factor("return node")
+LOG = """
+import logging.handlers
+LOG, HANDLER = logging.getLogger("mine"), {}
+HANDLER.setFormatter(logging.Formatter("%(levelname)s %(funcName)s %(message)s"))
+LOG.setLevel("INFO")
+LOG.addHandler(HANDLER)
+LOG.addHandler(logging.StreamHandler())
+def server(model, clients, step):
+    LOG.info("said by the server")
+    LOG.setLevel("DEBUG" if step > 5 else "INFO")
+"""
+LOG_FILE = LOG.format("logging.FileHandler(HERE / 'written')")
+LOGS = "print('said first')\nLOG.warning('said %d%% %s', node, model)\nLOG.debug('said %d', step)\nprint('said last')\n"
+BOARD = """
+from torch.utils.tensorboard import SummaryWriter
+WRITER = SummaryWriter(HERE / "board")
+def server(model, clients, step):
+    WRITER.add_scalar("norm", model.bias.norm(), step)
+    if step == 9:
+        WRITER.flush()
+        print("said", sum(path.read_bytes().count(b"norm") for path in HERE.glob("board/*")))
+"""
+DERIVED = """
+from torch.nn import Linear, utils
+from torch.nn.utils import prune
+def Net():
+    return torch.nn.Sequential(utils.weight_norm(Linear(4, 4)), utils.spectral_norm(Linear(4, 4)), prune.l1_unstructured(Linear(4, 3), "weight", 0.5))
+def check(model):
+    assert torch.equal(model[2].weight, model[2].weight_orig * model[2].weight_mask)
+"""
 WAYS = {
+    "log file": Way(factor(LOGS + "return 0", LOG_FILE), None, SERVER),
+    "rotating log file": Way(factor(LOGS + "return 0", LOG.format("logging.handlers.RotatingFileHandler(HERE / 'written', 'a', 900, 1, delay=True)")), None, SERVER),
+    "log of a discarded step": Way(factor(LOGS + "SEEN.extend([node] * (node > 3))\nreturn 0", LOG_FILE + "SEEN = []"), "mine.SEEN", SERVER),
+    "log in memory": Way(factor(LOGS + "return len(HANDLER.buffer) / 7", LOG.format("logging.handlers.BufferingHandler(999)")), "changes"),
+    "log level that clients set": Way(factor(LOGS + "LOG.setLevel(8 + node)\nreturn 0", LOG_FILE), "logging"),
+    "TensorBoard on the server": Way(BOARD, None, SERVER),
+    "TensorBoard on clients": Way(factor("for _ in range(20):\n    WRITER.add_scalar('norm', node, step)\nreturn 0", BOARD), "thread", SERVER),
+    "weights that hooks compute": Way(DERIVED + TEACHER.format("step > 2 and (check(model), check(global_model))"), None, SERVER),
+    "sparse globals": Way(factor("return (COO @ CSR.to_dense() @ X[0])[0]", "COO, CSR = X[:4].to_sparse(), X[:4].to_sparse_csr()\n"
+        "def server(model, clients, step):\n    global COO\n    COO = torch.eye(4).roll(step, 0).to_sparse()"), None, SERVER),
+    "sparse global that clients write": Way(factor("return COO._values().data.mul_(0.9).sum()", "COO = X.to_sparse()"), "mine.COO"),
     "global dict by client": Way(factor("SEEN[node] = SEEN.get(node, 0) + 0.3\nreturn SEEN[node]", "SEEN = {}"), "mine.SEEN"),
     "global number": Way(factor("global CALLS\nCALLS += 1\nreturn CALLS / 7", "CALLS = 0"), "mine.CALLS"),
     "global array": Way(factor("TABLE[node, 5] += 0.3\nreturn TABLE[:, 5].sum()", "TABLE = np.zeros((6, 50_000))"), "mine.TABLE"),
@@ -232,6 +274,13 @@ def test_a_state_dict_has_nothing_of_the_node_that_trained_before(buffers, tmp_p
     way = Way(code, None, {"buffers": buffers, "rounds": 4})
     (alone, _), (pooled, said) = (outcome(tmp_path / str(pool), way, pool) for pool in (None, 2))
     assert pooled == alone and set(alone[1]) == {"said 0"} and "because" not in said
+
+
+def test_openmp_does_not_bind_all_workers_to_one_core(tmp_path, monkeypatch, cold):
+    monkeypatch.setenv("OMP_PROC_BIND", "true")
+    (tmp_path / "mine.py").write_text(MINE + factor(f"assert os.sched_getaffinity(0) == {os.sched_getaffinity(0)}\nreturn 0"))
+    spec = write_spec(tmp_path, "job", CONF | {"pool": 2, "rounds": 3, "schedule": "constant"}, 0, allow=["mine"])
+    assert manager("submit", str(spec), "--simulate", "--follow").returncode == 0
 
 
 def test_an_exception_in_a_worker_shows_the_users_line(tmp_path):

@@ -2,6 +2,7 @@
 
 import errno
 import logging
+import mmap
 import os
 import sys
 import threading
@@ -13,7 +14,7 @@ import numpy as np
 import pytest
 import torch
 
-from kuiper.agent.survey import cpu_limit
+from kuiper.agent.survey import available_memory, cpu_limit
 from kuiper.aggregation.sums import partial_sum
 from kuiper.learner import learner as learner_module
 from kuiper.learner.pool import pace, workers
@@ -34,7 +35,7 @@ SGD_ = SGD(0.2, momentum=0.9)
 def pooled():
     """A learner with two workers, and what its pool announces."""
     ours, said = learner(dense(0.2), eval_batch_size=16), []
-    pool = ours.model.pool = Pool(TaskContext(ours, SGD_, (), set(sys.modules), None), lambda _: 2, True, said.append)
+    pool = ours.model.pool = Pool(TaskContext(ours, SGD_, (), set(sys.modules), None), lambda *_: 2, True, said.append)
     yield ours, said
     pool.close()
 
@@ -153,10 +154,11 @@ def test_workers_get_no_short_call_and_fewer_chances_after_each_loss():
 def eight_cores(monkeypatch, tmp_path):
     monkeypatch.setattr(cores, "usable_cores", lambda: list(range(8)))
     monkeypatch.setattr(cores, "cpu_limit", lambda: None)
-    monkeypatch.setattr(cores, "_available_memory", lambda: 1 << 50)
+    monkeypatch.setattr(cores, "available_memory", lambda: 1 << 50)
+    monkeypatch.setattr(cores, "_cpu_seconds_of_others", lambda workers: 0)
     monkeypatch.setattr(cores, "LOOK_SECONDS", 0)
     monkeypatch.setenv("SLURM_JOB_ID", str(tmp_path))
-    for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE"):
+    for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "NCPUS", "PBS_NUM_PPN", "NSLOTS", "NHOSTS", "LSB_MCPU_HOSTS", "LSB_DJOB_NUMPROC"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -164,7 +166,7 @@ def eight_cores(monkeypatch, tmp_path):
 def test_jobs_share_the_cores_and_the_last_ones_take_over(eight_cores, threads):
     jobs = [cores.Cores(threads) for _ in range(8 // threads)]
     while jobs:
-        shares = [[job.processes(0) for _ in range(2)][-1] for job in jobs]
+        shares = [[job.processes(0) for job in jobs] for _ in range(2)][-1]
         assert shares == [8 // threads // len(jobs)] * len(jobs)
         for held in jobs.pop()._held:
             held.close()
@@ -179,12 +181,69 @@ def test_a_job_that_outlives_its_neighbour_remembers_why_it_was_alone(eight_core
     assert [job.processes(0) for _ in range(2)] == [1, 8] and "other jobs" in job.limit
 
 
-def test_slurm_and_memory_limit_the_processes(eight_cores, monkeypatch):
-    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "3")
+@pytest.mark.parametrize(("others", "share"), [([(1, 4)], 4), ([(1,)] * 3, 5), ([(2, 3)], 2), ([(1, 12)], 1)])
+def test_a_pool_takes_the_cores_that_jobs_of_a_fixed_size_leave(eight_cores, others, share):
+    jobs = [cores.Cores(*each) for each in (*others, (1,))]
+    assert jobs[-1].processes(0) == share
+
+
+def test_a_pool_follows_the_load_of_other_programs(eight_cores, monkeypatch):
+    now = used = 0
+    monkeypatch.setattr(cores, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(cores, "_cpu_seconds_of_others", lambda workers: used)
     job = cores.Cores(1)
-    assert job.processes(0) == 3
-    job._memory = 100 << 20
-    assert job.processes(0) == 1 and "memory" in job.limit
+    for load, share in [(0.3, 8), (4.9, 3), (8, 1), (0, 8)]:
+        now, used = now + 2, used + 2 * load
+        assert job.processes(0) == share
+
+
+@pytest.mark.parametrize("variables", [
+    {"SLURM_CPUS_PER_TASK": "3", "SLURM_CPUS_ON_NODE": "6"}, {"NCPUS": "3"}, {"PBS_NUM_PPN": "3"}, {"NSLOTS": "3", "NCPUS": "all"},
+    {"NSLOTS": "6", "NHOSTS": "2"}, {"LSB_DJOB_NUMPROC": "3"}, {"LSB_DJOB_NUMPROC": "7", "LSB_MCPU_HOSTS": "a 3 b 4 "},
+])
+def test_an_allocation_limits_the_processes(eight_cores, variables, monkeypatch):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert cores.Cores(1).processes(0) == 3
+
+
+def test_memory_limits_the_processes(eight_cores, monkeypatch):
+    monkeypatch.setattr(cores, "available_memory", lambda: 1000 << 20)
+    job = cores.Cores(1)
+    assert [job.processes(megabytes << 20) for megabytes in (10, 150, 500)] == [8, 5, 1] and "memory" in job.limit
+
+
+def fill(size):
+    with mmap.mmap(-1, size, mmap.MAP_PRIVATE) as memory:
+        np.frombuffer(memory, np.uint8).fill(1)
+    return os.getpid()
+
+
+def test_a_pool_grows_and_shrinks_by_the_peak_that_its_first_workers_reach(monkeypatch):
+    monkeypatch.setattr("kuiper.learner.pool.pool.WARM_UP_SECONDS", 0)
+    monkeypatch.setattr(pace, "SHORTEST_CALL", 0)
+    monkeypatch.setattr(workers, "_MEASURING", float("inf"))
+    context, large = TaskContext(learner(dense(0.2)), SGD_, (), set(sys.modules), None), 128 << 20
+    pool = Pool(context, lambda peak, _: 2 if peak > large else 4 if peak else 64, False, print)
+    for size, count in [(1, 4), (large, 2)]:
+        pids = set(pool.map(f"{size} bytes", [Task(partial(fill, size))] * (2 * count + 1)))
+        assert len(pids - {os.getpid()}) == len(pool._workers) == count
+    pool.close()
+
+
+@pytest.mark.parametrize(("line", "files", "left"), [
+    ("0::/job", {"job/memory.max": "max", "job/memory.current": "100"}, 4096),
+    ("0::/job", {"job/memory.high": "800", "job/memory.current": "100"}, 700),
+    ("0::/job", {"job/memory.max": "800", "job/memory.current": "100", "memory.max": "1000", "memory.current": "900",
+                 "memory.stat": "file 90\nshmem 60\ninactive_file 20\nactive_file 10"}, 130),
+    ("4:memory:/", {"memory/memory.limit_in_bytes": "1000", "memory/memory.usage_in_bytes": "900",
+                    "memory/memory.stat": "inactive_file 2\nactive_file 1\ntotal_inactive_file 20\ntotal_active_file 10"}, 130),
+])
+def test_the_memory_that_a_cgroup_has_left(line, files, left, tmp_path):
+    for name, text in {"self/cgroup": line, "meminfo": "MemAvailable:   4 kB", **files}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert available_memory(str(tmp_path), str(tmp_path)) == left
 
 
 @pytest.mark.parametrize(("line", "files", "limit"), [
