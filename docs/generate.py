@@ -81,7 +81,7 @@ Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`,
 
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
 updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
-Parameters are shown with their defaults."""
+Parameters are shown with their defaults. The values of common parameters are listed below the group's table."""
     index = ", ".join(f"[`{group}`](#{group})" for group in choices.groups())
     tables = [f"## {group}\n\n{choices_table(group)}" for group in choices.groups()]
     return "\n\n".join([GENERATED, head, index, *tables]) + "\n"
@@ -92,14 +92,23 @@ def choices_table(group: str) -> str:
     rows = []
     listed = choices.listed(group)
     of_fedavg = next((set(map(_parameter, one.parameters)) for one in listed if one.name == "fedavg"), set())
+    shared = _shared_values(listed)
     for choice in listed:
         facts = [f"*{label}:* {text}" for label, text in {**choice.facts, "source": choice.source}.items() if text]
         name = f"`{choice.name}`" + (" (default)" if choice.is_default else "")
-        parameters = list(map(_parameter, choice.parameters))
-        if of_fedavg and choice.name != "fedavg" and of_fedavg <= set(parameters):
-            parameters = ["those of `fedavg`", *(one for one in parameters if one not in of_fedavg)]
+        own, parameters = list(choice.parameters), []
+        if of_fedavg and choice.name != "fedavg" and of_fedavg <= set(map(_parameter, own)):
+            own, parameters = [one for one in own if _parameter(one) not in of_fedavg], ["those of `fedavg`"]
+        parameters += [f"`{one}`" if shared.get(one.name) == one.values else _parameter(one) for one in own]
         rows.append([name, "<br>".join([choice.about, *facts]), "<br>".join(parameters)])
-    return table(["Name", "Description", "Parameters"], rows)
+    common = [table(["Common parameter", "Values"], [[f"`{name}`", values] for name, values in shared.items()])]
+    return "\n\n".join([table(["Name", "Description", "Parameters"], rows), *(common if shared else [])])
+
+
+def _shared_values(listed: Sequence[choices.Listed]) -> dict[str, str]:
+    """Return the allowed values of the parameters that at least five choices have in common."""
+    counts = Counter((one.name, one.values) for choice in listed for one in choice.parameters)
+    return dict(pair for pair, count in reversed(counts.most_common()) if count >= 5)
 
 
 def _parameter(parameter: choices.Parameter) -> str:
