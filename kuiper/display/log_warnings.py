@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
 from kuiper.cluster.commands.logs import Line, read_new, readers
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.states import parse_events
 
 MAX_SHOWN = 20
 """Different warnings of a job that are shown; `logs` has the others."""
+MAX_SHOWN_OF_STUDY = 6
 BUNYAN_WARNING, BUNYAN_FATAL = 40, 60
 PREPARING = "preparing data: "
 """Prefix of the messages of `kuiper.data.progress`."""
@@ -42,7 +48,7 @@ class LogWarnings:
                 continue
             if (message := str((line.record or {}).get("msg"))).startswith(PREPARING):
                 progress = [f"{line.process}: {message}"]
-            text = _text(line)
+            text = _text(line.record or {})
             if not text and (line.record or {}).get("inferred") and message not in self._inferred:
                 self._inferred.add(message)
                 lines.append(f"inferred: {message}")
@@ -67,8 +73,30 @@ class LogWarnings:
         return lines
 
 
-def _text(line: Line) -> str:
-    """Return the message of a warning, "" for any other line."""
-    record = line.record or {}
+def study_lines(jobs: Sequence[Job], study: str) -> Iterator[str]:
+    """Yield the inferences and warnings in the logs on this machine, each once, with the jobs that logged it.
+
+    Of messages that differ only in their numbers, the first is shown.
+    """
+    found: dict[tuple[str, str], dict[str, str]] = {}
+    for job in jobs:
+        for log in (job.paths.process(process.name).log for process in job.processes):
+            for record in parse_events(log.read_text(errors="replace") if log.exists() else ""):
+                if _text(record) or record.get("inferred"):
+                    kind, message = "warning" if _text(record) else "inferred", str(record.get("msg"))
+                    found.setdefault((kind, re.sub(r"\d+", "", message)), {}).setdefault(job.job_name, message)
+    for kind, pattern in ("inferred", "inferred"), ("warning", "WARN"):
+        groups = [by_job for key, by_job in found.items() if key[0] == kind]
+        for by_job in groups[:MAX_SHOWN_OF_STUDY]:
+            (name, message), *others = by_job.items()
+            where = f"{name} and {len(others)} more" if others else name
+            is_common = len(by_job) == len(jobs) and len(set(by_job.values())) == 1
+            yield f"{kind}: {message}" if is_common else f"{kind} ({where}): {message}"
+        if len(groups) > MAX_SHOWN_OF_STUDY:
+            yield f"and {len(groups) - MAX_SHOWN_OF_STUDY} more: `kuiper logs {study} --grep {pattern}`"
+
+
+def _text(record: dict[str, Any]) -> str:
+    """Return the message of a warning, "" for any other record."""
     message = str(record.get("msg", ""))
     return message if record.get("level") == BUNYAN_WARNING and not message.startswith(SHOWN_ELSEWHERE) else ""

@@ -14,6 +14,7 @@ from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline
 from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
+from kuiper.display.log_warnings import study_lines
 from kuiper.display.output import evaluation_text, marks_text, score_text, short
 from kuiper.display.search import search_lines
 from kuiper.errors import KuiperError
@@ -58,6 +59,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
     yield headline(jobs, statuses)
     yield from identical_lines(jobs, statuses)
+    yield from (f"  {as_called(line)}" for line in study_lines(jobs, name))
     yield from _warnings(jobs)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     if lines := search_lines(jobs, statuses):
@@ -74,11 +76,13 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {name}"
     yield from islice((line for job, status in listed for line in _remedy(job, status)), 1)
     yield f"  files: {short(max(jobs, key=lambda job: job.created).paths.log_path / name)}"
-    if any(status.state is not State.SUCCEEDED for status in statuses):
-        command = "resume"
+    if failed := [job for job, status in listed if status.state is State.FAILED]:
+        command = f"logs {failed[0].run_id} --errors"
+    elif any(status.state is not State.SUCCEEDED for status in statuses):
+        command = f"resume {name}"
     else:
-        command = "report" if all(map(_has_results, jobs)) else "collect"
-    yield f"  next: {program()} {command} {name}"
+        command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {name}"
+    yield f"  next: {program()} {command}"
 
 
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:

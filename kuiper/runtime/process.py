@@ -44,7 +44,7 @@ from kuiper.results.starting import announce
 from kuiper.results.wandb_run import trackers_of_job
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
-from kuiper.runtime.build.inferred import used_settings
+from kuiper.runtime.build.inferred import announce_statistics, used_settings
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
 from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
@@ -423,7 +423,8 @@ class Process:
 
     def start(self, job: JobParts) -> None:
         """Write the first line of the record."""
-        conf = self.conf
+        conf, settings = self.conf, used_settings(self.config, job)
+        announce_statistics(settings)
         self.recorder.start(
             steps=job.steps,
             unit=self.unit,
@@ -436,7 +437,7 @@ class Process:
             samples=len(job.learner.data.trainable),
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
-            settings=used_settings(self.config, job),
+            settings=settings,
             **({} if self.builder.shortcuts else {"shortcuts": False}),
             **({"reestimated": True} if job.learner.model.reestimated else {}),
         )

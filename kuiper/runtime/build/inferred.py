@@ -51,6 +51,13 @@ def used_settings(config: Mapping[str, Any], job: JobParts) -> list[dict[str, An
     return as_record(settings(config, facts))
 
 
+def announce_statistics(used: list[dict[str, Any]]) -> None:
+    """Log that BatchNorm statistics are re-estimated, since scores then differ from those of the usual loop."""
+    for each in used:
+        if (each["key"], each["value"]) == ("buffers", "reestimate") and each["matters"]:
+            log.info("BatchNorm: %s; `buffers: aggregate` uses the nodes' running statistics", each["reason"])
+
+
 def are_unequal(sizes: np.ndarray, partition: Mapping[str, Any]) -> bool:
     """Return True if the nodes' sample counts differ by more than the remainders of an equal split."""
     pieces = max(2, partition.get("shards_per_node", 1)) if partition.get("_even_") else 1

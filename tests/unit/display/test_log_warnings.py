@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from rich.progress import Progress
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.states import State
 from kuiper.display.follow import Bar, Lines, Silent, follow
-from kuiper.display.log_warnings import MAX_SHOWN, LogWarnings
+from kuiper.display.log_warnings import MAX_SHOWN, LogWarnings, study_lines
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 
@@ -48,6 +49,15 @@ def test_each_warning_is_told_once(job: Job) -> None:
     assert len(told) == MAX_SHOWN - 2 + 1 and told[-1] == "more warnings: `kuiper logs run-id --grep WARN`"
     log(job, "ps", (40, "another"))
     assert warnings.new() == []
+
+
+def test_a_study_shows_each_inference_and_warning_once(job: Job) -> None:
+    jobs = [replace(job, run_dir=job.run_dir / name, job_name=name) for name in "abc"]
+    for number, each in enumerate(jobs):
+        each.paths.process("ps").folder.mkdir(parents=True)
+        each.paths.process("ps").log.write_text(json.dumps({"level": 30, "msg": "item 1", "inferred": True}) + "\n")
+        log(each, "ps", (30, "training begins"), (40, "diverged at step 2"), *[(40, f"{number} are black")] * number)
+    assert list(study_lines(jobs, "study")) == ["inferred: item 1", "warning (b and 1 more): 1 are black"]
 
 
 def test_a_resumed_job_tells_of_its_new_attempt_alone(job: Job) -> None:
