@@ -66,7 +66,7 @@ def measure(task: str, folder: str, overrides: list[str]) -> dict[str, Any]:
     methods = {}
     for method, standing in state.standings.items():
         if standing.chosen is not None:
-            seeds = state.cells[method][standing.chosen].values()
+            seeds = state.methods[method].tuning[standing.chosen].values()
             scores = [[(state.runs[cell][1].evaluation or {})["top_1"] for cell in cells] for cells in seeds]
             methods[method] = {"chosen": state.search.candidates[standing.chosen], "test": fmean(map(min, scores))}
     trained = sum((status.evaluation or {}).get("time", 0) > begun for status in statuses)

@@ -363,7 +363,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
         return {axis: value for axis, value in cell.items() if axis not in search.labels}
 
     def has_winner(cell: Cell) -> bool:
-        return search.standings[", ".join(cell[key] for key in search.search.methods)].chosen is not None
+        return bool(search.reported(search.search.method_of(cell)))
 
     cells = [without(whole.cell(run)) for run in whole]
     gaps = [without(gap) if has_winner(gap) else Untuned(without(gap)) for gap in whole.gaps]
@@ -377,26 +377,40 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     chosen, doubts, general = [], list[str](), search.warnings(methods=())
-    for method, standing in search.standings.items():
+    for method in search.standings:
         cell = dict(zip(search.search.methods, method.split(", "), strict=False))
         for note in search.warnings([method]):
             if note not in general:
                 text = search.title(method, names) + note.removeprefix(search.title(method))
                 doubts.append(MethodsNote.of(note.code, [(cell, text)]))
-        if (at := standing.chosen) is not None:
-            values = (f"{names.words(key)} {names.value(key, texts[at])}" for key, texts in search.labels.items())
+        if labels := search.values(search.reported(method)):
+            values = (f"{names.words(key)} {names.value(key, text)}" for key, text in labels.items())
             chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}"))
-    how = f"Chosen for each {_each(names, search.search.methods)} by {search.score.label}: "
-    return [MethodsNote.of("tuning", chosen or [({}, "nothing")], how, f". {_SAME_SEEDS}"), *doubts, *general]
+    plan = search.search
+    how = f"Chosen for each {_each(names, plan.methods)} by {criterion(search.score, plan.for_attacker)}"
+    for key in (key for key in plan.tune_on if key != SEED):
+        how += f", at {names.words(key)} {' and '.join(names.value(key, text) for text in plan.tune_on[key])}"
+    seeds = dict.fromkeys(seed for method in search.standings for seed in search.tuned_on(method, SEED))
+    end = f". {_SAME_SEEDS}"
+    if plan.tune_on and set(search.record.axes.get(SEED, ())) - set(seeds):
+        parts, end = [({SEED: seed}, f"seed {seed}") for seed in seeds], "."
+        doubts.insert(0, MethodsNote.of("tuning", parts, "Used both for tuning and for the reported results: ", "."))
+    return [MethodsNote.of("tuning", chosen or [({}, "nothing")], f"{how}: ", end), *doubts, *general]
 
 
-def choice_note(names: DisplayNames, key: str, by: Score, per: Collection[str], on_validation: bool) -> Note:
+def criterion(by: Score, for_attacker: bool = False) -> str:
+    """Return the score that decides with its direction, such as `the highest validation accuracy`."""
+    lowest = "fewest" if by.name in ("steps", "rounds", "steps_to_target") else "lowest"
+    return f"{'divergence or ' if for_attacker else ''}the {lowest if by.lower_is_better else 'highest'} {by.label}"
+
+
+def choice_note(names: DisplayNames, key: str, by: str, per: Collection[str], on_validation: bool) -> Note:
     """Return the sentences of a caption that say how a key was tuned.
 
     Args:
         per: the axes whose values each got a choice of their own.
     """
-    how = f"by {by.label}" if on_validation else f"on the test set, by {by.label}: these scores are optimistic"
+    how = f"by {by}" if on_validation else f"on the test set, by {by}: these scores are optimistic"
     subject = names.key(key) if names.key(key) != key else f"The {names.words(key)}"
     text = f"{subject} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
     return Note("tuning" if on_validation else "tuned on test set", text)

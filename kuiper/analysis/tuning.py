@@ -19,7 +19,7 @@ from kuiper.analysis.notes import MethodsNote
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run
-from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, load_reusing, selection_notes
+from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, criterion, load_reusing, selection_notes
 from kuiper.cluster.study.search.state import LEARNED, edge_warning
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
@@ -105,7 +105,9 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         by, target = _criterion(own, score, runs.score)
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
         notes += (
-            [choice_note(runs.display_names, over, by, per, on_validation)] if len(own) and runs.axes[over][1:] else []
+            [choice_note(runs.display_names, over, criterion(by), per, on_validation)]
+            if len(own) and runs.axes[over][1:]
+            else []
         )
         ignored = _hopeless(own, over, worst_over, score) if worst_over else ()
         judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own

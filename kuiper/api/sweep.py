@@ -81,7 +81,7 @@ def _obstacle(spec: Spec, jobs: Sequence[Job], trial: Trial) -> str:
     if forbidding_mode(spec.path.parent) or config["job"].get("wandb", {}).get("mode") == "offline":
         return "wandb is offline; run `wandb online`, and remove `mode: offline` from the spec"
     cells, axes = (spec.study.cells, spec.study.keys) if spec.study else ((), [])
-    if varied := [key for key in axes if key != "seed" and len({cell.labels[key] for cell in cells}) > 1]:
+    if varied := [key for key in axes if key != "seed" and len({cell.labels.get(key) for cell in cells}) > 1]:
         return f"its jobs differ in {', '.join(varied)}, and not only in the seed; let the sweep set these keys"
     if not trial.claim(jobs[0].run_id):
         return "it keeps that of its first submit; for a mean, submit once with a list of seeds"

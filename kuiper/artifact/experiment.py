@@ -150,11 +150,14 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
             exclude.append(rule)
             unwanted = [cell for cell in unwanted if not matches(rule, cell)]
     searched = some(search, ("space", "by", "worst_over"))
+    if tune_on := search.get("tune_on"):
+        searched["tune_on"] = {key: [known.get((key, text), text) for text in tune_on[key]] for key in tune_on}
+    options = {key: value for key, value in (written.get("search") or {}).items() if key != "tune_on"}
     study = {
         "together": [axis for axis in axes if len(axis) > 1],
         "grid": {key: axis[key] for axis in axes if len(axis) == 1 for key in axis},
         "exclude": exclude,
         "tune": record.tune,
-        "search": search and (written.get("search") or {}) | {"trials": len(search["candidates"])} | searched,
+        "search": search and options | {"trials": len(search["candidates"])} | searched,
     }
     return {key: value for key, value in {**written, **study}.items() if value}

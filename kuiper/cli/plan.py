@@ -62,6 +62,7 @@ def plan(
     from kuiper.config.load import load
     from kuiper.display.output import note, print_json
     from kuiper.display.search import cost_text
+    from kuiper.spec.search_plan import planned_runs
 
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
@@ -83,9 +84,8 @@ def plan(
     if spec.study and search:
         print(f"search: {cost_text(spec.study)}")
     if spec.study or measure:
-        print(
-            f"to run{', at most' if search and search.race else ''}: {_total(jobs, search.share if search else 1.0)}\n"
-        )
+        share = planned_runs(spec.study)[1] / len(jobs) if spec.study and search else 1.0
+        print(f"to run{', at most' if search and search.race else ''}: {_total(jobs, share)}\n")
     print("\n".join(_text(jobs[0], quiet)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")

@@ -113,9 +113,13 @@ def _new_settings(spec: Spec) -> dict[str, Any]:
 
 def problems(spec: Spec, simulate: bool = False) -> list[Problem]:
     """Return every problem of a spec's job_conf."""
+    return attempt(spec, simulate)[1]
+
+
+def attempt(spec: Spec, simulate: bool) -> tuple[dict[str, Any], list[Problem]]:
+    """Return a spec's job_conf, resolved as far as its problems allow, and those problems."""
     composer = _Composer(spec, simulate or spec.mode == "simulate")
-    composer.run()
-    return composer.problems
+    return composer.run(), composer.problems
 
 
 def _with_consequences(spec: Spec, simulate: bool, found: list[Problem]) -> list[Problem]:

@@ -67,9 +67,11 @@ def load(
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
     require_consent(spec.path.parent, [*spec.allow, *remote], allow)
     if spec.study:
+        from kuiper.config.searched_keys import check_tune_on, with_applicable_keys
         from kuiper.config.study_cells import with_runnable_cells  # imports Hydra
 
-        spec = with_runnable_cells(spec, simulate)
+        spec = with_runnable_cells(with_applicable_keys(spec, simulate), simulate)
+        check_tune_on(spec)
     if problems:
         from kuiper.config import compose  # imports Hydra
 

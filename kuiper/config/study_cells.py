@@ -47,6 +47,8 @@ def with_runnable_cells(spec: Spec, simulate: bool) -> Spec:
 
 
 def _skip_note(problem: Problem, cells: Sequence[Cell]) -> str:
-    shared = [f"{key}={text}" for key, text in cells[0].labels.items() if all(one.labels[key] == text for one in cells)]
+    shared = [
+        f"{key}={text}" for key, text in cells[0].labels.items() if all(one.labels.get(key) == text for one in cells)
+    ]
     jobs = f"{len(cells)} jobs" if cells[1:] else "the job"
     return f"skipping {jobs} with {', '.join(shared)}: {problem.key} {problem.message}"

@@ -10,9 +10,11 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
-from kuiper.results.seeds import Outcome, outcome_of, over_seeds
+from kuiper.results.seeds import FAILED, Outcome, outcome_of, over_seeds
+from kuiper.spec.search_plan import planned_methods, planned_runs
 from kuiper.spec.study import Study
 
+NO_KEY = "no searched key"
 SHOWN = 5
 """Runs that are named when they hold up a search."""
 
@@ -22,20 +24,28 @@ def cost_text(study: Study) -> str:
     search = study.search
     assert search
     by, trials = f"by {(named_metric(search.by) or ('',))[0]}", len(search.candidates)
+    least, most = planned_runs(study)
+    by += "".join(f", on {key} {' and '.join(values)}" for key, values in search.tune_on.items())
     if search.race:
-        methods, most = (
-            len({tuple(cell.labels[key] for key in search.methods) for cell in study.cells}),
-            len(study.cells),
+        runs = (
+            f"{least:,.0f} to {most:,.0f} runs"
+            if least < most
+            else f"all {most:,.0f} runs, as each candidate has only one"
         )
-        least = methods * (trials - 1) + most // trials
-        runs = f"{least:,} to {most:,} runs" if least < most else f"all {most:,} runs, as each candidate has only one"
-        return f"{trials} candidates per method, in a race {by}: {runs}"
-    if not search.rungs:
-        return f"{trials} candidates per method, each to the end, ranked {by}"
-    stages = ", ".join(f"{count} to {end:,}" for count, end in search.stages())
-    full = len(study.cells) * (search.length or 0)
-    cost = f"{round(search.share * full):,} steps or rounds in all, {search.share:.0%} of {full:,} without pruning"
-    return f"candidates per method and their steps: {stages}; {cost}; ranked {by}"
+        text = f"{trials} candidates per method, in a race {by}: {runs}"
+    elif search.rungs and search.length:
+        stages = ", ".join(f"{count} to {end:,}" for count, end in search.stages(trials))
+        steps, full = round(most * search.length), len(study.cells) * search.length
+        cost = f"{steps:,} steps or rounds in all, {steps / full:.0%} of {full:,} without pruning"
+        text = f"candidates per method and their steps: {stages}; {cost}; ranked {by}"
+    else:
+        text = f"{trials} candidates per method, each to the end, ranked {by}: {most:,.0f} runs"
+    labels = {cell.name: cell.labels for cell in study.cells}
+    by_keys: dict[str, list[str]] = {}
+    for name, method in planned_methods(study).items():
+        keys = " and ".join(key for key in search.space if any(key in labels[cell] for cell in method.tuning_cells()))
+        by_keys.setdefault(f"{len(method.tuning)} candidates of {keys}" if keys else NO_KEY, []).append(name)
+    return text + "".join(f"\n{'':13}{keys}: {'; '.join(names)}" for keys, names in by_keys.items() if len(by_keys) > 1)
 
 
 def search_summary(state: SearchState) -> Iterator[str]:
@@ -50,24 +60,27 @@ def search_summary(state: SearchState) -> Iterator[str]:
             yield f"  next: {program()} {'resume' if blocked else 'wait'} {name}"
         return
     yield f"{name}: the search has ended: {state.cost()}"
-    for method, standing in state.standings.items():
-        if standing.chosen is not None:
-            score = _test_score(state, method, standing.chosen)
-            yield f"  {state.title(method)}: {state.values(standing.chosen)}: {score}"
+    for method in filter(state.reported, state.methods):
+        values = ", ".join(map(" ".join, state.values(state.reported(method)).items()))
+        yield f"  {state.title(method)}: {values or NO_KEY}: {_test_score(state, method)}"
+    yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
     yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {name}"
 
 
-def _test_score(state: SearchState, method: str, candidate: int) -> str:
-    """Return the primary metric of a complete candidate as text."""
-    seeds = {seed: [state.runs[cell][1] for cell in cells] for seed, cells in state.cells[method][candidate].items()}
+def _test_score(state: SearchState, method: str) -> str:
+    """Return the primary metric of a method's reported runs as text."""
+    seeds: dict[str, list[JobStatus]] = {}
+    for cell in state.reported(method):
+        seeds.setdefault(state.record.cells[cell].get("seed", ""), []).append(state.runs[cell][1])
     score = Score.of(next(iter(seeds.values()))[0].evaluation or {})
 
     def outcome(status: JobStatus) -> Outcome:
         return outcome_of((status.evaluation or {}).get(score.name), status.state, diverged=status.diverged is not None)
 
     result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
-    worst = f" (worst {state.search.worst_over})" if state.search.worst_over else ""
+    axes = " and ".join(filter(None, [state.search.worst_over, *state.search.averaged]))
+    worst = f" (worst {axes})" if axes else ""
     return f"test {score.label} {result_text(result, score)}{worst}"
 
 
@@ -94,4 +107,6 @@ def overall_state(state: SearchState) -> State:
         return State.STOPPED if set(blocked.values()) == {f"is {State.STOPPED}"} else State.FAILED
     if state.waiting:
         return State.RUNNING
-    return State.FAILED if any(one.chosen is None for one in state.standings.values()) else State.SUCCEEDED
+    return (
+        State.FAILED if state.reported_with(FAILED) or not all(map(state.reported, state.methods)) else State.SUCCEEDED
+    )

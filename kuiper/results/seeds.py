@@ -26,10 +26,17 @@ class Result:
     Attributes:
         values: the value of each complete seed.
         lacking: the number of other seeds, by reason.
+        divergence_wins: True in the attacker's search, where divergence is better than any value.
     """
 
     values: Mapping[Any, float]
     lacking: Mapping[str, int]
+    divergence_wins: bool = False
+
+    @property
+    def won(self) -> int:
+        """The number of seeds that an attacker has made diverge."""
+        return self.lacking.get(DIVERGED, 0) if self.divergence_wins else 0
 
     @property
     def mean(self) -> float | None:
@@ -38,8 +45,8 @@ class Result:
 
     @property
     def lost(self) -> int:
-        """The number of seeds that diverged, failed, were stopped or missed the target."""
-        return sum(self.lacking.get(reason, 0) for reason in LOST)
+        """The number of seeds that diverged, failed, were stopped or missed the target, except for those `won`."""
+        return sum(self.lacking.get(reason, 0) for reason in LOST) - self.won
 
     @property
     def mark(self) -> str:
@@ -50,13 +57,15 @@ class Result:
             reason if count == total else f"{count} of {total} {reason}" for reason, count in counts.items()
         )
 
-    def rank(self, lower_is_better: bool) -> tuple[bool, int, float]:
-        """Return a sort key, lowest for the best result: by the number of lost seeds, then by the mean."""
+    def rank(self, lower_is_better: bool) -> tuple[bool, int, int, float]:
+        """Return a sort key, lowest for the best result: by the numbers of lost and won seeds, then by the mean."""
         mean = self.mean
-        return mean is None, self.lost, (mean or 0.0) * (1 if lower_is_better else -1)
+        return mean is None and not self.won, self.lost, -self.won, (mean or 0.0) * (1 if lower_is_better else -1)
 
 
-def over_seeds(outcomes: Mapping[Any, Iterable[Outcome]], lower_is_better: bool) -> Result:
+def over_seeds(
+    outcomes: Mapping[Any, Iterable[Outcome]], lower_is_better: bool, divergence_wins: bool = False
+) -> Result:
     """Combine the runs of one configuration. A seed is complete if all its runs have a value, and its worst counts.
 
     Args:
@@ -66,11 +75,13 @@ def over_seeds(outcomes: Mapping[Any, Iterable[Outcome]], lower_is_better: bool)
     lacking: Counter[str] = Counter()
     for seed, each in outcomes.items():
         runs = list(each)
+        if divergence_wins:
+            runs = [run for run in runs if run != DIVERGED] or runs
         if reasons := [run for run in runs if isinstance(run, str)]:
             lacking[min(reasons, key=REASONS.index)] += 1
         else:
             values[seed] = (max if lower_is_better else min)(map(float, runs))
-    return Result(values, dict(lacking))
+    return Result(values, dict(lacking), divergence_wins)
 
 
 def outcome_of(value: Any, state: str, *, diverged: bool, paused: bool = False, degraded: bool = False) -> Outcome:

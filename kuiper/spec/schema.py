@@ -79,6 +79,11 @@ SEARCH: dict[str, Key] = {
         "empty: the primary metric on the validation set",
     ),
     "worst_over": TUNE["worst_over"],
+    "tune_on": Key(
+        "mapping",
+        "{KEY: [values]} of the grid on which candidates are ranked; the winners then run on the whole grid",
+        null=True,
+    ),
 }
 HALVING: dict[str, Key] = {
     "factor": Key("int", "each rung keeps 1/factor of the candidates", default=4, low=2, high=10_000),

@@ -60,6 +60,12 @@ class Cell:
     origin: dict[str, KeyPath]
     unattacked: bool = False
 
+    def without(self, keys: Sequence[str]) -> Cell:
+        """Return the cell without some of its keys."""
+        labels = {key: text for key, text in self.labels.items() if key not in keys}
+        settings, origin = {key: self.settings[key] for key in labels}, {key: self.origin[key] for key in labels}
+        return Cell(_cell_name(labels), settings, labels, origin)
+
     def without_attack(self) -> Cell:
         """Return the cell that runs in place of this one, and of all that differ from it only in the attack."""
         labels = without_attack(self.labels)
@@ -79,6 +85,9 @@ class Search:
         factor, rungs: of successive halving; None and [] without it. Rungs are steps before the end.
         length: the steps or rounds of a full run; None unless the spec gives one such number.
         race: only candidates that can still win get more than one run.
+        tune_on: key of the grid -> the labels of the values at which candidates are ranked.
+        averaged: the keys whose values are averaged like seeds, because `tune_on` names their axis.
+        for_attacker: True if only attack keys are searched, for the worst score. Divergence then wins.
     """
 
     space: Mapping[str, Any]
@@ -91,20 +100,25 @@ class Search:
     rungs: Sequence[int]
     length: int | None
     race: bool = False
+    tune_on: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    averaged: Sequence[str] = ()
+    for_attacker: bool = False
 
-    def stages(self) -> list[tuple[int, int | None]]:
-        """Return how many candidates of a method run to each rung and to the end, with that step."""
+    def method_of(self, labels: Mapping[str, str]) -> str:
+        """Return the name of a cell's method."""
+        return ", ".join(labels[key] for key in self.methods)
+
+    def stages(self, trials: int) -> list[tuple[int, int | None]]:
+        """Return how many of a method's candidates run to each rung and to the end, with that step."""
         ends = [*self.rungs, self.length]
-        return [(len(self.candidates) // (self.factor or 1) ** cuts, end) for cuts, end in enumerate(ends)]
+        return [(max(1, trials // (self.factor or 1) ** cuts), end) for cuts, end in enumerate(ends)]
 
-    @property
-    def share(self) -> float:
-        """Steps of the search, as a fraction of those of running every candidate to the end."""
+    def share(self, trials: int) -> float:
+        """Return the steps of a method's search, as a fraction of those of running every candidate to the end."""
         if not self.length:
             return 1.0
-        stages = zip(self.stages(), [0, *self.rungs], strict=True)
-        steps = sum(count * ((end or 0) - start) for (count, end), start in stages)
-        return steps / (len(self.candidates) * self.length)
+        stages = zip(self.stages(trials), [0, *self.rungs], strict=True)
+        return sum(count * ((end or 0) - start) for (count, end), start in stages) / (trials * self.length)
 
 
 @dataclass(frozen=True)
@@ -119,6 +133,7 @@ class Study:
         parallel: runs at once on a host; None: as many as fit.
         on_workers: whether each job is a simulation on a host of the workers, instead of on this machine.
         file_values: see `Document`. A value from a file is called by the file's name.
+        omitted: name of a combination -> the searched keys that do not apply to it.
         skipped: names of the combinations that are beyond their aggregator's bound.
         unattacked: names of the combinations that have an attack and zero attackers.
     """
@@ -133,6 +148,7 @@ class Study:
     file_values: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
     skipped: frozenset[str] = frozenset()
     unattacked: frozenset[str] = frozenset()
+    omitted: Mapping[str, Sequence[str]] = field(default_factory=dict)
     cells: tuple[Cell, ...] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -193,7 +209,8 @@ class Study:
                     origin={key: axis.origin[key] + (() if axis.drawn else (index,)) for key, axis, index in chosen},
                 )
             )
-        return found
+        reduced = (cell.without(self.omitted.get(cell.name, ())) for cell in found)
+        return list({(cell.name, repr(cell.settings)): cell for cell in reduced}.values()) if self.omitted else found
 
 
 def _cell_name(labels: Mapping[str, str]) -> str:

@@ -12,7 +12,7 @@ from kuiper._base.score.names import named_metric
 from kuiper.spec import schema
 from kuiper.spec.job_conf import DEFAULTS, LENGTHS
 from kuiper.spec.launcher_block import Reader
-from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, short_values
+from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, matches, short_values
 
 AT = ("study", "search")
 SCALES = ("log", "uniform", "int")
@@ -43,6 +43,8 @@ def with_search(
     if worst_over and worst_over not in study.keys and is_fixed(worst_over):
         worst_over = None
     _check_ranking(reader, study, known["by"], worst_over)
+    chosen = {key: value for key, value in (known["tune_on"] or {}).items() if key in study.keys or not is_fixed(key)}
+    tune_on = {key: _tuning_labels(reader, study, key, values) for key, values in chosen.items()}
     halving = reader.table((*AT, "halving"), schema.HALVING, known["halving"]) if known["halving"] is not None else {}
     if halving and known["race"]:
         reader.problem((*AT, "race"), "and halving exclude each other", "remove halving")
@@ -62,14 +64,33 @@ def with_search(
         reader.notes.append(f"study.search.space gives {len(candidates)} distinct candidates, not {known['trials']}")
     length = _common_length(study, job_conf)
     rungs = _rungs(reader, study, job_conf, len(candidates), factor) if factor else []
-    averaged = [key for axis in study.axes if {"seed", worst_over} & axis.values.keys() for key in axis.values]
-    methods = [key for key in study.keys if key not in averaged]
-    search = Search(
-        space, candidates, known["seed"], known["by"], worst_over, methods, factor, rungs, length, known["race"]
-    )
+    repeated = zipped_with(study, "seed", worst_over)
+    averaged = [key for key in zipped_with(study, *tune_on) if key not in repeated]
+    methods = [key for key in study.keys if key not in (*repeated, *averaged)]
+    search = Search(space, candidates, known["seed"], known["by"], worst_over, methods, factor, rungs, length)
+    search = replace(search, race=known["race"], tune_on=tune_on, averaged=averaged)
     drawn = Axis({key: [one[key] for one in candidates] for key in space}, {key: (*AT, "space", key) for key in space})
     axes = sorted((*study.axes, replace(drawn, drawn=True)), key=lambda axis: "seed" in axis.values)
     return replace(study, axes=tuple(axes), search=search)
+
+
+def zipped_with(study: Study, *keys: str | None) -> list[str]:
+    """Return all keys of the axes that have one of these keys."""
+    return [key for axis in study.axes if axis.values.keys() & set(keys) for key in axis.values]
+
+
+def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any) -> list[str]:
+    """Return the labels of the values that one key of `tune_on` selects. Values match as in `exclude`."""
+    at = (*AT, "tune_on", key)
+    if key not in study.keys:
+        reader.problem(at, "is no key of the grid", schema.nearest(key, study.keys))
+        return []
+    values = {cell.labels[key]: cell.settings[key] for cell in study.cells}
+    for one in wanted if isinstance(wanted, list) and wanted and wanted not in values.values() else [wanted]:
+        if not any(matches({key: [one]}, {key: value}) for value in values.values()):
+            remedy = f"choose among {', '.join(map(schema.shown, values.values()))}"
+            reader.problem(at, f"names {schema.shown(one)}, which no job of the study has", remedy)
+    return [label for label, value in values.items() if matches({key: wanted}, {key: value})]
 
 
 def _has_attack(study: Study, space: Mapping[str, Any], job_conf: Mapping[str, Any]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kuiper.analysis.report.document import Grid, Row
+from kuiper.analysis.study import criterion
 from kuiper.analysis.units import duration
 from kuiper.cluster.study.search.state import SearchState, result_text
 from kuiper.errors import RecordError
@@ -20,7 +21,8 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
         return "–" if result is None else result_text(result, state.scores[method])
 
     def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
-        values = ["–" if candidate is None else labels[candidate] for labels in state.labels.values()]
+        labels = {} if candidate is None else state.values(state.methods[method].cells[candidate])
+        values = [labels.get(key, "–") for key in state.labels]
         return [(each, bold) for each in (*[state.title(method)][: len(methods)], *values, *texts)]
 
     chosen, tried = [], []
@@ -31,15 +33,20 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
         for index in dict.fromkeys(index for ranking in reversed(rankings) for index in ranking):
             texts = [text(method, ranking.get(index)) for ranking in rankings]
             if search.race:
-                texts.append(f"{standing.counted[index]} of {sum(map(len, state.cells[method][index].values()))}")
+                runs = sum(map(len, state.methods[method].tuning[index].values()))
+                texts.append(f"{standing.counted[index]} of {runs}")
             tried.append(row(method, index, texts, index == winner))
     header = [*methods, *state.labels]
-    how = f"{score.label}{worst}, mean over the seeds"
-    best = Grid([*header, score.label], chosen, f"Chosen values: those with the best {how}.", keys=len(methods))
+    how = f"{criterion(score, search.for_attacker)}{worst}, mean over {' and '.join(['the seeds', *search.averaged])}"
+    best = Grid([*header, score.label], chosen, f"Chosen values: those with {how}.", keys=len(methods))
     ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]
-    legend = "Each score covers only the runs that the race needed." if search.race else "A dash: pruned."
+    legend = (
+        "Each score covers only the runs that the race needed." if search.race else "A dash: pruned, or no such key."
+    )
     every = Grid([*header, *ends], tried, f"All candidates, by {how}. Bold: chosen. {legend}", keys=len(methods))
-    budget = f"Each method tried the same {len(search.candidates)} candidates, drawn with seed {search.seed}."
+    budget = (
+        f"All methods share {len(search.candidates)} candidates for the keys they have, drawn with seed {search.seed}."
+    )
     return [best, f"{budget} In all, {state.cost()}.{_time(state)}", every]
 
 

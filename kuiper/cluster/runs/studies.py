@@ -68,8 +68,9 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
         return None
     cells = {cell.name: cell.labels for cell in study.cells}
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
-    if search and not search["race"]:  # Release 0.4.0 cannot read this key.
-        del search["race"]
+    for key in ("race", "tune_on", "averaged", "for_attacker"):  # Older releases cannot read these keys.
+        if search and not search[key]:
+            del search[key]
     skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
     return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search, skipped=skipped, merged=merged)
 

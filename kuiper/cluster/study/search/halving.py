@@ -54,6 +54,7 @@ def halve(
     factor: int,
     outcome_of: Callable[[str, Rung], Outcome],
     lower_is_better: bool,
+    divergence_wins: bool = False,
 ) -> Standing:
     """Rank the candidates of one method at each rung, and keep the best `1 / factor` of them for the next.
 
@@ -65,6 +66,7 @@ def halve(
     Args:
         candidates: for each, the names of its runs by seed.
         outcome_of: returns the outcome of a run at a rung.
+        divergence_wins: rank a candidate that diverged first instead.
     """
     ends = [*rungs, None]
     outcomes: list[dict[int, Result]] = [{} for _ in ends]
@@ -82,7 +84,7 @@ def halve(
         for index in entering:
             found = {run: outcome_of(run, rung) for runs in candidates[index].values() for run in runs}
             seeds = {seed: [found[run] for run in runs] for seed, runs in candidates[index].items()}
-            new[index] = over_seeds(seeds, lower_is_better)
+            new[index] = over_seeds(seeds, lower_is_better, divergence_wins)
             if not new[index].lost:
                 waiting |= {run: rung for run, outcome in found.items() if outcome == PENDING}
         outcomes[level] |= {} if waiting else new
@@ -90,7 +92,7 @@ def halve(
 
     def fill(level: int, needed: int = 0) -> dict[str, Rung]:
         """Promote candidates to a rung until its places, and at least `needed`, have a score or none is left."""
-        places = max(needed, len(candidates) // factor**level)
+        places = max(1, needed, len(candidates) // factor**level)
         while (missing := places - len(best_first(level))) > 0:
             if level and (waiting := fill(level - 1, len(outcomes[level]) + missing)):
                 return waiting

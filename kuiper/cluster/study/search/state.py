@@ -21,6 +21,7 @@ from kuiper.results.display_names import FILE, DisplayNames
 from kuiper.results.early_end import is_held, is_paused
 from kuiper.results.notes import Note, as_note
 from kuiper.results.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result
+from kuiper.spec.search_plan import methods_of
 from kuiper.spec.study import Search, short_values
 
 EDGE = 0.1
@@ -41,8 +42,8 @@ class SearchState:
         runs: job and status by cell.
         score: the value that decides: the metric `by`, or the steps to the target if `stop_at` sets one.
         scores: the same by method. It is the metric where no candidate reached the target.
-        cells: for each method and each of its candidates, the cells by seed.
-        standings: by method. A method is named by its values, such as "median"; "" if the grid has only one.
+        methods: by name. A method is named by its values, such as "median"; "" if the grid has only one.
+        standings: of the methods that have a searched key.
 
     Raises:
         HostError: the record of a run is needed and its host cannot be reached.
@@ -64,23 +65,17 @@ class SearchState:
         self.scores: dict[str, Score] = {}
         self._targets: dict[str, tuple[Score, float]] = {}
         self.labels = {key: record.axes[key] for key in self.search.space}
-        index = {values: at for at, values in enumerate(zip(*self.labels.values(), strict=True))}
-        self.cells: dict[str, list[dict[str, list[str]]]] = {}
-        for cell, labels in record.cells.items():
-            method = ", ".join(labels[key] for key in self.search.methods)
-            candidates = self.cells.setdefault(method, [{} for _ in self.search.candidates])
-            candidate = candidates[index[tuple(labels[key] for key in self.labels)]]
-            candidate.setdefault(labels.get("seed", ""), []).append(cell)
-        self.standings = {method: self._standing(method) for method in self.cells}
+        self.methods = methods_of(self.search, record.axes, record.cells)
+        self.standings = {name: self._standing(name) for name, method in self.methods.items() if method.tuning}
 
     def _runs_of(self, method: str) -> Iterator[tuple[Job, JobStatus]]:
-        cells = (cell for seeds in self.cells[method] for cells in seeds.values() for cell in cells)
-        return (self.runs[cell] for cell in cells if cell in self.runs)
+        return (self.runs[cell] for cell in self.methods[method].tuning_cells() if cell in self.runs)
 
     def _standing(self, method: str) -> Standing:
         """Rank the candidates of a method. Runs that end at a target have similar scores, so their speed counts."""
         job = next((job for job, _ in self._runs_of(method)), None)
-        if job and not self.search.rungs and (target := _target(job, self._metric, Score.of(self._evaluation))):
+        by_speed = not (self.search.rungs or self.search.for_attacker)
+        if job and by_speed and (target := _target(job, self._metric, Score.of(self._evaluation))):
             self._targets[method], units = target, f"{ledger.unit_of(job)}s"
             cost = Score(units, f"{units} to the target", f" {units}", lower_is_better=True)
             standing = self._ranked(method, cost, partial(self._steps_to, *target))
@@ -90,21 +85,35 @@ class SearchState:
         return self._ranked(method, self._metric, self._outcome)
 
     def _ranked(self, method: str, score: Score, outcome_of: Callable[[str, Rung], Outcome]) -> Standing:
-        search, candidates = self.search, self.cells[method]
+        search, lower, tuning = self.search, score.lower_is_better, self.methods[method].tuning
         self.scores[method] = score
-        if not search.race:
-            return halve(candidates, search.rungs, search.factor or 1, outcome_of, score.lower_is_better)
 
         def by_attack(cells: Sequence[str]) -> dict[str, str]:
             return {self.record.cells[cell].get(search.worst_over or "", cell): cell for cell in cells}
 
-        runs = [{seed: by_attack(cells) for seed, cells in seeds.items()} for seeds in candidates]
-        return race(runs, lambda cell: outcome_of(cell, None), score.lower_is_better, best_possible(score))
+        if search.race:
+            runs = [{seed: by_attack(cells) for seed, cells in seeds.items()} for seeds in tuning.values()]
+            found = race(runs, lambda cell: outcome_of(cell, None), lower, best_possible(score), search.for_attacker)
+        else:
+            found = halve([*tuning.values()], search.rungs, search.factor or 1, outcome_of, lower, search.for_attacker)
+        indices = list(tuning)
+        rankings = [{indices[at]: result for at, result in ranking.items()} for ranking in found.rankings]
+        return Standing(rankings, found.waiting, {indices[at]: count for at, count in found.counted.items()})
+
+    def reported(self, method: str) -> list[str]:
+        """Return the cells of a method's winner, or all its cells if it has no searched key; [] without a winner."""
+        chosen = self.standings[method].chosen if method in self.standings else 0
+        return [] if chosen is None else self.methods[method].cells[chosen]
+
+    def reported_with(self, outcome: Outcome) -> list[str]:
+        """Return the reported cells of all methods whose runs have this outcome."""
+        return [cell for name in self.methods for cell in self.reported(name) if self._outcome(cell, None) == outcome]
 
     @property
     def waiting(self) -> dict[str, Rung]:
         """The cells whose scores are needed next, each with the rung that its run must reach."""
-        return {cell: rung for standing in self.standings.values() for cell, rung in standing.waiting.items()}
+        ranking = {cell: rung for standing in self.standings.values() for cell, rung in standing.waiting.items()}
+        return ranking | dict.fromkeys(self.reported_with(PENDING))
 
     def blocked(self, force: bool = False) -> dict[str, str]:
         """Return the awaited cells that the search does not continue by itself, each with the reason.
@@ -139,35 +148,40 @@ class SearchState:
             name = self.record.name
             remedy = "submit its spec again" if self.blocked() else f"`kuiper wait {name}` drives it to its end"
             raise RecordError(f"the search of {name} has not ended, so it has no results yet", remedy)
-        best = [self.cells[method][next(iter(one.rankings[-1]))] for method, one in self.standings.items()]
-        runs = {cell: self.runs.get(cell) for seeds in best for cells in seeds.values() for cell in cells}
-        pruned = {cell for cell, (_, one) in self.runs.items() if is_paused(one.early_end) and one.diverged is None}
-        for seeds, standing in zip(best, self.standings.values(), strict=True):
-            if standing.chosen is None:
-                cells = (cell for cells in seeds.values() for cell in cells)
-                pruned |= {cell for cell in cells if self._outcome(cell, None) not in (DIVERGED, FAILED)}
-        return {cell: None if cell in pruned else run for cell, run in runs.items()}
+        runs: dict[str, tuple[Job, JobStatus] | None] = {}
+        for name, method in self.methods.items():
+            reported = self.reported(name)
+            for cell in reported or method.cells[next(iter(self.standings[name].rankings[-1]))]:
+                runs[cell] = self.runs[cell] if reported or self._outcome(cell, None) in (DIVERGED, FAILED) else None
+        return runs
 
     def title(self, method: str, names: DisplayNames | None = None) -> str:
         """Return the name of a method for display, by default with the `labels` of the study."""
         folders = dict.fromkeys(job.paths.log_path / self.record.name for job, _ in self.runs.values())
         recorded = next(filter(None, (read_json(folder / FILE) for folder in folders)), {})
         names, cells = names or DisplayNames(recorded.get("labels") or {}), self.record.cells
-        cell = next(cells[some[0]] for seeds in self.cells[method] for some in seeds.values())
+        cell = next(cells[some[0]] for some in self.methods[method].cells.values())
         keys = names.needed(self.search.methods, cell, cells.values())
         return ", ".join(names.value(key, cell[key]) for key in keys) or self.record.name
 
-    def values(self, candidate: int) -> str:
-        """Return the values of a candidate as text."""
-        return ", ".join(f"{key} {labels[candidate]}" for key, labels in self.labels.items())
+    def values(self, cells: Sequence[str]) -> dict[str, str]:
+        """Return the labels of the searched keys in the cells of one candidate."""
+        return {key: text for cell in cells for key, text in self.record.cells[cell].items() if key in self.labels}
+
+    def tuned_on(self, method: str, key: str) -> list[str]:
+        """Return the values of an axis at which a method's candidates are ranked."""
+        return [*dict.fromkeys(self.record.cells[cell].get(key, "") for cell in self.methods[method].tuning_cells())]
 
     def warnings(self, methods: Sequence[str] | None = None) -> list[Note]:
         """Return a sentence for each method, by default of all, without a winner or with a reason to doubt it."""
         lines: list[Note] = []
         for method in self.standings if methods is None else methods:
-            standing, said = self.standings[method], []
+            standing, candidates, said = self.standings[method], self.methods[method].tuning, []
+            for key, wanted in self.search.tune_on.items():
+                if (used := self.tuned_on(method, key))[0] not in wanted:
+                    said.append(f"tuned on {key} {', '.join(used)}, because it has no job with {' or '.join(wanted)}.")
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
-                said.append(f"{failed} of {len(self.search.candidates)} candidates had a failed run and ranked last.")
+                said.append(f"{failed} of {len(candidates)} candidates had a failed run and ranked last.")
                 job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))
                 said[-1] += f" See why: `kuiper logs {job.run_id} --errors`."
             if standing.chosen is not None and method in self._targets:
@@ -176,20 +190,20 @@ class SearchState:
                 elif not self._targets[method][0].name.startswith(VALIDATION):
                     text = "the target of stop_at is on the test set, so the results are optimistic."
                     said.append(Note("tuned on test set", text))
-            if standing.chosen is not None:
+            if standing.chosen is not None and not standing.rankings[-1][standing.chosen].won:
                 worse, promoted = setbacks(standing, self.score.lower_is_better)
-                if 2 * worse >= promoted > 0:
+                if 2 * worse >= promoted > 0 and not self.search.for_attacker:
                     said.append(
                         f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better. "
                         "Search with `race: true` in place of halving."
                     )
-                if self._is_hopeless(method, standing.rankings[-1][standing.chosen]):
+                if not self.search.for_attacker and self._is_hopeless(method, standing.rankings[-1][standing.chosen]):
                     said.append(
                         f"no candidate learns under its worst {self.search.worst_over}, so noise chose the values and "
                         "its other scores may be too low. Leave out worst_over to choose values for each."
                     )
-                for key, values in self.search.space.items():
-                    tried = [candidate[key] for candidate in self.search.candidates]
+                for key in self.values(self.reported(method)):
+                    tried, values = [candidate[key] for candidate in self.search.candidates], self.search.space[key]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
                     said.append(gap_warning(key, tried[standing.chosen], tried, values))
             elif not standing.waiting:
@@ -222,7 +236,7 @@ class SearchState:
         steps = sum(_last_step(status) for _, status in self.runs.values())
         unit = ledger.unit_of(next(iter(self.runs.values()))[0])
         started = sum(not is_held(status.early_end) for _, status in self.runs.values())
-        of_all = f" of {len(self.record.cells)}" if self.search.race else ""
+        of_all = f" of {len(self.record.cells)}" if self.search.race or self.search.tune_on else ""
         said = f"{started}{of_all} runs trained for {steps:,} {unit}s"
         if not (self.search.rungs and self.search.length):
             return said

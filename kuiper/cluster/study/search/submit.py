@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = False) -> list[Job]:
     """Start a run for each cell that has no usable one, and return the jobs of all cells.
 
-    New runs pause at the first rung; those of a race are held until it needs them. Without any new run, the search
-    moves on from where it was left.
+    New runs pause at the first rung; with `race` or `tune_on`, they are held until they are needed. Without any new
+    run, the search moves on from where it was left.
     """
     assert spec.study and spec.study.search
     search, simulate = spec.study.search, spec.mode == "simulate"
@@ -45,14 +45,15 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     )
     if reused := sum(map(_has_trained, kept)):
         progress(f"note: {reused} of {len(found)} runs are reused")
+    hold = search.race or bool(search.tune_on)
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
-        submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=search.race)
+        submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=hold)
     else:
         record_study(record, absolute(spec.log_path), progress)
     project = Project.of_spec(spec)
     release(spec.job_name, project)
-    if search.race or len(kept) == len(found):
+    if hold or len(kept) == len(found):
         advance(spec.job_name, progress, project=project)
     return ledger.find(spec.job_name, project)
 

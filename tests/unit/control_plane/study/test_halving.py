@@ -100,7 +100,7 @@ def test_rungs_are_evaluation_steps(length, interval, trials, factor, steps):
 def test_every_method_tries_the_same_candidates_at_a_known_cost():
     study = spec().study
     assert len(study.cells) == 192 and study.search.methods == ["aggregator"]
-    assert study.search.stages() == [(16, 10), (4, 40), (1, 160)] and study.search.share == (160 + 4 * 30 + 120) / (16 * 160)
+    assert study.search.stages(16) == [(16, 10), (4, 40), (1, 160)] and study.search.share(16) == (160 + 4 * 30 + 120) / (16 * 160)
     expected = {(*rest, *one.values()) for rest in itertools.product(*GRID.values()) for one in study.search.candidates}
     assert {tuple(cell.settings[key] for key in (*GRID, *SPACE)) for cell in study.cells} == expected
 
@@ -168,7 +168,7 @@ def test_a_value_at_the_edge_is_named(value, tried, declared, side):
 
 def test_a_search_without_halving_knows_its_length():
     search = spec(halving=None).study.search
-    assert (search.rungs, search.length, search.share) == ([], 160, 1)
+    assert (search.rungs, search.length, search.share(16)) == ([], 160, 1)
 
 
 @pytest.mark.parametrize(("lower", "worse"), [(False, 3), (True, 2)])

@@ -1,0 +1,112 @@
+"""Decide which jobs of a study each searched key applies to."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from kuiper import registry
+from kuiper.config import compose, inline, targets
+from kuiper.config.signatures import Call
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import InvalidSpec, Kind, Problem
+from kuiper.spec.search_plan import planned_methods
+from kuiper.spec.study import Cell, laid
+from kuiper.spec.study_search import AT
+
+
+def with_applicable_keys(spec: Spec, simulate: bool) -> Spec:
+    """Omit each searched key from the jobs that lack it, and from those whose choice in the grid sets it.
+
+    A key that no job has is kept, so that composition refuses it.
+    """
+    study = spec.study
+    if not (study and study.search):
+        return spec
+    keys, notes = list(study.search.space), list(spec.notes)
+    lacking: dict[str, list[str]] = {}
+    by_choices: dict[str, list[str]] = {}
+    for cell, job in zip(study.cells, spec.each(), strict=True):
+        # Numbers do not change the parameters of a job, except for zero attackers.
+        choices = repr([bool(value) if isinstance(value, int | float) else value for value in cell.settings.values()])
+        if choices not in by_choices:
+            by_choices[choices] = list(_lacking(job, keys, simulate))
+        lacking[cell.name] = by_choices[choices]
+    omitted: dict[str, list[str]] = {cell.name: [] for cell in study.cells}
+    for key in keys:
+        having = [cell for cell in study.cells if key not in lacking[cell.name]]
+        searched = [cell for cell in having if not _is_set_by_choice(spec, cell, key)]
+        if fixed := [cell for cell in having if _is_set_by_choice(spec, cell, key)]:
+            # In the studies that release 0.7.0 accepts, the search replaces such a value.
+            if searched and (any(lacking.values()) or _has_equal_jobs(spec, simulate)):
+                notes.append(f"{key} is not searched for {_rows(fixed, key)}, whose value is set in the grid")
+            else:
+                searched = having
+                notes.append(
+                    f"warning: the search replaces the {key} of {_rows(fixed, key)}; remove that value from the grid, "
+                    "or list the choice both with and without it to keep a fixed row"
+                )
+        for name in omitted.keys() - {cell.name for cell in searched} if searched else ():
+            omitted[name].append(key)
+    return replace(spec, study=replace(study, omitted=omitted), notes=notes)
+
+
+def _lacking(job: Spec, keys: Sequence[str], simulate: bool) -> Iterator[str]:
+    """Yield the keys that a job refuses because its algorithm or its choice does not have them."""
+    conf, problems = compose.attempt(job, simulate)
+    refused = {problem.key.removeprefix("job_conf.").partition(".")[0] for problem in problems}
+    unused = {override.removesuffix("=null") for problem in problems for override in problem.overrides}
+    unused |= {"attack" for problem in problems if problem.kind is Kind.NO_ATTACKERS}
+    for key in keys if conf else ():
+        group, _, parameter = key.partition(".")
+        choice = conf.get(group)
+        if group in unused or (parameter and choice is None and group in refused):
+            yield key
+        elif parameter and isinstance(choice, dict):
+            name = parameter.removeprefix(f"{choice.get('_name_')}.").partition(".")[0]
+            moved = registry.table(group).get(choice.get("_name_", ""), {}).get("_moved_", ())
+            if choice.get("_inline_"):
+                if inline.is_argument(group, name) and not _takes(job, choice["_target_"], name):
+                    yield key
+            elif group in refused and name not in (*choice, *moved):
+                yield key
+
+
+def _takes(job: Spec, target: str, name: str) -> bool:
+    """Return False if the source shows that the user's function or constructor has no such argument."""
+    if targets.refusal(target, job.allow, job.path.parent, Call(keywords=[name], only_keywords=True), here=False)[0]:
+        return False
+    (_, members), *bases = targets.lineage(target, job.path.parent)
+    return bool(bases or not members or members & {"__init__", name})
+
+
+def _is_set_by_choice(spec: Spec, cell: Cell, key: str) -> bool:
+    group = key.partition(".")[0]
+    if group == key or not isinstance(choice := cell.settings.get(group), dict):
+        return False
+    return laid({group: choice}, {key: None}, spec.path.parent / "groups").get(group) != choice
+
+
+def _has_equal_jobs(spec: Spec, simulate: bool) -> bool:
+    confs = [json.dumps(compose.attempt(job, simulate)[0], sort_keys=True) for job in spec.each()]
+    return len(set(confs)) < len(confs)
+
+
+def _rows(cells: Sequence[Cell], key: str) -> str:
+    return " and ".join(dict.fromkeys(cell.labels[key.partition(".")[0]] for cell in cells))
+
+
+def check_tune_on(spec: Spec) -> None:
+    """Raise InvalidSpec if a job would get a value that no job within `tune_on` has tried."""
+    study = spec.study
+    if not (study and study.search and study.search.tune_on):
+        return
+    labels = {cell.name: cell.labels for cell in study.cells}
+    for method in planned_methods(study).values():
+        untried = study.search.space.keys() - {key for cell in method.tuning_cells() for key in labels[cell]}
+        for cell in method.cells[min(method.cells)]:
+            if keys := untried & labels[cell].keys():
+                message = f"selects no job with {min(keys)}, so nothing chooses its value for {cell}"
+                remedy = "add that job's method to tune_on"
+                raise InvalidSpec([Problem(spec.location(*AT, "tune_on"), "study.search.tune_on", message, remedy)])
