@@ -10,6 +10,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import torch
 from torch.nn import functional
@@ -64,10 +65,22 @@ def pfl(kind: str, clients: int, per_round: int, samples: int, batch: int, proce
     )
 
 
+def start_ray(**settings: Any) -> None:
+    """Start Ray so that it contacts no other host. Call this before importing Flower, which reads the variables then.
+
+    Even without usage statistics, Ray's API server queries cloud metadata addresses and reports that the statistics are
+    off. Flower does not need that server. Without cluster support, Ray uses the loopback address.
+    """
+    os.environ.update(NO_TELEMETRY, RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0")
+    import ray
+
+    with patch("ray._private.services.start_api_server", return_value=("", None)):
+        ray.init(address="local", include_dashboard=False, **settings)
+
+
 def flower(kind: str, clients: int, per_round: int, samples: int, batch: int, processes: int, turn: Turn) -> None:
     """Ray's actors train, one on each core; it is started first, because Flower's first round begins before it runs."""
-    os.environ.update(NO_TELEMETRY)  # Flower reads these at import, and Ray's processes inherit them
-    import ray
+    start_ray(num_cpus=processes)
     from flwr.app import ArrayRecord, Context, Message, MetricRecord, RecordDict
     from flwr.clientapp import ClientApp
     from flwr.serverapp import Grid, ServerApp
@@ -101,7 +114,6 @@ def flower(kind: str, clients: int, per_round: int, samples: int, batch: int, pr
         strategy = Turns(per_round / clients, 0.0, min_train_nodes=per_round, min_available_nodes=clients)
         strategy.start(grid=grid, initial_arrays=ArrayRecord(network(kind).state_dict()), num_rounds=ROUNDS)
 
-    ray.init(address="local", num_cpus=processes, include_dashboard=False)
     resources = {"client_resources": {"num_cpus": 1, "num_gpus": 0.0}}
     run_simulation(server_app, client_app, clients, backend_config=resources)
 

@@ -9,9 +9,12 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
+from torch.optim.swa_utils import update_bn
 from torch.utils.data import default_collate
 
 CLIENTS, STEPS, BATCH, EVALUATION_BATCH, LR = 10, 5, 32, 128, 0.05
+REESTIMATION = 8, 250
+"""The number and size of the training batches from which BatchNorm statistics are re-estimated, as in kuiper."""
 Reader = Callable[[Tensor], Any]
 
 
@@ -40,6 +43,17 @@ def tuned(dataset: Any) -> Reader:
     return read
 
 
+@torch.no_grad()
+def evaluate(model: nn.Module, train: Any, test: Any, read: Reader, read_test: Reader) -> float:
+    """Re-estimate the statistics of any BatchNorm layers, and return the sum of the test batches' losses."""
+    update_bn(map(read, torch.randint(len(train), REESTIMATION)), model)
+    model.eval()
+    batches = map(read_test, torch.arange(len(test)).split(EVALUATION_BATCH))
+    loss = sum(float(functional.cross_entropy(model(inputs), targets)) for inputs, targets in batches)
+    model.train()
+    return loss
+
+
 def fedavg(model: nn.Module, train: Any, test: Any, reader: Callable[[Any], Reader]) -> Callable[[], None]:
     """Return a function that runs one round and its evaluation."""
     read, read_test, parameters = reader(train), reader(test), list(model.parameters())
@@ -60,7 +74,6 @@ def fedavg(model: nn.Module, train: Any, test: Any, reader: Callable[[Any], Read
                 torch._foreach_copy_(parameters, first)
         with torch.no_grad():
             torch._foreach_copy_(parameters, total)
-            for indices in torch.arange(len(test)).split(EVALUATION_BATCH):
-                loss(*read_test(indices))
+        evaluate(model, train, test, read, read_test)
 
     return one_round

@@ -1,8 +1,8 @@
-"""Wall time of the ordinary project's CNN with default settings, against a plain loop, Flower and all cores used fully.
+"""Wall time of a CNN or ResNet-20 with default settings, against a plain loop, Flower and all cores used fully.
 
-    python -m evals.speed.ordinary.machine [--python PYTHON_WITH_FLOWER] [--turns 2]
+    python -m evals.speed.ordinary.machine [cnn | resnet] [--python PYTHON_WITH_FLOWER] [--turns N]
 
-It prints the table in docs/speed.md, and then the memory of a job with one process and with eight.
+It prints a table of docs/speed.md. For the CNN, it adds the memory of a job with one process and with eight.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -30,21 +30,40 @@ from evals.speed.ordinary.jobs import Job, job_conf
 from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 
 ROOT, CORES = Path(__file__).parents[3], len(os.sched_getaffinity(0))
-ROUNDS, WARM_UP = 12, 4
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}
 LARGE_DATA = {"synthetic": {"samples": 250_000, "features": 1000, "test_samples": 4000}}
 
 
-def per_round(ends: list[float]) -> float:
-    return statistics.median(later - earlier for earlier, later in pairwise(ends[WARM_UP:]))
+class Workload(NamedTuple):
+    """A job of which the last `timed` rounds count, and kuiper's variants of it by name."""
+
+    job: Job
+    rounds: int
+    timed: int
+    turns: int
+    variants: dict[str, dict[str, Any]]
 
 
-def program(python: str, kind: str, copies: int = 1) -> float:
+ALONE = "kuiper, `pool: null`"
+CNN = {"kuiper": {}, "kuiper, with a `train_step`": {"train_step": "step"}, ALONE: {"pool": None}}
+RESNET = {"kuiper": {"model": {"cifar_resnet": {"depth": 20}}}}
+WORKLOADS = {
+    "cnn": Workload(Job("Cnn", "mnist", 0), rounds=12, timed=8, turns=2, variants=CNN),
+    "resnet": Workload(Job("resnet20", "cifar", 0), rounds=4, timed=3, turns=1, variants=RESNET),
+}
+
+
+def per_round(ends: list[float], timed: int) -> float:
+    return statistics.median(later - earlier for earlier, later in pairwise(ends[-timed - 1 :]))
+
+
+def program(name: str, python: str, kind: str, copies: int = 1) -> float:
     """Return the seconds per round of a program of rounds.py, divided among the copies that run at once."""
-    words = [python, "-m", "evals.speed.ordinary.rounds", kind, str(ROUNDS)]
+    words = [python, "-m", "evals.speed.ordinary.rounds", name, kind, str(WORKLOADS[name].rounds)]
     environment = ENVIRONMENT | {"PYTHONPATH": str(ROOT), **(KEEP_MEMORY if kind == "tuned" else {})}
     running = [subprocess.Popen(words, env=environment, stdout=subprocess.PIPE) for _ in range(copies)]
-    return statistics.mean(per_round(json.loads(each.communicate()[0])) for each in running) / copies
+    ends = [json.loads(each.communicate()[0]) for each in running]
+    return statistics.mean(per_round(each, WORKLOADS[name].timed) for each in ends) / copies
 
 
 def submit(conf: dict[str, Any], watch: Callable[[Path], None] = lambda run_dir: None) -> list[dict[str, Any]]:
@@ -61,11 +80,11 @@ def submit(conf: dict[str, Any], watch: Callable[[Path], None] = lambda run_dir:
         return [json.loads(line) for line in (run_dir / "ps" / "metrics.jsonl").read_text().splitlines()]
 
 
-def ours(serial: list[float], train_step: str = "", **changes: Any) -> float:
+def ours(workload: Workload, serial: list[float], train_step: str = "", **changes: Any) -> float:
     """Return the seconds per round, and note the CPU time per round of the job's first process."""
-    events = submit(job_conf(Job("Cnn", "mnist", 0, train_step), ROUNDS) | changes)
-    serial.append(statistics.median([each["cpu"] for each in events if each["event"] == "step"][WARM_UP:]))
-    return per_round([each["time"] for each in events if each["event"] == "evaluation"])
+    events = submit(job_conf(workload.job._replace(train_step=train_step), workload.rounds) | changes)
+    serial.append(statistics.median([each["cpu"] for each in events if each["event"] == "step"][-workload.timed :]))
+    return per_round([each["time"] for each in events if each["event"] == "evaluation"], workload.timed)
 
 
 def memory(pool: int | None) -> float:
@@ -87,31 +106,29 @@ def memory(pool: int | None) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("workload", nargs="?", choices=WORKLOADS, default="cnn")
     parser.add_argument("--python", help="an interpreter that has Flower and kuiper; Flower is left out without it")
-    parser.add_argument("--turns", type=int, default=2)
+    parser.add_argument("--turns", type=int)
     arguments = parser.parse_args()
-    variants: dict[str, dict[str, Any]] = {
-        "kuiper": {},
-        "kuiper, with a `train_step`": {"train_step": "step"},
-        "kuiper, `eval_batch_size: 128`": {"eval_batch_size": 128},
-        "kuiper, `pool: null`": {"pool": None},
-    }
+    workload, other = WORKLOADS[arguments.workload], partial(program, arguments.workload)
+    variants, count = workload.variants, arguments.turns or workload.turns
     serial: dict[str, list[float]] = {name: [] for name in variants}
-    contenders = {"Limit": partial(program, sys.executable, "tuned", CORES)}
-    contenders |= {name: partial(ours, serial[name], **changes) for name, changes in variants.items()}
-    contenders["Plain loop"] = partial(program, sys.executable, "plain")
+    contenders = {"Limit": partial(other, sys.executable, "tuned", CORES)}
+    contenders |= {name: partial(ours, workload, serial[name], **changes) for name, changes in variants.items()}
+    contenders["Plain loop"] = partial(other, sys.executable, "plain")
     if arguments.python:
-        contenders["Flower"] = partial(program, arguments.python, "flower")
-        contenders["Flower, one CPU per client"] = partial(program, arguments.python, "flower_one_cpu")
-    turns = [{name: measure() for name, measure in contenders.items()} for _ in range(arguments.turns)]
+        contenders["Flower"] = partial(other, arguments.python, "flower")
+        contenders["Flower, one CPU per client"] = partial(other, arguments.python, "flower_one_cpu")
+    turns = [{name: measure() for name, measure in contenders.items()} for _ in range(count)]
     seconds = {name: statistics.mean(turn[name] for turn in turns) for name in contenders}
-    alone = statistics.mean(serial["kuiper, `pool: null`"])
+    alone = statistics.mean(serial[ALONE]) if ALONE in serial else CORES * seconds["Limit"]
     print(f"{measured_with('torchvision')}\n\n| Program | Seconds per round | Ratio to the limit | Serial share |")
     print("|---|---|---|---|")
     for name, each in seconds.items():
         share = f"{statistics.mean(serial[name]) / alone:.0%}" if name in serial else ""
         print(f"| {name} | {each:.2f} | {each / seconds['Limit']:.2f} | {share} |")
-    print(f"\nGB in one process: {memory(None):.2f}; with eight workers: {memory(8):.2f}")
+    if arguments.workload == "cnn":
+        print(f"\nGB in one process: {memory(None):.2f}; with eight workers: {memory(8):.2f}")
 
 
 if __name__ == "__main__":
