@@ -61,7 +61,8 @@ class _Tracer(TorchFunctionMode):
         if not (is_known and type(result) is Tensor and result.shape[:1] == (self._samples,)):
             self.is_samplewise = False  # The model may catch the exception.
             raise NotImplementedError(name)
-        options = [each for each in (*args, *(kwargs or {}).values()) if isinstance(each, bool | float)]
+        arguments = () if name in ("view", "reshape") else (*args, *(kwargs or {}).values())
+        options = [each for each in arguments if isinstance(each, int | float)]
         self.operators.append((name, result.shape[1:], result.stride()[1:], options))
         if self._with_checksums:
             bits = result.numpy().view(f"u{result.element_size()}")
