@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, pairwise, takewhile
 from typing import Any
+from weakref import WeakKeyDictionary
+
+import torch
 
 from kuiper._base.memory.allocator import reusing_large_blocks
 from kuiper.data import Dataset, Source
@@ -13,14 +16,20 @@ from kuiper.data.source import Batch, cloned, to_device
 from kuiper.data.targets import kind_of
 from kuiper.learner.evaluation.score_threads import forward_all, scoring_pool
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.module.samplewise import Traced, agree, traced
 from kuiper.learner.pool.tasks import Task
 
-BATCHES = "evaluation"
+BATCHES, _SLICES = "evaluation", "slices of a test batch"
+_SLICE, _SLICE_UNIT = 32, 8  # a slice's fewest samples, and the multiple at which it begins, for BLAS's blocks of rows
+_MOST_SLICED = 4  # batches of a set
+VERIFIED: WeakKeyDictionary[FlatModel, dict[int, str]] = WeakKeyDictionary()
+"""By batch size: the operators with which slices have matched a whole batch, or "" if they have not."""
 _CHUNK = 1000  # outputs of a forward pass
 _CHUNK_VALUES = 1 << 22  # input values of a forward pass, for data that is read from disk
 
 Reduce = Callable[[Any, Any, int], Any]
 """(outputs, targets, index of the batch's first sample in the set) -> what is kept of the batch."""
+Prepare = Callable[[Any, Any], Batch] | None
 
 
 def reduced_batches(
@@ -28,7 +37,7 @@ def reduced_batches(
     data: Dataset,
     source: Source,
     reduce: Reduce,
-    prepare: Callable[[Any, Any], Batch] | None = None,
+    prepare: Prepare = None,
     keeps_much: bool = False,
 ) -> Iterator[Any]:
     """Run the module as it is on each batch, and iterate over the results of `reduce`, in order.
@@ -38,34 +47,71 @@ def reduced_batches(
         keeps_much: True if the results of all batches might not fit in memory together.
     """
     pool, size = scoring_pool(model), batch_size(model, data)
-    count = -(-len(source) // size)
-    parts = [] if keeps_much or not source._reads_by_position else pool.split(BATCHES, count, size)
+    every, is_divisible = range(0, len(source), size), source._reads_by_position and not keeps_much
+    can_slice = is_divisible and len(every) <= _MOST_SLICED and min(size, len(source)) >= 2 * _SLICE
+    if can_slice and len(pool.split(_SLICES, len(source))) > 1 and 2 * len(every) <= pool.width():
+        sliced = list(takewhile(bool, (_forward_in_slices(model, source, start, size, prepare) for start in every)))
+        if len(sliced) == len(every):
+            yield from (reduce(*each) for each in sliced)
+            return
+    parts = pool.split(BATCHES, len(every), size) if is_divisible else []
     if len(parts) < 2:
-        with pool.timing(BATCHES, len(source)):
-            yield from _reduced(model, source.batches(size), range(0, len(source), size), reduce, prepare)
+        with pool.timing(BATCHES, len(source)), pool.timing(_SLICES, len(source)):
+            yield from _reduced(model, source.batches(size), every, reduce, prepare)
         return
     tasks, scored = [], model.messages.scored or 0
-    for part in parts:
-        starts = range(0, len(source), size)[part]
+    for starts in (every[part] for part in parts):
         call = partial(_reduced_at, model, source, starts, reduce, prepare)
         tasks.append(Task(call, [scored], min(len(source), starts.stop) - starts.start, reads_module=True))
-    yield from chain.from_iterable(pool.map(BATCHES, tasks))
+    with pool.timing(_SLICES, len(source)):  # the time that slices have to beat
+        yield from chain.from_iterable(pool.map(BATCHES, tasks))
 
 
-def _reduced_at(
-    model: FlatModel, source: Source, starts: range, reduce: Reduce, prepare: Callable[[Any, Any], Batch] | None
-) -> list[Any]:
+def _forward_in_slices(model: FlatModel, source: Source, start: int, size: int, prepare: Prepare) -> tuple[Any, ...]:
+    """Divide one batch among the workers. Return the arguments of `Reduce`, or () if it has to stay whole.
+
+    The first time, the whole batch is computed too. Slices are only used if they are bitwise identical to it.
+    """
+    length = min(size, len(source) - start)
+    if (verified := VERIFIED.setdefault(model, {}).get(length)) == "":
+        return ()
+    count = 1 << (length // (2 * _SLICE)).bit_length()
+    firsts = [-(-(length // _SLICE_UNIT) * index // count) * _SLICE_UNIT for index in range(count)]
+    edges, step, tasks = [*firsts, length], -(-count // model.pool.width()), []
+    for own in [edges[first : first + step + 1] for first in range(0, count, step)] + [[0, length]] * (not verified):
+        call = partial(_traced_slices, model, source, start, size, prepare, own, not verified)
+        tasks.append(Task(call, [model.messages.scored or 0], own[-1] - own[0], reads_module=True, is_silent=True))
+    if (results := model.pool.attempt(_SLICES, tasks)) is None:
+        return ()
+    parts = [each for traces, _ in results for each in traces]
+    is_same = all(each and each.operators == (verified or parts[0].operators) for each in parts)
+    is_same = is_same and bool(verified or agree(parts[-1], parts[:count]))
+    VERIFIED[model][length] = parts[0].operators if is_same else ""
+    return (torch.cat([each.outputs for each in parts[:count]]), results[0][1], start) if is_same else ()
+
+
+@reusing_large_blocks()
+def _traced_slices(
+    model: FlatModel, source: Source, start: int, size: int, prepare: Prepare, edges: list[int], with_checksums: bool
+) -> tuple[list[Traced | None], Any]:
+    [batch] = _on_device(model, [source._batch_at(start, size)])  # Padding and random transforms need all of it.
+    inputs, targets = batch if prepare is None else prepare(*batch)
+    is_scripted = any(isinstance(layer, torch.jit.ScriptModule) for layer in model.module.modules())
+    if is_scripted or type(inputs) is not torch.Tensor or len(inputs) != min(size, len(source) - start):
+        return [None], None
+    forward = partial(model.task.forward, model.module)
+    traces = [traced(forward, inputs[first:end], with_checksums) for first, end in pairwise(edges)]
+    return traces, targets if all(traces) and not edges[0] else None
+
+
+def _reduced_at(model: FlatModel, source: Source, starts: range, reduce: Reduce, prepare: Prepare) -> list[Any]:
     with reusing_large_blocks():
         batches = (source._batch_at(start, starts.step) for start in starts)
         return list(_reduced(model, batches, starts, reduce, prepare))
 
 
 def _reduced(
-    model: FlatModel,
-    batches: Iterable[Batch],
-    starts: range,
-    reduce: Reduce,
-    prepare: Callable[[Any, Any], Batch] | None,
+    model: FlatModel, batches: Iterable[Batch], starts: range, reduce: Reduce, prepare: Prepare
 ) -> Iterator[Any]:
     ready = (each if prepare is None else prepare(*each) for each in _on_device(model, batches))
     for start, (outputs, targets) in zip(starts, forward_all(model, ready), strict=False):

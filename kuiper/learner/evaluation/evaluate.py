@@ -27,10 +27,11 @@ from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
 from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.batch_pass import batch_size, batches_of, reduced_batches
-from kuiper.learner.evaluation.score_threads import operator_threads
+from kuiper.learner.evaluation.score_threads import operator_threads, scoring_pool
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.module.batch_norm import reestimate
+from kuiper.learner.module.batch_norm import Moments, average_moments, batch_moments, reestimate
+from kuiper.learner.pool.tasks import Task as PoolTask
 from kuiper.tasks import Task
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.calling import select
@@ -40,6 +41,7 @@ log = logging.getLogger(__name__)
 _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estimated
 _BATCH = 250  # of them a forward pass
 EVALUATION_KEY = int(random.keys(0, "evaluation"))
+_STATISTICS = "BatchNorm statistics"
 _NO_METRICS = UserMetrics(None, {})
 
 
@@ -283,14 +285,15 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
     if most := model.eval_batch_size:  # BatchNorm needs two samples
         batches = [part for one in batches for part in one.tensor_split(min(-(-len(one) // most), len(one) // 2))]
     indices = [batch.cpu().numpy() for batch in batches]
-
-    def read() -> Iterator[Batch]:
-        for number, index in enumerate(indices):
-            yield to_device(source.take(index, int(random.keys(0, "trusted transforms", number))), model.theta.device)
-
-    passes = scoring_passes(model.task, model.module, read, source.subset(np.concatenate(indices)), len(indices[0]))
-    is_users = model.step.facts.key or len(passes) > 1
-    blank = (estimate_statistics if is_users else reestimate)(model.module, model.reestimated, passes)
+    passes = _passes(model, source, indices)
+    estimate = estimate_statistics if model.step.facts.key or len(passes) > 1 else reestimate
+    only_evaluate = len(passes) == 1 and getattr(model.task, "_user_metrics", _NO_METRICS).evaluate
+    if not only_evaluate and _first_pass_in_pool(model, source, indices):
+        pending = [layer for layer in model.reestimated if not layer.num_batches_tracked]
+        blank = estimate(model.module, pending, passes[1:]) if pending else []
+    else:
+        with scoring_pool(model).timing(_STATISTICS, sum(map(len, indices))), reusing_large_blocks():
+            blank = estimate(model.module, model.reestimated, passes)
     if len(blank) == len(model.reestimated) and model.step.facts.key:
         raise SpecError(
             f"is reestimate, and scoring the model calls none of its BatchNorm layers, such as {blank[0]}",
@@ -304,6 +307,34 @@ def _estimate_batchnorm(model: FlatModel, source: Source, batches: list[torch.Te
             "statistics; `buffers: aggregate` keeps those from training",
             ", ".join(blank),
         )
+
+
+def _passes(model: FlatModel, source: Source, indices: list[np.ndarray], first: int = 0) -> list[Callable[[], Any]]:
+    def read() -> Iterator[Batch]:
+        for number, index in enumerate(indices, first):
+            yield to_device(source.take(index, int(random.keys(0, "trusted transforms", number))), model.theta.device)
+
+    return scoring_passes(model.task, model.module, read, source.subset(np.concatenate(indices)), len(indices[0]))
+
+
+def _first_pass_in_pool(model: FlatModel, source: Source, indices: list[np.ndarray]) -> bool:
+    """Divide the batches of the first pass among the pool's workers. Return False if this process must compute it."""
+    pool, tasks = scoring_pool(model), []
+    if len(parts := pool.split(_STATISTICS, len(indices), len(indices[0]))) < 2:
+        return False
+    for layer in model.reestimated:  # Tasks must leave the statistics as they find them.
+        layer.reset_running_stats()
+    for part in parts:
+        call = partial(_moments, model, source, indices[part], part.start)
+        tasks.append(PoolTask(call, [model.messages.scored or 0], sum(map(len, indices[part])), reads_module=True))
+    for moments in (results := pool.attempt(_STATISTICS, tasks)) or ():
+        average_moments(model.reestimated, moments)
+    return results is not None
+
+
+@reusing_large_blocks()
+def _moments(model: FlatModel, source: Source, indices: list[np.ndarray], first: int) -> Moments:
+    return batch_moments(model.module, model.reestimated, _passes(model, source, indices, first)[0])
 
 
 def estimate_statistics(module: nn.Module, layers: Sequence[Any], passes: Sequence[Callable[[], Any]]) -> list[str]:

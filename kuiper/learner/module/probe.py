@@ -64,8 +64,12 @@ def recording_calls(module: nn.Module, order: list[str]) -> Iterator[None]:
 
 def eager() -> AbstractContextManager[Any]:
     """Return a context in which compiled modules run their Python code, where it can be observed."""
+    return compiler_stance("force_eager")
+
+
+def compiler_stance(stance: str) -> AbstractContextManager[Any]:
     may_be_compiled = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
-    return torch.compiler.set_stance("force_eager") if may_be_compiled else nullcontext()
+    return torch.compiler.set_stance(stance) if may_be_compiled else nullcontext()
 
 
 def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str = "") -> Behaviour:

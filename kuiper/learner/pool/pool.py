@@ -103,6 +103,12 @@ class Pool(Runner):
         while some := list(islice(tasks, _TASKS_AHEAD * width if (width := self.width()) > 1 else 1)):
             yield from self._call(kind, some)
 
+    def attempt(self, kind: str, tasks: list[Task]) -> list[Any] | None:
+        if (seconds := self._paces[kind].seconds) is None:
+            return None
+        self._warm_up -= seconds * sum(task.size for task in tasks)
+        return None if self._warm_up > 0 else self._try_workers(kind, tasks)
+
     @contextmanager
     def timing(self, kind: str, size: float) -> Iterator[None]:
         began = perf_counter()
@@ -156,18 +162,22 @@ class Pool(Runner):
                 if pace.seconds and pace.seconds * size >= SHORTEST_CALL:
                     self._warm_up -= pace.seconds * tasks[0].size
                 tasks = tasks[1:]
-            if len(tasks) > 1 and pace.is_due(size, self._is_forced):
-                try:
-                    return results + self._in_workers(pace, tasks)
-                except NeedsOneProcess as reason:
-                    pace.note_failure()
-                    self._obstacle = str(reason)
-                    if pace.failures > 2:
-                        self._say(kind, f"one process computes the {kind}, because {reason}")
+            if len(tasks) > 1 and pace.is_due(size, self._is_forced) and (rest := self._try_workers(kind, tasks)):
+                return results + rest
         if tasks:
             with self.timing(kind, sum(task.size for task in tasks)):
                 results += [task.call() for task in tasks]
         return results
+
+    def _try_workers(self, kind: str, tasks: list[Task]) -> list[Any] | None:
+        try:
+            return self._in_workers(pace := self._paces[kind], tasks)
+        except NeedsOneProcess as reason:
+            pace.note_failure()
+            self._obstacle = str(reason)
+            if pace.failures > 2:
+                self._say(kind, f"one process computes the {kind}, because {reason}")
+        return None
 
     def _in_workers(self, pace: Pace, tasks: list[Task]) -> list[Any]:
         began, lost, shared = perf_counter(), self._workers.lost, dict[Any, Tensor]()
@@ -189,6 +199,8 @@ class Pool(Runner):
             if self._workers.lost > lost:
                 self._most = max(1, self.width() - self._workers.lost + lost)
                 log.warning("pool: a process was killed, perhaps for lack of memory; continuing with %d", self._most)
+        if any(answer.printed and tasks[index].is_silent for index, answer in answers.items()):
+            raise NeedsOneProcess("the model would print for each of them")
         results = []
         for _, answer in sorted(answers.items()):
             result, changes = self._codec.loads(answer.result)

@@ -19,12 +19,14 @@ class Task(NamedTuple):
         nodes: those whose state and messages it uses.
         size: its expected time, relative to other tasks of its kind.
         reads_module: True if it uses the weights that the module has now, and so must leave them unchanged.
+        is_silent: True if it must not print, because one process would call the user's code less often.
     """
 
     call: Callable[[], Any]
     nodes: Sequence[int] = ()
     size: float = 1.0
     reads_module: bool = False
+    is_silent: bool = False
 
 
 class Runner:
@@ -44,6 +46,10 @@ class Runner:
     def map(self, kind: str, tasks: Iterable[Task]) -> Iterator[Any]:
         """Iterate over the results of tasks. Of an iterator, only a few tasks are taken at a time."""
         return (task.call() for task in tasks)
+
+    def attempt(self, kind: str, tasks: list[Task]) -> list[Any] | None:
+        """Compute tasks in workers. After None they have had no effect, and the caller does the work in `timing`."""
+        return None
 
     def timing(self, kind: str, size: float) -> AbstractContextManager[None]:
         """Return a context for work that was not split, whose time tells whether splitting would pay."""

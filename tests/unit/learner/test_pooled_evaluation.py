@@ -10,6 +10,7 @@ from torch import nn
 from torch.nn import functional as F
 
 from kuiper.data.datasets.synthetic import synthetic
+from kuiper.learner.evaluation.batch_pass import VERIFIED
 from kuiper.learner.pool.pool import Pool
 from kuiper.learner.task_context import TaskContext
 from kuiper.optim import SGD
@@ -84,7 +85,7 @@ def test_scores_statistics_and_output_are_those_of_one_process(name, monkeypatch
             assert results[0] == results[1]
             assert all(map(torch.equal, ours.model.module.buffers(), alone.model.module.buffers()))
         assert (STATISTICS in ours.model.pool.shared) == (STATISTICS in shared)
-        assert any(ours.model.sliced_operators.values()) == (SLICES in shared)
+        assert any(VERIFIED[ours.model].values()) == (SLICES in shared)
 
 
 @pytest.mark.parametrize("processes, size", [(3, None), (4, 250)])
@@ -92,7 +93,7 @@ def test_scores_statistics_and_output_are_those_of_one_process(name, monkeypatch
 def test_statistics_and_scores_are_those_of_a_plain_loop(processes, size, monkeypatch):
     with pooled(Net(MODELS["a layer called twice"][0]), processes, monkeypatch, eval_batch_size=size) as ours:
         scores = [ours.evaluate(theta) for theta in points(ours.size, 3)][-1]
-        assert ours.model.pool.shared == {STATISTICS, SLICES} and all(ours.model.sliced_operators.values())
+        assert ours.model.pool.shared == {STATISTICS, SLICES} and all(VERIFIED[ours.model].values())
     plain = copy.deepcopy(ours.model.module)
     torch.optim.swa_utils.update_bn([DATA.train_x[batch] for batch in ours.trusted], plain)
     assert all(map(torch.equal, plain.buffers(), ours.model.module.buffers()))
@@ -104,6 +105,6 @@ def test_a_model_that_begins_to_depend_on_the_batch_gets_whole_batches_again(mon
     with pooled(Net(lambda net, x: x.softmax(1)), 2, monkeypatch) as ours:
         for theta in points(ours.size, 2):
             ours.evaluate(theta)
-        assert any(ours.model.sliced_operators.values())
+        assert any(VERIFIED[ours.model].values())
         ours.model.module.middle = alone.model.module.middle
         assert ours.evaluate(theta) == alone.evaluate(theta)
