@@ -36,11 +36,12 @@ class DerivedWeights:
         self._hooks = [each for each in hooks if isinstance(each[1], BasePruningMethod | SpectralNorm | WeightNorm)]
         self.entries = [(vars(layer), getattr(hook, "_tensor_name", "") or hook.name) for layer, hook in self._hooks]
 
-    def recompute(self) -> None:
-        """Replace the values that another node's forward pass has left."""
+    def recompute(self, with_grad: bool = False) -> None:
+        """Replace the values that another node's forward pass has left. `deepcopy` refuses those `with_grad`."""
         for layer, hook in self._hooks:
             was_training, layer.training = layer.training, False  # Spectral normalization must not iterate.
-            hook(layer, ())
+            with torch.set_grad_enabled(with_grad):
+                hook(layer, ())
             layer.training = was_training
 
 

@@ -274,7 +274,7 @@ class FlatModel:
         finally:
             self.pool = pool
 
-    def refresh(self) -> None:
+    def refresh(self, with_grad: bool = False) -> None:
         """Copy theta to those tensors of the module that are not views into it."""
         for name, (layer, attribute) in self._owners.items():  # forward may have assigned another tensor
             setattr(layer, attribute, self._copies[name][0])
@@ -282,7 +282,7 @@ class FlatModel:
             if tensor.grad_fn is not None:
                 tensor.detach_()
             tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
-        self._derived.recompute()
+        self._derived.recompute(with_grad)
 
     def reattach(self) -> None:
         """Make tensors views into theta again, with their values, after user code has assigned them or `.data`."""
@@ -383,7 +383,7 @@ class FlatModel:
         """
         if self.written_out is not None and isinstance(inputs, Tensor):
             return self.written_out.gradients(inputs, targets, each)
-        self.refresh()
+        self.refresh(with_grad=True)
         before = self._buffers.clone() if self._buffers.numel() else None
         if self.accumulation == 1:
             loss = self.step.backward(self, inputs, targets, each)

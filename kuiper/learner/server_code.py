@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
 from kuiper import random
-from kuiper._base.tensors import is_persistent, named_tensors, owner, same_values
+from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import ON_SERVER, SERVER_MESSAGE, SERVER_UPDATE
@@ -247,6 +247,7 @@ class ServerCode:
             tensors[name].data = values.clone(memory_format=torch.contiguous_format) if _is_dense(values) else values
         for name in self._model.trainable:
             tensors[name].requires_grad_(trains).grad = None
+        DerivedWeights(module).recompute()
         return module.eval()
 
     def _read_back(self, theta: Tensor) -> Tensor:

@@ -122,12 +122,15 @@ class Isolation:
                 refusing(_EFFECTS[event])()
             if event == "open" and arguments[2] & os.O_ACCMODE != os.O_RDONLY and arguments[0] != os.devnull:
                 refusing(_WRITES)()
+            if event == "open" and os.path.abspath(str(arguments[0])) in logs:
+                refusing("reads a log file")()
 
         def make_record(name: str, level: int, path: str, *args: Any, **kwargs: Any) -> logging.LogRecord:
             if (level >= logging.WARNING or str(name).startswith("kuiper")) and not is_own(Path(path)):
                 self._refuse(f"{name} logs a warning")
             return usual_record(name, level, path, *args, **kwargs)
 
+        logs = {vars(handler).get("baseFilename") for handler in file_handlers().values()}
         for handler in file_handlers().values():
             handler.__class__ = _subclass(handler, emit=lambda handler, record: self._emit(handler, record))
         for each in threaded:

@@ -15,7 +15,7 @@ from torch.utils._pytree import tree_map_only
 
 from kuiper import random, registry
 from kuiper._base.kernel_settings import exact_kernels
-from kuiper._base.tensors import named_tensors
+from kuiper._base.tensors import DerivedWeights, named_tensors
 from kuiper.boundary.sandbox import Flags, sandbox
 from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.boundary.state import replace_tensors
@@ -116,6 +116,7 @@ class _Loop:
 
     def step(self, number: int, numbers: range) -> None:
         self._module.zero_grad()
+        DerivedWeights(self._module).recompute(with_grad=not self._updates)
         if self._updates:
             self._begin(number, numbers.start)
             self._call(RoundBatches.of_node(self._batches, self._node, number, numbers))

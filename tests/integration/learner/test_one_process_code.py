@@ -117,22 +117,27 @@ def server(model, clients, step):
         print("said", sum(path.read_bytes().count(b"norm") for path in HERE.glob("board/*")))
 """
 DERIVED = """
+import copy
 from torch.nn import Linear, utils
 from torch.nn.utils import prune
 def Net():
     return torch.nn.Sequential(utils.weight_norm(Linear(4, 4)), utils.spectral_norm(Linear(4, 4)), prune.l1_unstructured(Linear(4, 3), "weight", 0.5))
 def check(model):
     assert torch.equal(model[2].weight, model[2].weight_orig * model[2].weight_mask)
+    copy.deepcopy(model)
+def server(model, clients, step):
+    check(model)
 """
 WAYS = {
     "log file": Way(factor(LOGS + "return 0", LOG_FILE), None, SERVER),
     "rotating log file": Way(factor(LOGS + "return 0", LOG.format("logging.handlers.RotatingFileHandler(HERE / 'written', 'a', 900, 1, delay=True)")), None, SERVER),
     "log of a discarded step": Way(factor(LOGS + "SEEN.extend([node] * (node > 3))\nreturn 0", LOG_FILE + "SEEN = []"), "mine.SEEN", SERVER),
+    "log that clients read": Way(factor(LOGS + "return len((HERE / 'written').read_text()) / 7", LOG_FILE), "reads a log"),
     "log in memory": Way(factor(LOGS + "return len(HANDLER.buffer) / 7", LOG.format("logging.handlers.BufferingHandler(999)")), "changes"),
     "log level that clients set": Way(factor(LOGS + "LOG.setLevel(8 + node)\nreturn 0", LOG_FILE), "logging"),
     "TensorBoard on the server": Way(BOARD, None, SERVER),
     "TensorBoard on clients": Way(factor("for _ in range(20):\n    WRITER.add_scalar('norm', node, step)\nreturn 0", BOARD), "thread", SERVER),
-    "weights that hooks compute": Way(DERIVED + TEACHER.format("step > 2 and (check(model), check(global_model))"), None, SERVER),
+    "weights that hooks compute": Way(DERIVED + TEACHER.format("step > 2 and (check(model), check(global_model))"), None, SERVER | {"self_check": True}),
     "sparse globals": Way(factor("return (COO @ CSR.to_dense() @ X[0])[0]", "COO, CSR = X[:4].to_sparse(), X[:4].to_sparse_csr()\n"
         "def server(model, clients, step):\n    global COO\n    COO = torch.eye(4).roll(step, 0).to_sparse()"), None, SERVER),
     "sparse global that clients write": Way(factor("return COO._values().data.mul_(0.9).sum()", "COO = X.to_sparse()"), "mine.COO"),
