@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -61,22 +62,33 @@ class SampleSeeds:
 
     def __init__(self) -> None:
         self._seeded = 0  # items of `global_states`
+        self._twister, self._of_numpy = b"", tuple[Any, ...]()
 
     def read(self, read: Callable[[int], Any], indices: Sequence[int], keys: Sequence[int]) -> list[Any]:
-        before, samples = global_states(), []
+        before, samples = self._states(), []
         for index, key in zip(indices, keys, strict=True):
             if self._seeded > 1:
                 seed_globals(key)
             elif self._seeded:
                 torch.default_generator.manual_seed(key & 0x7FFFFFFFFFFFFFFF)
             samples.append(read(index))
-        after = global_states()
+        after = () if self._seeded > 1 else self._states()
         used = len(before) if after[1:] != before[1:] else int(after[0] != before[0])
         set_global_states(before[:used])
         if used <= self._seeded:
             return samples
         self._seeded = used
         return self.read(read, indices, keys)
+
+    def _states(self) -> tuple[object, ...]:
+        """Return `global_states`. NumPy's slow `get_state` is skipped while its generator's memory is unchanged."""
+        generator = np.random.get_bit_generator()
+        twister = ctypes.string_at(generator.ctypes.state_address, 4 * 625 * isinstance(generator, np.random.MT19937))
+        if self._seeded > 1 or not twister or twister != self._twister:
+            self._of_numpy = global_states()[1:3]
+            _, (_, has_spare_normal, _) = self._of_numpy  # Drawing that one leaves the memory as it is.
+            self._twister = b"" if has_spare_normal else twister
+        return torch.get_rng_state().numpy().tobytes(), *self._of_numpy, random.getstate()
 
 
 def seed_with_gpu(key: int) -> None:

@@ -6,6 +6,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import PurePath
 from typing import Any, cast
 
@@ -48,6 +49,7 @@ class TorchSource(Source):
         self._in_whole_batches = self._has_getitems = False
         self._cache: list[Any] | None = None
         self._seeds, self._may_draw = SampleSeeds(), False
+        self._are_plain = getattr(self.collate, "_whole", False)
 
     def __len__(self) -> int:
         return len(self.dataset)
@@ -73,11 +75,22 @@ class TorchSource(Source):
                 if generator is None:
                     return [cast(Collator, self.collate).separate(items, len(indices))]
             self._may_draw = True
-        if self._cache is None:
-            samples = self._seeds.read(self._sample, indices.tolist(), keys.tolist())
-        else:
-            samples = [self._cache[index] for index in indices.tolist()]
+        samples = self._samples(indices, keys)
         return [self.collate(samples)] if _are_alike(samples) else [self.collate([each]) for each in samples]
+
+    def take_uncollated(self, indices: np.ndarray, keys: np.ndarray) -> list[Any]:
+        """Return the Dataset's own samples, or [] unless `default_collate` treats them as kuiper does."""
+        is_slower = self._has_getitems or (self._in_whole_batches and type(self.dataset) is not TensorDataset)
+        if is_slower or not (self._are_plain and self._only_stacks):
+            return []
+        samples = self._samples(indices, keys)
+        self._are_plain = _are_plain(samples)
+        return samples if self._are_plain else []
+
+    def _samples(self, indices: np.ndarray, keys: np.ndarray) -> list[Any]:
+        if self._cache is None:
+            return self._seeds.read(self._sample, indices.tolist(), keys.tolist())
+        return [self._cache[index] for index in indices.tolist()]
 
     def choose_reading(self, budget: CacheBudget | None = None) -> None:
         """Choose the fastest way of reading that gives the Dataset's own batches.
@@ -240,6 +253,15 @@ def per_sample(dataset: Any, read: Callable[[Any], Any]) -> np.ndarray | None:
         parts = [part for each in dataset.datasets if (part := per_sample(each, read)) is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     return None
+
+
+def _are_plain(samples: Sequence[Any]) -> bool:
+    """Return True for tuples or dicts that hold only tensors, integers and contiguous arrays."""
+    if (kinds := set(map(type, samples))) not in ({tuple}, {dict}):
+        return False
+    items = chain.from_iterable(map(dict.values, samples) if dict in kinds else samples)
+    others = [each for each in items if type(each) not in (torch.Tensor, int, np.int64)]
+    return all(type(each) is np.ndarray and each.flags.carray and each.dtype.isnative for each in others)
 
 
 def _are_alike(values: Sequence[Any]) -> bool:

@@ -241,7 +241,7 @@ class Noisy(Dataset):
         return 24
 
     def __getitem__(self, index):
-        noise = {"torch": lambda: torch.rand(()), "all": lambda: torch.rand(()) + np.random.rand() + random.random()}
+        noise = {"normal": np.random.randn, "torch": lambda: torch.rand(()), "all": lambda: torch.rand(()) + np.random.rand() + random.random()}
         return torch.full((4 + index % 2 * (self.kind == "lengths"),), float(index)) + noise.get(self.kind, int)(), index % 3
 
 

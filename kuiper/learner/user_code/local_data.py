@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import operator
 import pickle
+import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -15,6 +16,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
+from torch.utils.data import default_collate
 
 from kuiper import random
 from kuiper.data import Dataset
@@ -25,6 +27,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Augmentation, Batches
 
+_FETCHERS = "torch.utils.data._utils.fetch"
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 
 
@@ -66,7 +69,14 @@ class LocalData(torch.utils.data.Dataset[Any]):
             self._require_cpu()
         self.was_read = True
         positions = range(self._length)  # It raises IndexError, which ends a `for` loop over this set.
-        return self._read([positions[operator.index(index)] for index in indices]) if len(indices) else []
+        if not (chosen := [positions[operator.index(index)] for index in indices]):
+            return []
+        # Samples are copies, since the user's code may write to them. A DataLoader's default collation copies them too.
+        caller = sys._getframe(1)
+        fetcher = caller.f_locals.get("self") if caller.f_globals.get("__name__") == _FETCHERS else None
+        if getattr(fetcher, "collate_fn", None) is default_collate and isinstance(self._read, _Reader):
+            return self._read(chosen, copies=False)
+        return self._read(chosen)
 
     def __deepcopy__(self, memo: Any) -> LocalData:
         return self
@@ -98,6 +108,7 @@ class _Reader:
         keys: returns the keys for the numbers of some reads.
         change: applies augmentation and attacks to a batch, given its key and the position of its first sample.
         one_by_one: True if `change` needs batches of one sample.
+        is_unchanged: True if `change` does nothing, and the device is the CPU.
     """
 
     source: Source
@@ -106,15 +117,21 @@ class _Reader:
     keys: Callable[[np.ndarray], np.ndarray]
     change: Callable[[Batch, int, int], Batch]
     one_by_one: bool = False
+    is_unchanged: bool = False
     reads: int = 0
+    next_keys: Any = ()
 
-    def __call__(self, positions: Sequence[int]) -> list[Any]:
+    def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
         count = 1 if source.independent and not self.one_by_one else len(indices)
-        keys, self.reads = self.keys(np.arange(self.reads, self.reads + count)), self.reads + count
+        if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
+            self.next_keys = self.keys(np.arange(self.reads, self.reads + count + 512))
+        keys, self.next_keys, self.reads = self.next_keys[:count], self.next_keys[count:], self.reads + count
         if worker := torch.utils.data.get_worker_info():  # In each epoch, every worker counts from the same number.
             keys = random.keys(worker.seed, "loader worker", keys)
         if isinstance(source, TorchSource) and not self.one_by_one:
+            if self.is_unchanged and not copies and (samples := source.take_uncollated(indices, keys)):
+                return samples
             batches = source.take_unpadded(indices, keys)
         else:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
@@ -146,7 +163,8 @@ def of_node(batches: Batches, node: int, step: int) -> LocalData:
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
-    reader = _Reader(source, shard, batches.device, keys, change, one_by_one)
+    is_unchanged = batches.device.type == "cpu" and not (is_attacked or draws_in_change)
+    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged)
     return LocalData(reader, len(shard), batches.device, None if data.train.labels is None else labels)
 
 

@@ -189,6 +189,22 @@ def test_local_data_gives_the_datasets_samples_each_with_its_own_seed(kind, tmp_
     assert global_states() == before
 
 
+@pytest.mark.parametrize("kind", ["fixed", "torch", "all", "normal"])
+def test_a_loader_gives_the_same_batches_with_any_collate_fn(kind, tmp_path):
+    def batches(collate_fn):
+        data = local_data(tmp_path, kind)
+        np.random.randn()  # NumPy keeps a second normal draw outside its generator.
+        return list(DataLoader(data, 1 if kind == "normal" else 4, collate_fn=collate_fn))
+
+    torch.testing.assert_close(batches(None), batches(lambda samples: list(map(torch.stack, zip(*samples)))), rtol=0, atol=0)
+
+
+def test_a_collate_fn_cannot_write_to_the_dataset(tmp_path):
+    data = local_data(tmp_path, "", dataset=own("data", "ways"))
+    list(DataLoader(data, 6, collate_fn=lambda samples: [x.zero_() for x, _ in samples]))
+    assert torch.equal(next(iter(DataLoader(data, 6)))[0], ways.data()[0].tensors[0][6:12])
+
+
 def test_local_data_is_sliced_like_a_list(tmp_path):
     data = local_data(tmp_path, "fixed")
     for part in (slice(1, 4), slice(-2, 99), slice(None, None, -2), slice(3, 3)):
