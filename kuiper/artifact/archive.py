@@ -1,4 +1,4 @@
-"""Write the artifact of a job or study as a zip file."""
+"""Write the artifact of some jobs or studies as a zip file."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ import io
 import os
 import shutil
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from kuiper.artifact.aliases import LOGS, Aliases
-from kuiper.artifact.clues import clues_of, findings
+from kuiper.artifact.clues import clues_of, deleted_names, findings
 from kuiper.artifact.readme import readme
 from kuiper.artifact.records import Files, RunRecords, encoded
 from kuiper.artifact.sources import Sources
+from kuiper.artifact.specs import Specs
 from kuiper.cluster.files import read_json
 from kuiper.cluster.prepare.edits import Edits
 from kuiper.cluster.prepare.used_code import stale_notes
@@ -24,8 +25,6 @@ from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
-from kuiper.identity.configuration import forked_at
-from kuiper.record.metrics import read_metrics
 from kuiper.results import display_names
 from kuiper.results.notes import changed_since
 
@@ -56,47 +55,65 @@ def require_writable(path: Path) -> None:
         raise UsageError(f"--artifact is {path}", "name a .zip file in a folder that exists")
 
 
-def write_artifact(key: str, jobs: Sequence[Job], path: Path, checkpoints: bool = False) -> Artifact:
-    """Write the archive of the jobs that `key` names, whose records must be on this machine.
+def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: bool = False) -> Artifact:
+    """Write the archive of some jobs or studies, given their runs by name. The records must be on this machine.
 
     Raises:
         ConflictError: a job has not ended.
         RecordError: a search has not ended, or a record is damaged.
+        UsageError: they belong to several projects.
     """
+    ordered = {key: sorted(named[key], key=lambda job: (job.series == key, job.created))[::-1] for key in named}
+    folder, *others = {jobs[0].project.folder for jobs in ordered.values()}
+    if others:
+        raise UsageError(f"these jobs have their specs in {folder} and in {others[0]}", "write an archive for each")
+    aliases = Aliases(folder)
+    for process in (process for jobs in named.values() for job in jobs for process in job.processes):
+        aliases.host(process.host)
+    records = {key: _records(key, jobs, aliases) for key, jobs in ordered.items()}
+    newest_first = sorted(records, key=lambda key: -ordered[key][0].created)
+    runs = list({run.folder: run for key in newest_first for run in records[key]}.values())  # Studies may share runs.
+    sources = Sources(runs, aliases, checkpoints)
+    files = {f"{run.folder}/{name}": each for run in runs for name, each in sources.of_run(run).items()}
+    parts = []
+    for key in newest_first:
+        study = studies.load(ordered[key][0].paths.log_path / key)
+        parts.append(specs := Specs(records[key], study, sources))
+        files |= {f"{run.folder}/{name}": each for run in specs.runs for name, each in specs.of_run(run).items()}
+        files |= _study_files(specs.name, study, specs.runs, aliases)
+        sources.older.update(specs.unsubmitted_files())
+    files |= sources.files
+    digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
+    files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
+    files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(parts[::-1], runs, sources).encode()
+    published = [each.name.partition("/")[0] for each in parts]
+    _write(path, "artifact" if parts[1:] else published[0], files)
+    found = findings(files, clues_of(runs, aliases))
+    own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
+    size, warnings = path.stat().st_size, [*sources.warnings, *_outdated(runs, sources, published)]
+    return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
+
+
+def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords]:
     statuses = observe(jobs)
     if active := [job.job_name for job in jobs if job.final is None]:
         raise ConflictError(f"{active[0]} has not ended", f"run `kuiper wait {key}` or `kuiper stop {key}` first")
     if search := state_of(key, jobs, statuses):
         search.results()
-    pairs = sorted(zip(jobs, statuses, strict=True), key=lambda pair: (pair[0].series == key, pair[0].created))[::-1]
-    newest = pairs[0][0]
-    aliases = Aliases(newest.project.folder)
-    for process in (process for job in jobs for process in job.processes):
-        aliases.host(process.host)
-    runs = [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in pairs]
-    study = studies.load(newest.paths.log_path / key)
-    sources = Sources(runs, study, aliases, checkpoints)
-    files: Files = {}
-    for run in runs:
-        files |= {f"{run.folder}/{name}": each for name, each in (sources.of_run(run) | run.files(checkpoints)).items()}
-    name = key if study else runs[0].name
-    files |= sources.files | _study_files(name, study, runs, aliases)
-    digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
-    files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
-    step = max(map(_first_step, runs))
-    files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(name, runs, sources, step).encode()
-    _write(path, name.partition("/")[0], files)
-    found = findings(files, clues_of(runs, aliases))
-    own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
-    remedy = "The archive holds the code that ran; to publish the current code, submit again first."
-    stale = [f"{note} {remedy}" for note in stale_notes(job.run_dir for job in jobs)]
-    edits = Edits()
-    data = {job.run_dir: edits.data(job.run_dir, ledger.config_of(job)) for job in jobs}
-    # `Sources` has warned of the inputs that the archive holds.
-    absent = {folder: set(names) - {Path(name).name for name in own} for folder, names in data.items()}
-    stale += changed_since("data changed", "Data", absent)
-    size, warnings = path.stat().st_size, [*sources.warnings, *stale]
-    return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
+    return [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in zip(jobs, statuses, strict=True)]
+
+
+def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[str]) -> list[str]:
+    """Return warnings about the code, names and data that have changed since the runs."""
+    warnings: list[str] = [*stale_notes(run.job.run_dir for run in runs)]
+    if older := ", ".join(sorted(sources.older)):
+        remedy = "To publish today's, submit again without --accept-code."
+        warnings = [" ".join([*warnings, f"The archive holds an older text in {older}.", remedy])]
+    deleted = {name: run.folder for run in runs for name in deleted_names(run, published)}
+    warnings += [f"{folder} still has {name!r}, which you deleted from its spec" for name, folder in deleted.items()]
+    edits, included = Edits(), {Path(name).name for name in sources.files}  # `Sources` has warned of these.
+    data = {run.job.run_dir: set(edits.data(run.job.run_dir, run.config)) - included for run in runs}
+    return [*warnings, *changed_since("data changed", "Data", data)]
 
 
 def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[RunRecords], aliases: Aliases) -> Files:
@@ -117,13 +134,6 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
         }
         files[f"{LOGS}/{name}/{studies.FILE}"] = encoded(studies.FILE, record)
     return files
-
-
-def _first_step(run: RunRecords) -> int:
-    """Return the step of the first evaluation after a run's start; 0 without one."""
-    path, start = run.job.paths.process(run.job.processes[0].name).metrics, max(forked_at(run.config), 0)
-    events = read_metrics(path) if path.exists() else ()
-    return next((event["step"] for event in events if event["event"] == "evaluation" and event["step"] > start), 0)
 
 
 def _write(path: Path, folder: str, files: Files) -> None:

@@ -6,7 +6,7 @@ import os
 import platform
 import re
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 from kuiper.artifact.aliases import Aliases
 from kuiper.artifact.records import Files, RunRecords
 from kuiper.cluster.files import read_json
+from kuiper.cluster.runs.ledger import read_kept
 from kuiper.files.user_paths import user_name
 
 SECRET = "a secret"
@@ -55,6 +56,16 @@ def clues_of(runs: Sequence[RunRecords], aliases: Aliases) -> dict[str, str]:
     found |= {os.environ.get(name, ""): SECRET for name in secrets}
     found |= {text.partition(".")[0]: kind for text, kind in found.items() if kind == "the host" and text[:1].isalpha()}
     return {text: kind for text, kind in found.items() if len(text) >= _SHORTEST and text not in _ANYONES}
+
+
+def deleted_names(run: RunRecords, published: Collection[str]) -> list[str]:
+    """Return the job name, modules and labels that the records of a run have, and its spec no longer has."""
+    paths = [run.job.project.folder / name for name in (read_json(run.job.paths.setup) or {}).get("files", ())]
+    today = "\n".join(path.read_text(errors="replace") for path in paths if path.is_file())
+    before = read_kept(run.job.paths.spec).decode(errors="replace").partition("\n# Submitted with\n")[0]
+    modules = [prefix.rstrip(".") for prefix in run.config["job"]["allow"]]
+    names = run.name.partition("/")[0], *modules, *run.labels.values()
+    return [name for name in names if today and name in before and name not in today and name not in published]
 
 
 def _named(value: Any, key: str = "") -> Iterator[tuple[str, str]]:

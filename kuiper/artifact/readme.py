@@ -7,9 +7,12 @@ from collections.abc import Sequence
 
 from kuiper.artifact.records import RunRecords
 from kuiper.artifact.sources import Sources
+from kuiper.artifact.specs import Specs
 from kuiper.cluster.files import read_json
 from kuiper.config.artifact_manifest import REMOTE_CODE, allow_options
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
+from kuiper.identity.configuration import forked_at
+from kuiper.record.metrics import read_metrics
 
 _TEXT = """\
 # {name}
@@ -20,20 +23,16 @@ This folder holds the results of {count}, with the spec and the code that were u
 
 These commands read the records in `logs/` and run no code from this folder.
 
-    kuiper report {name}            # report.html
-    kuiper report {name} --table    # table.tex
-    kuiper plot {name}
+{tables}
 
 ## Verify the results
 
-The first command repeats the start of each run, and compares the model and the scores with the record.
+`kuiper run` repeats the start of each run, and compares the model and the scores with the record.
 Leave out `--until-step` to repeat whole runs, or name a single run. Any `submit` command trains new runs.
 
-    kuiper run {name} --from-step 0 --until-step {step}{allow}
-{submit}
+{commands}
 {consent}
-Results are bitwise identical with the same versions on the same kind of processor. Elsewhere the replay reports how far
-the scores differ.
+{promise}
 
 {environments}
 
@@ -43,36 +42,60 @@ Datasets are not included. A replay compares the digests of the samples that it 
 
 {data}
 """
+_TABLES = """\
+    kuiper report {0}            # report.html
+    kuiper report {0} --table    # table.tex
+    kuiper plot {0}"""
+_ON_CPU = """\
+Results are bitwise identical with the same versions on the same kind of processor. Elsewhere the replay reports how far
+the scores differ."""
+_ON_GPU = """\
+Runs that used a GPU may round differently each time, even on the same card, so expect other digests of their models.
+The replay says whether the scores agree, or how far they differ."""
 
 
-def readme(name: str, runs: Sequence[RunRecords], sources: Sources, first_step: int) -> str:
-    """Return the README.
-
-    Args:
-        first_step: a step by which every run has been evaluated after its start.
-    """
-    modules = [name for spec in sources.specs.values() for name in spec.get("allow", ())]
+def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources) -> str:
+    """Return the README of some jobs or studies, given all their runs."""
+    modules = [name for part in parts for spec in part.specs.values() for name in spec.get("allow", ())]
     modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
     allow = allow_options(modules)
-    specs = [] if runs[0].config["job"].get("parent") else sorted(sources.specs)  # A spec does not describe a fork.
-    sweep = ["-m", *sources.sweep] if sources.sweep else []
+    requirements = dict.fromkeys(each for part in parts for each in part.requirements)
     environments = sorted(set(filter(None, map(_environment, runs))))
-    environments += [f"- further packages: {', '.join(sources.requirements)}"] * bool(sources.requirements)
+    environments += [f"- further packages: {', '.join(requirements)}"] * bool(requirements)
     if count := sources.with_older_code:
         environments.append(f"- {count} of the runs used earlier versions of the code, which are in `logs/.code`")
     missing = [f"    {path}    (for {key})" for path, key in sorted(sources.absent.items())]
     text = _TEXT.format(
-        name=name,
+        name=", ".join(part.name for part in parts),
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
-        submit="\n".join(f"    kuiper submit {shlex.join([spec, *sweep])} --simulate -f{allow}" for spec in specs),
-        step=first_step,
-        allow=allow,
+        tables="\n\n".join(_TABLES.format(part.name) for part in parts),
+        commands="\n".join(f"    kuiper {command}{allow}" for part in parts for command in _commands(part)),
+        promise=_ON_GPU if any(map(_used_gpu, runs)) else _ON_CPU,
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),
         environments="\n".join(environments),
         data="\n".join(sorted(set(filter(None, map(_dataset, runs))))),
     )
     return text + "\n".join(["", "A replay needs these files or folders here:", "", *missing, ""]) * bool(missing)
+
+
+def _commands(part: Specs) -> list[str]:
+    specs = [] if part.runs[0].config["job"].get("parent") else sorted(part.specs)  # A spec does not describe a fork.
+    sweep = ["-m", *part.sweep] if part.sweep else []
+    replay = f"run {part.name} --from-step 0 --until-step {max(map(_first_step, part.runs))}"
+    return [replay, *(f"submit {shlex.join([spec, *sweep])} --simulate -f" for spec in specs)]
+
+
+def _first_step(run: RunRecords) -> int:
+    """Return the step of the first evaluation after a run's start; 0 without one."""
+    path, start = run.job.paths.process(run.job.processes[0].name).metrics, max(forked_at(run.config), 0)
+    events = read_metrics(path) if path.exists() else ()
+    return next((event["step"] for event in events if event["event"] == "evaluation" and event["step"] > start), 0)
+
+
+def _used_gpu(run: RunRecords) -> bool:
+    paths = run.job.paths.environment, *run.job.run_dir.glob("*/environment.json")
+    return any((read_json(path) or {}).get("device", "cpu") != "cpu" for path in paths)
 
 
 def _environment(run: RunRecords) -> str:

@@ -19,6 +19,7 @@ from kuiper.compat import formats
 from kuiper.config.compose import dump
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import PROTOCOL, load_perf
+from kuiper.results import display_names
 from kuiper.results.caveats import UNCHECKED
 from kuiper.results.phases import PHASES
 from kuiper.results.preprocessing import PREPROCESSING
@@ -62,11 +63,14 @@ class RunRecords:
 
     Attributes:
         conf: its resolved job_conf in the artifact.
+        labels: those with which its job or study was last submitted.
     """
 
     def __init__(self, job: Job, status: JobStatus, config: Mapping[str, Any], aliases: Aliases) -> None:
         self.job, self.config, self._status, self._aliases = job, config, status, aliases
         self.conf = aliases.conf(config)
+        latest = formats.read_json(job.paths.log_path / job.job_name.partition("/")[0] / display_names.FILE)
+        self.labels: dict[str, str] = (latest or config["job"].get("settings", {})).get("labels") or {}
 
     @property
     def name(self) -> str:
@@ -109,8 +113,8 @@ class RunRecords:
         kept |= some(job, _JOB) | self._permitted(
             some(job, ("recover", "default_checkpoints", "first_placement", "lost_state"))
         )
-        if labels := job.get("settings", {}).get("labels"):
-            kept["settings"] = {"labels": aliases.labels(labels)}
+        if self.labels:
+            kept["settings"] = {"labels": aliases.labels(self.labels)}
         if weights := job.get("weights"):
             kept["weights"] = some(weights, ("digest", "preprocessing")) | {
                 "file": str(ARTIFACT / staged_name(weights))

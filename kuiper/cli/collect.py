@@ -23,6 +23,9 @@ def collect(
     artifact: Annotated[
         Path | None, typer.Option(metavar="FILE.zip", help="Also write an anonymous archive for reviewers.")
     ] = None,
+    more: Annotated[
+        list[str] | None, typer.Argument(metavar="[JOB]...", help="More jobs or studies for the same archive.")
+    ] = None,
 ) -> None:
     """Copy a job's results and logs from its hosts.
 
@@ -41,7 +44,7 @@ def collect(
     from kuiper.display.cells import is_study
     from kuiper.display.dashboards import sync_lines
     from kuiper.display.output import fail, note, print_json, short
-    from kuiper.errors import KuiperError, PartlyDone
+    from kuiper.errors import KuiperError, PartlyDone, UsageError
     from kuiper.record.perf import load_perf
     from kuiper.results.early_end import is_held
 
@@ -49,8 +52,14 @@ def collect(
         from kuiper.artifact.archive import require_writable, write_artifact
 
         require_writable(artifact)
-    jobs = locate(job)
-    job = study_of(jobs) or jobs[0].job_name if is_spec_file(job) else job
+    elif more:
+        raise UsageError(f"{more[0]} is a second job, which needs --artifact", "collect one at a time")
+    named = {}
+    for key in (job, *(more or ())):
+        jobs = locate(key)
+        job = study_of(jobs) or jobs[0].job_name if is_spec_file(key) else key
+        named[job] = jobs
+    jobs = [one for each in named.values() for one in each]
     found = [(one, each) for one in jobs for each in collect_job(one)]
     failures = list(dict.fromkeys(each.failure for _, each in found if each.failure))
     ended = [one for one in jobs if one.final and not failures]
@@ -71,7 +80,7 @@ def collect(
         which = lacking[0].job_name + (f" and {len(lacking) - 1} more jobs" if len(lacking) > 1 else "")
         observe(lacking[:1], detailed=True)
         why = "its files are gone from its host" if is_purged(lacking[0]) else "no evaluation was recorded"
-        note(f"there is no training_perf of {which}: {why}; see `kuiper status {job}`")
+        note(f"there is no training_perf of {which}: {why}; see `kuiper status {lacking[0].job_name if more else job}`")
     for one in jobs:
         perf = one.paths.process(one.processes[0].name).training_perf
         try:
@@ -80,7 +89,7 @@ def collect(
         except KuiperError as error:
             failures.append(f"{perf}: {error.message}")
     if artifact and not failures:
-        return _show_artifact(write_artifact(job, jobs, artifact, checkpoints), artifact, as_json, quiet)
+        return _show_artifact(write_artifact(named, artifact, checkpoints), artifact, as_json, quiet)
     if as_json:
         print_json(
             [

@@ -131,18 +131,19 @@ class UsedCode:
                     unread.append(now.contents.get(name, b""))
         return [name for name in changed if name not in scripts]
 
-    def own_files(self) -> dict[str, tuple[str, bytes | None]]:
-        """Return the digest and content of each of the user's files that the run has imported or opened.
+    def own_files(self) -> dict[str, tuple[str, bytes | None, bool]]:
+        """Return each of the user's files that the run has imported or opened, named as if it were beside the spec.
 
-        They are named as if they were beside the spec. The content is None if that version no longer exists.
+        Each has its recorded digest, a content, and True if that is today's text. Today's is preferred where only
+        comments and blank lines differ. The content is None if the run's version no longer exists.
         """
         names = [name for name in self._files if name in self._own or (name.endswith(".so") and self._has_used(name))]
-        copies = {name.removeprefix(f"{SPEC}/"): (self._version(name), self._snapshot / name) for name in names}
-        found: dict[str, tuple[str, bytes | None]] = {name: (each.digest, None) for name, (each, _) in copies.items()}
-        found |= {entry["name"]: (entry["digest"], None) for entry in self._outside}
-        for name, version, path in (*self.originals(), *((name, *each) for name, each in copies.items())):
+        copies = [(name.removeprefix(f"{SPEC}/"), self._version(name), self._snapshot / name) for name in names]
+        found: dict[str, tuple[str, bytes | None, bool]] = {name: (one.digest, None, False) for name, one, _ in copies}
+        found |= {entry["name"]: (entry["digest"], None, False) for entry in self._outside}
+        for name, version, path in (*copies, *self.originals()):
             if name in found and _read(path) == version:
-                found[name] = version.digest, path.read_bytes()
+                found[name] = version.digest, path.read_bytes(), not path.is_relative_to(self._snapshot)
         return found
 
     def originals(self) -> Iterator[tuple[str, Version, Path]]:

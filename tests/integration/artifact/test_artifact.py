@@ -7,6 +7,7 @@ import pickle
 import shutil
 import subprocess
 from functools import reduce
+from hashlib import sha256
 from operator import getitem
 from pathlib import Path
 
@@ -118,6 +119,69 @@ def test_a_study_is_read_and_verified_by_a_stranger(author, tmp_path, monkeypatc
 def replaced(path, old, new):
     assert old in path.read_text()
     path.write_text(path.read_text().replace(old, new))
+
+
+@pytest.mark.parametrize("study", [{}, {"grid": {"seed": [1]}}], ids=["job", "study"])
+def test_a_deleted_name_is_in_no_copy(study, author, tmp_path, monkeypatch):
+    choice, line = author / "groups/aggregator/ours.yaml", "# Author: deleted-marker\n"
+    choice.parent.mkdir(parents=True)
+    choice.write_text(f"{line}_target_: mine.damped\n_needs_: {{f: 0, plus: 1}}\n_source_: deleted-marker\n")
+    (author / "mine.py").write_text(f"{line}{METHOD}\nimport torch\ndef net():\n    return torch.nn.Linear(4, 3)\n")
+    conf = {"aggregator": "ours", "model": {"_target_": "mine.net"}, "checkpoint_interval": 2, "save_model": "last"}
+    submitted("paper", conf, study=study, labels={"aggregator=ours": "deleted-marker"})
+    for path in (choice, author / "mine.py"):
+        replaced(path, line, "")
+    for path in (choice, author / "paper.yml"):
+        replaced(path, "deleted-marker", "Ours")
+    assert "paper.yml" in written("paper", tmp_path / "early.zip")["warnings"][0]
+    says("submit", "paper.yml", "--needed", "--follow")
+    assert len(list(author.glob("logs/paper/**/job.json"))) == 1
+    assert written("paper", tmp_path / "paper.zip", "--checkpoints")["warnings"] == []
+    assert traces(tmp_path / "paper.zip", ["marker"]) == []
+    files = contents(tmp_path / "paper.zip")
+    assert not any(data.startswith((b"PK", b"\x1f\x8b")) for data in files.values())  # Nothing hides in a nested archive.
+    assert [data for name, data in files.items() if name.endswith("mine.py")] == [(author / "mine.py").read_bytes()] * 2
+    assert [json.loads(data)["sources"]["mine"] for name, data in files.items() if name.endswith("model.json")] == [sha256(files["mine.py"]).hexdigest()[:16]]
+    unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
+    found = json.loads(says("run", "paper", "--from-step", "0", "--allow", "mine", "--json").stdout)
+    assert (found["equal"], found["caveats"]) == ([0, 2, 4], [])
+
+
+def test_every_older_text_is_named(author, tmp_path):
+    (author / "helper.py").write_text('"""By deleted-marker."""\nSCALE = 0.5\n')
+    submitted("pilot", {"aggregator": OWN, "seed": [1]})
+    (author / "helper.py").write_text("SCALE = 0.5\n")
+    replaced(author / "pilot.yml", "job_name: pilot", "job_name: paper")
+    says("submit", "pilot.yml", "--accept-code", "--set", "seed=1,2", "--follow")
+    code, name = written("paper", tmp_path / "paper.zip")["warnings"]
+    [(_, file)] = traces(tmp_path / "paper.zip", ["marker"])
+    assert f"in {file}." in code and "'pilot'" in name
+
+
+def test_one_archive_holds_several_studies(author, tmp_path, monkeypatch):
+    submitted("first", {"aggregator": OWN}, "--set", "batch_size=4,8")
+    says("submit", "first.yml", "-o", "job_name=second", "--set", "batch_size=8,16", "--follow")
+    expected = {name: (str(kuiper.table(kuiper.load(name))), sorted(results(name).values())) for name in ("first", "second")}
+    said = written("first", tmp_path / "both.zip", "second")
+    assert (said["runs"], said["warnings"]) == (3, []) and not traces(tmp_path / "both.zip", ["marker"])
+    project = unpacked(tmp_path / "both.zip", tmp_path / "reviewer", monkeypatch)
+    for name in expected:
+        assert str(kuiper.table(kuiper.load(name))) == expected[name][0]
+        assert says("run", name, "--from-step", "0", "--allow", "mine").stdout.endswith("2 runs: 2 identical\n")
+    shutil.rmtree("logs")
+    for line in (line for line in (project / "README.md").read_text().splitlines() if "kuiper submit" in line):
+        says(*line.split()[1:])
+    assert all(sorted(results(name).values()) == digests for name, (_, digests) in expected.items())
+
+
+def test_a_replay_says_first_that_all_scores_agree(author):
+    submitted("grid", {"seed": [1, 2]})
+    for run in kuiper.load("grid"):
+        _, middle, last = events(run.folder, "evaluation")
+        replaced(run.folder / "ps/metrics.jsonl", middle["digest"], "0" * 16)
+    replaced(run.folder / "ps/metrics.jsonl", str(last["loss"]), "null")  # This difference has no size.
+    said = says("run", "grid", "--from-step", "0", code=100).stdout
+    assert said.endswith("1 equal in all scores, 1 different\n") and said.count("\n  all scores agree") == 1
 
 
 def test_edits_are_detected_also_if_the_manifest_is_forged(author, tmp_path, monkeypatch):
@@ -322,6 +386,7 @@ def test_models_and_checkpoints_are_added_on_request(author, tmp_path, monkeypat
 
 @pytest.mark.parametrize(("words", "said"), [
     ("collect one --artifact paper.tar", ".zip"),
+    ("collect one two", "--artifact"),
     ("run one.yml --until-step 2", "--from-step"),
     ("run one --from-step 4 --until-step 2", "at least 4"),
     ("submit one.yml --allow mine", "`allow:`"),
