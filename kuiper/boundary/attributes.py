@@ -112,7 +112,7 @@ class Attributes:
                     held[path].data = values
                 elif values is not None:
                     held[path].detach().copy_(values)
-                held[path].requires_grad_(requires_grad).grad = gradient
+                held[path].requires_grad_(requires_grad).grad = None if gradient is None else gradient.to(held[path])
 
         def linked(value: Tensor) -> Tensor:
             path, is_same_object = next(aliases, None) or (None, False)

@@ -85,7 +85,7 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
         kind = type(value).__name__
         if isinstance(value, Tensor) and value.layout is torch.strided and value.dtype in _DTYPE_NAMES:
             tensors.append(value.detach())
-            leaf = ["cpu" if value.is_cpu else "gpu", _DTYPE_NAMES[value.dtype], list(value.shape)]
+            leaf = ["cpu" if _stays_on_cpu(value) else "gpu", _DTYPE_NAMES[value.dtype], list(value.shape)]
             return [*leaf, 1] if value.requires_grad and value.is_leaf else leaf
         if isinstance(value, np.generic) and value.dtype.kind in "biuf":
             return ["scalar", value.dtype.name, value.item()]
@@ -115,12 +115,18 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
     return outline(tree), tensors
 
 
+def _stays_on_cpu(tensor: Tensor) -> bool:
+    """Return True for a CPU tensor beside a GPU, and for a generator's state. Any other follows the model's device."""
+    is_generator_state = tensor.dtype is torch.uint8 and tensor.shape == torch.get_rng_state().shape
+    return tensor.is_cpu and (torch.cuda.is_initialized() or is_generator_state)
+
+
 def unflatten(outline: Any, read: Callable[[torch.dtype, list[int]], Tensor], device: torch.device) -> Any:
     """Return the tree of an outline, which must be trusted or validated.
 
     Args:
         read: returns the next tensor, given its dtype and shape.
-        device: of the tensors that were on a GPU.
+        device: of the model, and so of the tensors of the kind "gpu".
     """
     if not isinstance(outline, list):
         return outline
@@ -230,7 +236,7 @@ def to_tensors(state: Mapping[Any, Any], key: str = "") -> dict[str, Tensor]:
     Those are loaded onto the job's device, so beside a GPU, a CPU tensor needs the outline to keep its own.
     """
     is_flat = all(isinstance(name, str) and name and _is_plain(each) for name, each in state.items())
-    if is_flat and not (torch.cuda.is_initialized() and any(each.is_cpu for each in state.values())):
+    if is_flat and not any(map(_stays_on_cpu, state.values())):
         return dict(state)
     return {_TREE: torch.frombuffer(encode(state, key=key, strict=True), dtype=torch.uint8)}
 

@@ -77,7 +77,7 @@ def run(
         job = in_process.stage(spec, display)
     try:
         with _own_output(as_json):
-            in_process.run(job, spec.path.parent, quiet)
+            in_process.run(job, spec.path.parent, quiet, is_command=True)
     except (Exception, SystemExit) as error:
         _examine(error, pdb, verbose)
     [status] = observe([job], detailed=True)
@@ -139,7 +139,9 @@ def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequ
         if evaluated:  # A search ends some runs early.
             with _own_output(as_json):
                 result = replay(job, min(step, evaluated[-1]), allow, until=evaluated[-1] if until is None else until)
-            if result.difference:
+            if result.difference and result.scores_agree:
+                verdict = "edited" if result.edited else "equal in all scores"
+            elif result.difference:
                 verdict = "cannot be replayed" if WALL_CLOCK in result.caveats else "different"
             elif result.edited or any(result.equal):  # The initial model alone shows nothing.
                 verdict = "edited" if result.edited else "identical"

@@ -31,6 +31,7 @@ class Replayed:
         caveats: the reasons why equal results cannot be expected.
         largest: for each score that differs, its largest absolute `difference` and the `step` of that.
         edited: the files of an artifact that have changed since it was written.
+        scores_agree: False if anything but a model's digest differs.
     """
 
     run_id: str
@@ -41,11 +42,13 @@ class Replayed:
     caveats: list[str]
     largest: dict[str, dict[str, Any]] = field(default_factory=dict)
     edited: list[str] = field(default_factory=list)
+    scores_agree: bool = True
 
     def __str__(self) -> str:
         if found := self.difference:
             values = f"{found['key']} is {found['replayed']}, recorded {found['recorded']}"
-            return f"first difference at {self.unit} {found['step']}: {values}"
+            verdict = "all scores agree, and only the models' digests differ; " if self.scores_agree else ""
+            return f"{verdict}first difference at {self.unit} {found['step']}: {values}"
         if not self.equal:
             return f"nothing was compared: {self.run_id} recorded no evaluation after {self.unit} {self.first}"
         return f"all {len(self.equal)} digests equal the recorded ones, up to {self.unit} {self.equal[-1]}"
@@ -55,7 +58,7 @@ class Replayed:
         sizes = [
             f"{name} {each['difference']:.3g} at {self.unit} {each['step']}" for name, each in self.largest.items()
         ]
-        lines = [f"largest differences: {', '.join(sizes) or 'none in any score'}"] if self.difference else []
+        lines = [f"largest differences: {', '.join(sizes)}"] if sizes else []
         lines += [f"edited since the artifact was written: {', '.join(self.edited)}"] if self.edited else []
         return lines + [f"equal results were not expected: {caveat}" for caveat in self.caveats if self.difference]
 
@@ -125,7 +128,8 @@ class Comparison(logging.Handler):
         for recorded in self._left.values():
             self._compare(recorded, {})
         for step in (event["step"] for event in self._final):
-            if (shown := max(self._in_tables, default=step)) != step and not self._result.difference:
+            if (shown := max(self._in_tables, default=step)) != step and self._result.scores_agree:
+                self._result.scores_agree = False
                 self._result.difference = {"step": step, "key": "last evaluation", "recorded": shown, "replayed": step}
 
     def _compare(self, recorded: Mapping[str, Any], replayed: Mapping[str, Any]) -> None:
@@ -137,6 +141,7 @@ class Comparison(logging.Handler):
         for record in (recorded, self._in_tables.get(step, {})):
             pairs += [(key, _finite(record[key])) for key in scores if key in record and _is_score(record[key])]
         differing = [(key, value) for key, value in pairs if value != replayed.get(key)]
+        result.scores_agree &= bool(scores) and all(key == "digest" for key, _ in differing)
         for key, value in differing:
             is_measurable = isinstance(value, int | float) and isinstance(replayed.get(key), int | float)
             if is_measurable and (size := abs(value - replayed[key])) > result.largest.get(key, {}).get(
@@ -149,7 +154,7 @@ class Comparison(logging.Handler):
         elif result.difference is None or step < result.difference["step"]:
             key, value = differing[0]
             result.difference = {"step": step, "key": key, "recorded": value, "replayed": replayed.get(key)}
-            self._tell(str(result))
+            self._tell(f"{result.unit} {step}: only the digest differs" if result.scores_agree else str(result))
 
 
 def _is_score(value: Any) -> bool:

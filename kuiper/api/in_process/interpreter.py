@@ -8,8 +8,9 @@ import importlib
 import os
 import random
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from functools import wraps
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 from types import ModuleType
@@ -47,6 +48,34 @@ def borrowed(variables: Mapping[str, str]) -> Iterator[None]:
             stack.callback(asyncio.set_event_loop, loop)
             stack.callback(asyncio._set_running_loop, loop)
         yield
+
+
+@contextmanager
+def gpus_hidden(from_libraries: bool) -> Iterator[None]:
+    """Make torch report no GPU to the user's code. CUDA reads CUDA_VISIBLE_DEVICES once, so that could not be undone.
+
+    Args:
+        from_libraries: also to installed packages. They may cache the answer for the rest of the process.
+    """
+    import torch
+
+    def hiding(query: Callable[[], int], answer: int) -> Callable[[], int]:
+        @wraps(query)
+        def ask() -> int:
+            frame = sys._getframe(1)
+            while frame.f_back and frame.f_globals.get("__name__") == "torch.accelerator":
+                frame = frame.f_back
+            is_hidden = from_libraries or is_own(Path(frame.f_code.co_filename))
+            return answer if is_hidden and torch.cuda.is_available is not before[0] else query()
+
+        return ask
+
+    before = torch.cuda.is_available, torch.cuda.device_count
+    vars(torch.cuda).update(is_available=hiding(before[0], False), device_count=hiding(before[1], 0))
+    try:
+        yield
+    finally:
+        torch.cuda.is_available, torch.cuda.device_count = before
 
 
 def _restore_environment(before: Mapping[str, str]) -> None:

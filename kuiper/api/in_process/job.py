@@ -69,17 +69,18 @@ def stage(spec: Spec, progress: Progress = silent) -> Job:
     return job
 
 
-def run(job: Job, spec_folder: Path, quiet: bool = False) -> None:
+def run(job: Job, spec_folder: Path, quiet: bool = False, is_command: bool = False) -> None:
     """Run a staged job on the files in `spec_folder`, and record how it ends.
 
     Returns when the job has succeeded, or was stopped by `kuiper stop` or by quitting the debugger. Any other exception
     is recorded and raised again, without the exception groups of asyncio around it.
+    `is_command` is True if this process ends with the job.
     """
     folder, started = _folder(job), time.time()
     reason, code, failure = "finished", 0, None
     with open(folder / "log", "a") as log:
         try:
-            _train(job, spec_folder, log, quiet)
+            _train(job, spec_folder, log, quiet, is_command)
         except BaseException as error:
             failure = error
             while isinstance(failure, BaseExceptionGroup):
@@ -104,7 +105,7 @@ def _folder(job: Job) -> Path:
     return job.paths.process(job.processes[0].name).folder
 
 
-def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
+def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool, is_command: bool) -> None:
     folder, config = _folder(job), read_config(job.run_dir)
     config["job"]["spec_folder"] = str(spec_folder)
     plan = folders.read_order(str(folder))
@@ -120,6 +121,8 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool) -> None:
         stack.enter_context(_stoppable(folder, job.grace, terminate))
         files.write(str(folder / "agent.lock"), processes.myself())  # from here on, `stop` sends SIGTERM
         stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
+        if config["processes"][0]["device"] == "cpu":
+            stack.enter_context(interpreter.gpus_hidden(from_libraries=is_command))
         if config["job"]["allow"]:
             code = files.read(str(job.paths.code))
             own = _originals(code, spec_folder)

@@ -124,6 +124,8 @@ def replay(
         variables = recorded.get("variables") or {}
         name = "ATEN_CPU_CAPABILITY"
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
+        if not on_gpu:
+            stack.enter_context(interpreter.gpus_hidden(from_libraries=True))
         if allowed:
             stack.enter_context(interpreter.fresh_modules(beside, module_names(now.record)))
         comparison = Comparison(folder / FIRST / "metrics.jsonl", state, result, tell, until, original)

@@ -12,6 +12,7 @@ from utils import SETTINGS, get_logger, set_seed
 
 set_seed(0)
 logger = get_logger("train")
+device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
 
 
 def load(path, seed):
@@ -48,6 +49,7 @@ class Client:
         prior = (labels.bincount(minlength=10) + 1) / len(batches.dataset)
         for _ in range(self.args.epochs):
             for x, y in tqdm(batches, leave=False):
+                x, y = x.to(device), y.to(device)
                 optimizer.zero_grad()
                 _, logits = self.model(x * np.random.uniform(0.9, 1.1))
                 loss = nn.functional.cross_entropy(logits + prior.log(), y, label_smoothing=0.1 / (1 + self.cost["rounds"]))
