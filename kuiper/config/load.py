@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kuiper._base.score.names import is_maximized, is_minimized, named_metric
+from kuiper.compat.keys import with_defaults
 from kuiper.config import advice
 from kuiper.config.artifact_manifest import REMOTE_CODE, require_consent
 from kuiper.config.choices import catalogue
 from kuiper.errors import UsageError
 from kuiper.spec import source
+from kuiper.spec.attack_search import is_attack_key, is_for_attacker, weakest_attack_warnings
 from kuiper.spec.job import Spec
 from kuiper.spec.reader import read
 from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec.study_search import zipped_with
 
 IN_PYTHON = "spec"
 """Name of a spec that was given as a mapping, in messages."""
@@ -77,23 +80,34 @@ def load(
 
         more = compose.problems(spec.each()[0], simulate)
         raise InvalidSpec([*problems, *(problem for problem in more if problem.key not in told)])
-    return _with_default_metric(spec, simulate)
+    return _with_criterion(spec, simulate)
 
 
-def _with_default_metric(spec: Spec, simulate: bool) -> Spec:
-    """Let `tune.by` and `search.by` default to the first job's primary metric on the validation set."""
+def _with_criterion(spec: Spec, simulate: bool) -> Spec:
+    """Let `by` default to the first job's primary metric on the validation set, and recognize an attacker's search."""
     study = spec.study
-    if study is None or (study.search.by if study.search else not study.tune or study.tune["by"]):
+    if study is None or not (study.search or study.tune):
         return spec
     from kuiper.config import compose
+    from kuiper.config.bounds.ending import must_fall
     from kuiper.config.bounds.metrics import primary_name
 
-    by = "validation_top_1"
-    with suppress(InvalidSpec):  # It is reported later, with the problems of the other jobs.
-        by = f"validation_{primary_name(compose.compose(spec.each()[0], simulate)['conf'])}"
-    if study.search:
-        return replace(spec, study=replace(study, search=replace(study.search, by=by)))
-    return replace(spec, study=replace(study, tune={**(study.tune or {}), "by": by}))
+    search, tune = study.search, study.tune or {}
+    keys, by = (list(search.space), search.by) if search else ([tune["over"]], tune["by"])
+    conf, problems = compose.attempt(spec.each()[0], simulate)  # Problems are reported later, for all jobs at once.
+    by = by or f"validation_{'top_1' if problems else primary_name(conf)}"
+    name, minimize = named_metric(by) or ("", None)
+    lower = None if problems else must_fall(with_defaults(conf), name)
+    if lower is None and (is_minimized(name) or is_maximized(name)):
+        lower = is_minimized(name)
+    notes = [*spec.notes, *(f"warning: {line}" for line in weakest_attack_warnings(keys, name, minimize, lower))]
+    if not search:
+        return replace(spec, study=replace(study, tune={**tune, "by": by}), notes=notes)
+    search = replace(search, by=by, for_attacker=is_for_attacker(keys, minimize, lower))
+    if search.for_attacker and is_attack_key(search.worst_over):  # Otherwise the weakest attack would decide.
+        notes.append(f"the attacker's search chooses values for each {search.worst_over}, so it ignores worst_over")
+        search = replace(search, worst_over=None, methods=[*search.methods, *zipped_with(study, search.worst_over)])
+    return replace(spec, study=replace(study, search=search), notes=notes)
 
 
 def _resolved(value: Any, depth: int = 0) -> Any:

@@ -56,7 +56,7 @@ def _lacking(job: Spec, keys: Sequence[str], simulate: bool) -> Iterator[str]:
     """Yield the keys that a job refuses because its algorithm or its choice does not have them."""
     conf, problems = compose.attempt(job, simulate)
     refused = {problem.key.removeprefix("job_conf.").partition(".")[0] for problem in problems}
-    unused = {override.removesuffix("=null") for problem in problems for override in problem.overrides}
+    unused = {override.removesuffix("=null") for problem in problems for override in problem.overrides} - {"attack"}
     unused |= {"attack" for problem in problems if problem.kind is Kind.NO_ATTACKERS}
     for key in keys if conf else ():
         group, _, parameter = key.partition(".")

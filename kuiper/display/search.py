@@ -23,7 +23,9 @@ def cost_text(study: Study) -> str:
     """Return the planned budget of a study's search."""
     search = study.search
     assert search
-    by, trials = f"by {(named_metric(search.by) or ('',))[0]}", len(search.candidates)
+    name, minimize = named_metric(search.by) or ("", None)
+    direction = {None: "", True: "the lowest ", False: "the highest "}[minimize]
+    by, trials = f"by {'divergence or ' if search.for_attacker else ''}{direction}{name}", len(search.candidates)
     least, most = planned_runs(study)
     by += "".join(f", on {key} {' and '.join(values)}" for key, values in search.tune_on.items())
     if search.race:
@@ -80,7 +82,8 @@ def _test_score(state: SearchState, method: str) -> str:
 
     result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
     axes = " and ".join(filter(None, [state.search.worst_over, *state.search.averaged]))
-    worst = f" (worst {axes})" if axes else ""
+    skipped = ", without its skipped jobs" if method in map(state.search.method_of, state.record.skipped) else ""
+    worst = f" (worst {axes}{skipped})" if axes else ""
     return f"test {score.label} {result_text(result, score)}{worst}"
 
 

@@ -55,6 +55,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "identical": Kind({SCORE}, ADVICE),
     "tuning": Kind(),
     "tuned on test set": Kind(level=WARNING),
+    "weak attack": Kind(level=WARNING),
     "tuning range": Kind(level=ADVICE),
     "other": Kind(),
 }

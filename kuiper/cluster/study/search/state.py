@@ -21,6 +21,7 @@ from kuiper.results.display_names import FILE, DisplayNames
 from kuiper.results.early_end import is_held, is_paused
 from kuiper.results.notes import Note, as_note
 from kuiper.results.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result
+from kuiper.spec.attack_search import is_for_attacker, weakest_attack_warnings
 from kuiper.spec.search_plan import methods_of
 from kuiper.spec.study import Search, short_values
 
@@ -216,7 +217,15 @@ class SearchState:
             lines.append(
                 Note("tuning", f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
             )
-        return lines
+        return lines if self.search.for_attacker else [*lines, *self._attack_warnings()]
+
+    def _attack_warnings(self) -> list[Note]:
+        name, keys = self._metric.name, self.search.space
+        directions = self._metric.lower_is_better, lower_is_better(name, Score.of(self._evaluation))
+        lines = weakest_attack_warnings(keys, name, *directions)
+        if is_for_attacker(keys, *directions) and any(self._outcome(cell, None) == DIVERGED for cell in self.runs):
+            lines.append("This search is from a release that left out attacks that diverged. Submit it again.")
+        return [Note("weak attack", line) for line in lines]
 
     def _is_hopeless(self, method: str, winner: Result) -> bool:
         """Return True if the worst case of a method's winner is hardly better than the initial model."""
