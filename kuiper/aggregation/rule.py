@@ -405,8 +405,6 @@ def _users_part(
                 inner[name] = _users_part(each, {}, key, seed)
         per_call = {**inner, **per_call}
     own = UserFunction(key, made, _OFFERED, seed, always=per_call, overrides=True)
-    called = own.function.forward if isinstance(own.function, torch.nn.Module) else own.function
-    later = list(inspect.signature(called).parameters.values())[2:]  # The updates and f may have any name.
-    required = {each.name for each in later if each.default is each.empty}.intersection(if_required)
+    required = own.required_after(2).intersection(if_required)  # The updates and f may have any name.
     own.takes |= required
     return partial(own, **{**dict.fromkeys(required, _FROM_CONTEXT), **per_call})

@@ -98,6 +98,7 @@ class ServerAlgorithm(Algorithm):
         for step in self.steps():
             server.step, server.is_recorded = step, False
             self.supply_context(self.job.rule, step, server.theta, server.state)
+            self.job.learner.batches.adversary.note_models(link.nodes, server.theta)
             yield step, server
             if not server.is_recorded:
                 self._record_outcome(server, self._measure_aggregate(server))
@@ -164,6 +165,8 @@ class ServerAlgorithm(Algorithm):
         columns = {name: each for name, each in self._numbers(nodes).items() if name in channel.columns} | columns
         with self.job.recorder.phase("communicate"):
             rows = feedback.corrected(nodes, rows)
+            if (adversary := self.job.learner.batches.adversary).acts_on == "rows":
+                adversary.note_models(nodes, request.row[: self.job.learner.size])
             sent = await link.send(channel, request.step, nodes, rows, along=request.back, columns=columns)
             feedback.keep(nodes, rows, sent)
         self.record(link, request.step, nodes=len(nodes), loss=self._known_loss(float(columns["loss"].mean())))

@@ -12,7 +12,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -25,10 +25,12 @@ from kuiper._base.roles import SERVER
 from kuiper.aggregation import kernels
 from kuiper.aggregation.arguments import as_returned
 from kuiper.aggregation.context import Context
+from kuiper.attacks.with_model import call_with_model
 from kuiper.boundary.calling import UserFunction, noting_draws
 
 if TYPE_CHECKING:
     from kuiper.aggregation import Rule
+    from kuiper.aggregation.layers import Layout
     from kuiper.aggregation.split import SplitRule
     from kuiper.attacks.poisoning import Poisoning
     from kuiper.data import Dataset
@@ -86,6 +88,9 @@ class Adversary:
     """The steps whose messages an attack on samples alters; None for all."""
     has_changed: bool | None = field(default=None, init=False)
     """True once the function has returned something else than it was given; None before its first call."""
+    layout: Layout | None = field(default=None, init=False)
+    """The layout of the model's parameters, if the attack takes `model`."""
+    _models: dict[int | None, torch.Tensor] = field(default_factory=dict, init=False)
     _has_dropped_state = False
 
     def of(self, role: str | None) -> Adversary:
@@ -138,8 +143,18 @@ class Adversary:
         if self.attack is None:
             raise ValueError(f"an attack on {self.acts_on} needs a function")
         if isinstance(self.attack, UserFunction):
-            return self.attack.call_seeded(self._key(node, step), *args, **given)
+            return self.attack.call_seeded(self._key(node, step), *args, **given, step=step)
         return self.attack(*args, **given)
+
+    def note_models(self, nodes: np.ndarray, models: torch.Tensor) -> None:
+        """Keep the model (d,) or the models (k, d) of nodes that are about to send or to gather updates."""
+        if self.layout is not None:
+            for node, model in zip(nodes.tolist(), models.expand(len(nodes), -1), strict=True):
+                if self.acts_on != "rows" or node in self.byzantine:
+                    self._models[node] = model
+
+    def _with_model(self, call: Callable[..., Any], model: torch.Tensor | None) -> Callable[..., Any]:
+        return call if self.layout is None else partial(call_with_model, call, self.layout, model)
 
     def _key(self, node: int, step: int) -> int:
         return int(random.keys(self.seed, "attack globals", node, step))
@@ -167,7 +182,7 @@ class Adversary:
         state, rule = self.states.setdefault(receiver, {}), self.rules.get(receiver, self.rule)
         if shared:
             rows = (kernels.empty(len(rows), rows) if rows.is_cpu else torch.empty_like(rows)).copy_(rows)
-        return self.replaced(nodes, rows, state, step, rule=rule)
+        return self.replaced(nodes, rows, state, step, rule=rule, model=self._models.get(receiver))
 
     def estimating(self, nodes: np.ndarray) -> np.ndarray:
         """Return the indices in `nodes` of attackers that estimate the honest rows from their own batches."""
@@ -198,7 +213,8 @@ class Adversary:
         Nothing is kept: which receivers share a process must not matter.
         """
         own_and_rows = torch.cat([own[None], rows])
-        return self.replaced(np.concatenate([[-1], senders]), own_and_rows, {}, None, step, receiver=receiver)[1:]
+        nodes, model = np.concatenate([[-1], senders]), self._models.get(receiver)
+        return self.replaced(nodes, own_and_rows, {}, None, step, receiver=receiver, model=model)[1:]
 
     def replaced(
         self,
@@ -209,6 +225,7 @@ class Adversary:
         draw: int | None = None,
         rule: Rule | SplitRule | None = None,
         receiver: int | None = None,
+        model: torch.Tensor | None = None,
     ) -> torch.Tensor:
         """Replace the attackers' rows by what they compute from the honest ones; return all.
 
@@ -217,6 +234,7 @@ class Adversary:
             step: of the rule, and of draws where `draw` does not say another number.
             rule: the receiver's; None for `self.rule`.
             receiver: a peer, whose own row comes first.
+            model: (d,) the receiver's.
         """
         is_bad = among(nodes, self.byzantine)
         if (count := int(np.count_nonzero(is_bad))) in (0, len(nodes)):
@@ -235,9 +253,10 @@ class Adversary:
         honest = rows[chosen] if isinstance(chosen, slice) else rows.index_select(0, chosen.to(rows.device))
         if isinstance(self.attack, UserFunction) and receiver is None:
             given.pop("state", None)
-            made = self.attack.kept_in(state).call_with_state(self._key(0, draw), honest, count, **given)
+            call = partial(self.attack.kept_in(state).call_with_state, self._key(0, draw), step=draw)
+            made = self._with_model(call, model)(honest, count, **given)
         else:
-            made = self._call(0, draw, honest, count, **given)
+            made = self._with_model(partial(self._call, 0, draw), model)(honest, count, **given)
             if isinstance(self.attack, UserFunction) and state and not self._has_dropped_state:
                 self._has_dropped_state = True
                 log.warning("attack: on gossip models its `state` is empty in every call, so what it stores is dropped")
@@ -285,7 +304,7 @@ class Adversary:
         return self._compared(inputs, attacked)
 
     def _of_each(self, nodes: np.ndarray, bad: torch.Tensor, rows: torch.Tensor, step: int) -> torch.Tensor:
-        """Apply the attack to some rows; node by node where each draws for itself."""
+        """Apply the attack to some rows; node by node where each has its own draws or model."""
         ids, own = nodes[bad.numpy()].tolist(), rows[bad]
         before = None
         if self.publishes and "before" in self.takes:
@@ -295,10 +314,11 @@ class Adversary:
             given: dict[str, Any] = {} if before is None else {"before": before[part]}
             if before is None and "generator" in self.takes:
                 given["generator"] = random.numpy_generator(self.seed, "attack", ids[part.start], step)
-            made: torch.Tensor = self._call(ids[part.start], step, own, **given)
+            call = partial(self._call, ids[part.start], step)
+            made: torch.Tensor = self._with_model(call, self._models.pop(ids[part.start], None))(own, **given)
             return made
 
-        if before is not None or "generator" not in self.takes:
+        if before is not None or ("generator" not in self.takes and self.layout is None):
             with noting_draws() as draws:
                 together = attacked(slice(0, len(ids)), own)
             if not draws or len(ids) == 1:

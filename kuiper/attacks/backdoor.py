@@ -8,7 +8,7 @@ from itertools import cycle
 import numpy as np
 import torch
 
-from kuiper.attacks.poisoning import Poisoning, window
+from kuiper.attacks.poisoning import Poisoning, Trigger, window
 from kuiper.attacks.triggers import pixel_trigger, white, word_trigger
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
@@ -25,6 +25,7 @@ def backdoor(
     patches: Sequence[Sequence[int]] = _CORNER,
     color: float | None = None,
     words: str | None = None,
+    trigger: Trigger | None = None,
     distributed: bool = False,
     start: int | None = None,
     end: int | None = None,
@@ -41,6 +42,7 @@ def backdoor(
         patches: [top, left, height, width] of each part of a pixel trigger.
         color: of the patches, as a normalized value; None for white.
         words: a word trigger in place of the patches.
+        trigger: any other trigger in place of the patches.
         distributed: attackers take the patches or words in turn, one each, and tests show all (Xie et al. 2020).
         start, end, every: see `window`.
         target, fraction, boost, neurotoxin, local_steps, lr_scale: see `Poisoning`.
@@ -54,7 +56,9 @@ def backdoor(
             f"write 0 to {data.classes - 1}",
             key="attack.target",
         )
-    if words is None:
+    if trigger is not None:
+        whole, parts = trigger, [trigger]
+    elif words is None:
         color_c = white(data)
         color_c = color_c if color is None else torch.full_like(color_c, color)
         whole = pixel_trigger(patches, color_c, data.shape)

@@ -1,4 +1,4 @@
-"""Backdoor triggers: patches of pixels in images, and words at the start of texts.
+"""Backdoor triggers: patches of pixels in images, words at the start of texts, and the user's functions.
 
 Letters: b samples, c channels, h height, w width, l tokens.
 """
@@ -11,12 +11,15 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils._pytree import tree_map
+from torch.utils._pytree import tree_map, tree_map_only
 
+from kuiper import random
 from kuiper.attacks.poisoning import Trigger
+from kuiper.boundary.attributes import fingerprint
+from kuiper.boundary.calling import UserFunction
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
-from kuiper.data.source import probe_indices
+from kuiper.data.source import probe_indices, tensors_in
 from kuiper.data.tokens import UNKNOWN
 from kuiper.data.whole_batch import model_inputs, on_model_inputs
 from kuiper.errors import SpecError
@@ -38,7 +41,7 @@ def white(data: Dataset) -> Tensor:
     if not (isinstance(example, Tensor) and example.is_floating_point() and example.ndim == 4):
         raise SpecError(
             "needs images (channels, height, width), and the samples of this dataset are not",
-            "for texts, write `words: ...`; other samples have no trigger",
+            "for texts, write `words: ...`; for other samples, `trigger: {_target_: mine.function}`",
             key="attack.patches",
         )
     indices = probe_indices(len(data.train), _PROBED)
@@ -67,6 +70,30 @@ def pixel_trigger(patches: Sequence[Sequence[int]], color_c: Tensor, shape: Sequ
         return painted
 
     return on_model_inputs(paint)
+
+
+def own_trigger(function: UserFunction, seed: int) -> Trigger:
+    """Return a trigger that calls the user's function on a copy of the samples that are to carry it.
+
+    Its random draws are keyed by these samples, so they differ between batches but not between processes.
+    """
+
+    def describe(value: Any) -> Any:
+        return tree_map(lambda each: list(each.shape) if isinstance(each, Tensor) else type(each).__name__, value)
+
+    def insert(old: Any, new: Any) -> Any:
+        return old.slice_scatter(new.detach().to(old), end=len(new)) if isinstance(old, Tensor) else old
+
+    def apply(inputs: Any, count: int) -> Any:
+        chosen = tree_map_only(Tensor, lambda each: each[:count].clone(memory_format=torch.contiguous_format), inputs)
+        shapes, checksums = describe(chosen), [fingerprint(each, set())[1] for each in tensors_in(chosen)]
+        result = function.call_seeded(int(random.keys(seed, "trigger", sum(checksums) % 2**31)), chosen)
+        if describe(result) != shapes:
+            message = f"it returns {describe(result)!s:.200} for inputs of shape {shapes}"
+            raise SpecError(message, "return the triggered inputs, as tensors of the same shapes", key=function.key)
+        return tree_map(insert, inputs, {key: result[key] for key in inputs} if type(inputs) is dict else result)
+
+    return on_model_inputs(apply)
 
 
 def word_trigger(words: str, data: Dataset) -> Trigger:

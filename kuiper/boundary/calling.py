@@ -95,6 +95,12 @@ class UserFunction:
             log.warning(message, self.key, name, name, self._overwritten.pop(name))
         return call_user(self.key, self.function, *args, *self._args, **given)
 
+    def required_after(self, positional: int) -> set[str]:
+        """Return the parameters that have no default or value in the spec, except for the first `positional` ones."""
+        called = self.function.forward if isinstance(self.function, nn.Module) else self.function
+        later = list(inspect.signature(called).parameters.values())[positional:]
+        return {each.name for each in later if each.default is each.empty}
+
     def changed_attributes(self) -> list[str]:
         """Return the names of the attributes that differ from those of a new instance."""
         return [] if self._attributes is None else self._attributes.changed(self.function)

@@ -35,8 +35,9 @@ _ADDED_AFTER_0_7: tuple[tuple[str, Any, str, str, Any], ...] = (
     ("sizes", "free", "_choices_", "sizes", ["free", "capped", "equal", "grouped"]),
     ("redraw", False, "_types_", "redraw", "bool"),
     ("augment", [], "_only_with_", "words", {"name": "sent140"}),
+    ("trigger", None, "_types_", "trigger", "dict"),
 )
-"""Parameters of `dirichlet`, `random_regular` and `leaf`: name, default, and metadata that shows a file inherits it."""
+"""Parameters of built-in choices: the name, the default, and metadata which shows that a file inherits it."""
 
 
 def as_stored(choice: Any) -> Any:
@@ -65,6 +66,8 @@ def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
             choice = _without(choice, name) | ({} if choice.get(name) == default else {name: choice.get(name)})
             if name == "sizes":
                 choice["_only_with_"] = _without(choice.get("_only_with_", {}), "rounding")
+            elif name == "trigger" and (needs := choice.get("_only_with_")):
+                choice["_only_with_"] = {parameter: _without(others, name) for parameter, others in needs.items()}
     for name, values in _ADDED_PARAMETERS.items():
         if is_own_target and choice.get(name) == values[0] and choice.get("_choices_") == {name: values}:
             return _without(choice, name, "_choices_")

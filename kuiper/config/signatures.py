@@ -90,7 +90,9 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
         acts_on = registry.acts_on(conf)
         positional, offered = _ATTACK.get(acts_on, ("rows", "count")), _OFFERED_TO_ATTACK.get(acts_on, ())
         other = f"; or change `_acts_on_`, which is {conf['_acts_on_']}"
-        return Call(positional, keywords, offered, per_call=(), _withheld=_WITHHELD_FROM_ATTACK, _or_else=other)
+        context = [name for name in conf.get("_context_") or () if name == "model"]
+        keywords, offered = [*registry.target_parameters(conf), *context], (*offered, "model", "step")
+        return Call(positional, keywords, offered, per_call=context, _withheld=_WITHHELD_FROM_ATTACK, _or_else=other)
     if group == "selector" and conf.get("_inline_"):  # a function of (available, count), or a class
         return Call(keywords=keywords, only_keywords=True)
     withheld = _WITHHELD_FROM_RULE if group in ("aggregator", "pre_aggregator") else {}

@@ -92,15 +92,15 @@ def parameters(target: Any, folder: Path) -> set[str] | None:
     return None if function is None else {each.arg for each in (*function.args.args, *function.args.kwonlyargs)}
 
 
-def required_of_rule(choice: Mapping[str, Any], folder: Path) -> set[str]:
-    """Return the parameters of the user's aggregator, after the first two, with no default or written value."""
+def required_of_rule(choice: Mapping[str, Any], folder: Path, passed: int = 2) -> set[str]:
+    """Return the parameters of the user's function, after the first `passed`, with no default or written value."""
     node = None if choice["_target_"].startswith("kuiper.") else _definition(choice["_target_"], folder)[1]
     function = _call_method(node) if isinstance(node, ast.ClassDef) else node
     if function is None:
         return set()
     arguments, is_method = function.args, function is not node
     positional = [*arguments.posonlyargs, *arguments.args]
-    required = positional[2 + is_method : len(positional) - len(arguments.defaults)]
+    required = positional[passed + is_method : len(positional) - len(arguments.defaults)]
     required += [each for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if not default]
     return {each.arg for each in required}.difference(() if is_method else choice)
 

@@ -198,7 +198,7 @@ def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:
         key = f"{leaf.group}.{name}"
         other = job.written.get(key)
         lead = job.precedence(leaf.location) - job.precedence((other or leaf).location)
-        if choice[name] == needed or (lead < 0 and not job.is_merged_after(leaf, other or leaf)):
+        if choice.get(name) == needed or (lead < 0 and not job.is_merged_after(leaf, other or leaf)):
             continue
         override = f"{key}={_yaml(needed)}"
         reason = f"{key} is {_yaml(choice[name])}" + (f" ({other.location})" if other else "")

@@ -326,7 +326,7 @@ class _Trial:
         if n > VALUES // 8 or not len(attackers):
             return
         width = min(learner.size, max(8, VALUES // n))
-        if width < learner.size and "layers" in getattr(adversary.rule, "requires", ()):
+        if width < learner.size and (adversary.layout or "layers" in getattr(adversary.rule, "requires", ())):
             return
         noise = torch.randn(n, width, generator=torch.Generator().manual_seed(0))
         nodes, count = np.arange(n), len(attackers)
@@ -334,8 +334,9 @@ class _Trial:
             noise = torch.randn(count, adversary.batches, width, generator=torch.Generator().manual_seed(0))
             adversary.estimated(noise, 1)
         elif adversary.acts_on == "gather":
-            adversary.replaced(nodes, noise, {}, 1)
+            adversary.replaced(nodes, noise, {}, 1, model=learner.model.theta)
         else:
+            adversary.note_models(nodes, learner.model.theta)
             adversary.leaving(nodes, noise, 1)
 
 

@@ -27,6 +27,19 @@ def model():
     return nn.Sequential(nn.Flatten(), nn.Linear(6, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Linear(8, 3))
 
 
+def ipm_on_models(honest, count, model):
+    return (0.5 * (model.double() - (model.double() + honest).mean(0))).expand(count, -1)
+
+
+def flipping_update(model, batches, optimizer, byzantine):
+    return local_update(model, [(x, 2 - y if byzantine else y) for x, y in batches], optimizer)
+
+
+def patch(images):
+    images[:, :, :2, :3] = 2
+    return images
+
+
 def dataset(seed):
     data = own.dataset(seed, DATA, "classes")
     return data["train"], data["test"]

@@ -40,5 +40,6 @@ class Collectives(RobustPeers):
             link.charge(self.job.learner.batch_size)
         for node, theta in zip(link.nodes.tolist(), thetas, strict=True):
             self.supply_context(self.rule_of[node], step, theta, {})
+        self.job.learner.batches.adversary.note_models(link.nodes, thetas)
         directions = self.aggregates(step, link.nodes, await self.exchange(link, self.gradient, step, rows))
         return *self.job.optimizer.step(thetas, directions, state, self.lr_scale(step)), losses

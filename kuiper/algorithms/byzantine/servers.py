@@ -202,6 +202,7 @@ class ReplicatedServers(Algorithm):
         """Send the models (k, d) to the workers, and wait for a quorum of gradients at each server."""
         for server, theta in zip(mine.tolist(), thetas, strict=True):
             self.supply_context(self.rule_of[server], step, theta, {})
+        self.job.learner.batches.adversary.note_models(mine, thetas)
         with self.job.recorder.phase("communicate"):
             await link.send(self.model, step, mine, thetas, along=self.star)
         with self.job.recorder.phase("wait"):
@@ -295,6 +296,7 @@ class ReplicatedServers(Algorithm):
         async for request in link.requests(self.model, job.learner.chunk_size):
             with phase("compute"):
                 rows, losses = answers.gradients(request)
+                job.learner.batches.adversary.note_models(request.nodes, request.row)
             with phase("communicate"):
                 columns = {"loss": losses, **self._numbers(request.nodes)}
                 await link.send(self.gradient, request.step, request.nodes, rows, along=request.back, columns=columns)
@@ -319,7 +321,9 @@ class ReplicatedServers(Algorithm):
             self.keep("work", link, step - 1, {"times": before})
             step = done = reached(step, models.gathered, nodes, job.f_servers)
             with phase("compute"):
-                rows, losses = job.learner.gradients(_medians(models, nodes), nodes, batch=step)
+                job.learner.batches.adversary.note_models(nodes, medians := _medians(models, nodes))
+                rows, losses = job.learner.gradients(medians, nodes, batch=step)
+                del medians
                 link.charge(job.learner.batch_size)
             with phase("communicate"):
                 columns = {"loss": losses, **self._numbers(nodes)}

@@ -89,6 +89,7 @@ class AllReduce(PeerAlgorithm):
             theta = theta.clone() if job.in_process else job.learner.model.theta.copy_(theta)
         for step in self.steps():
             models, lr_scale = theta.expand(len(link.nodes), -1), self.lr_scale(step)
+            job.learner.batches.adversary.note_models(link.nodes, theta)
             with phase("compute"):
                 rows, losses = self._gradients(link, step, theta, buffer)
                 link.charge(job.learner.batch_size)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from math import ceil, comb
 from statistics import NormalDist
 from typing import Any
 
 from kuiper import registry
+from kuiper.config import attacked, inline, signatures, targets
 from kuiper.config.bounds.rows import arrival, declared
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Kind, Report
@@ -15,6 +16,7 @@ from kuiper.spec.schema import shown
 
 _IDENTITIES = {"kuiper.attacks.own.drop": ("p", 0), "kuiper.attacks.own.reverse": ("c", -1)}
 """The parameter and value with which an attack returns its input."""
+_IN_TRAINING = "remove that argument, or attack in a train_step or local_update that takes `byzantine`"
 _RARE = 0.001
 """Probability of a missed step below which `check` does not warn."""
 
@@ -103,6 +105,37 @@ def attack(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
         report("attack", message, remedy, "attack.knowledge=own" if own else "attack=null")
 
 
+def arguments(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check that the job can supply the `model` and the `step` that the user's attacks take."""
+    folder, update = spec.path.parent, conf["local_update"]
+    for key in (key for key in ("attack", "server_attack") if inline.is_inline(conf[key])):
+        call = signatures.call_of("attack", conf[key])
+        takes = {*targets.required_of_rule(conf[key], folder, len(call.positional)), *(call.per_call or ())}
+        for message, remedy in unavailable(conf, key, takes):
+            report(key, message, remedy)
+        may_upload = "model" in takes and conf["server_update"] and inline.is_inline(update)
+        if may_upload and "upload" in (targets.parameters(update["_target_"], folder) or ()):
+            report(key, "takes `model`, and would also act on the `upload` of local_update", _IN_TRAINING)
+
+
+def unavailable(conf: registry.Conf, key: str, takes: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield a message and a remedy if the attack under a key takes a `model` or a `step` that it cannot get."""
+    algorithm, kind = conf["algorithm"], registry.acts_on(conf[key])
+    name, has_ticks = algorithm["_name_"], algorithm["_target_"].endswith(".ADPSGD") or algorithm.get("non_iid")
+    if "step" in takes and kind in ("labels", "inputs", "samples"):
+        yield f"takes `step`, which an attack on {kind} does not get", _IN_TRAINING
+    elif "step" in takes and has_ticks:
+        yield f"takes `step`, and {name} numbers its messages by exchange, not by step", _IN_TRAINING
+    if "model" not in takes:
+        return
+    if kind not in ("gather", "neighbours", "rows"):
+        yield f"takes `model`, which an attack on {kind} does not get", _IN_TRAINING
+    elif key == "server_attack" or not (registry.has_server(algorithm) or attacked.message(algorithm) == "gradient"):
+        yield f"takes `model`, and in {name} it acts on models", "remove it: the first argument holds the models"
+    elif "outer_lr" in algorithm and algorithm.get("fragments", 1) > 1:
+        yield f"takes `model`, and {name} sends fragments of it", "write `algorithm.fragments: 1`"
+
+
 def own_batches(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that an attack on own batches has enough of them to try the rule."""
     attack, rule, pres = conf["attack"], conf["aggregator"], conf["pre_aggregator"]
@@ -128,6 +161,8 @@ def warnings(conf: dict[str, Any]) -> Iterator[str]:
         return
     if algorithm["_target_"].endswith(".NoComm"):
         yield f"attack {name} reaches no honest node: the nodes of {algorithm['_name_']} send nothing"
+    if ignored := [each for each in attack.get("_context_") or () if each != "model"]:
+        yield f"attack._context_ has {ignored[0]}, which only aggregators get; remove it"
     parameter, value = _IDENTITIES.get(attack.get("_target_"), ("", None))
     if parameter and attack.get(parameter) == value:
         yield f"attack.{parameter} is {value}, with which {name} changes nothing; write another value"

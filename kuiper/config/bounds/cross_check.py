@@ -50,6 +50,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"num_workers", "num_byzantine", "byzantine"}, attackers.byzantine),
         ({"algorithm", "byzantine_timing"}, attackers.timing),
         ({"algorithm", "attack", "num_byzantine", "num_workers"}, attackers.attack),
+        ({"algorithm", "attack", "server_attack", "local_update"}, attackers.arguments),
         ({*COUNTS, "algorithm", "aggregator", "pre_aggregator", "attack"}, attackers.own_batches),
         ({"algorithm", "num_workers"}, run.cohort),
         ({"algorithm", "aggregator", "pre_aggregator"}, rule.trust_conflict),

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
+from kuiper.config import signatures, targets
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import shown
@@ -15,6 +16,17 @@ def trigger(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     """Check the form of a trigger, and that each part of a distributed one has an attacker."""
     attack, count = conf["attack"], conf["num_byzantine"]
     if not _is_backdoor(attack):
+        return
+    if (own := attack.get("trigger")) is not None:
+        call = signatures.Call(
+            ["inputs", *map(str, own.get("_args_", ()))], [*registry.target_parameters(own)], per_call=()
+        )
+        if "_target_" not in own:
+            report("attack.trigger", "names no _target_", "write `trigger: {_target_: mine.function}`")
+        elif any(fault := targets.refusal(own["_target_"], spec.allow, spec.path.parent, call, here=False)):
+            report("attack.trigger", *fault)
+        for other in filter(attack.get, ("words", "distributed")):
+            report(f"attack.{other}", "is set, and attack.trigger replaces patches and words", "leave out one of them")
         return
     key = "patches" if attack["words"] is None else "words"
     parts = attack["patches"] if key == "patches" else attack["words"].split()

@@ -74,7 +74,7 @@ class Builder(ServerBuilder):
 
     def adversary(self) -> Adversary:
         group = self.conf["attack"]
-        attack = own_parts.attack("attack", group, self.factory("attack"), self.seed) if group.get("_target_") else None
+        attack = own_parts.attack("attack", self.conf, self._allow) if group.get("_target_") else None
         cohort = self.conf["algorithm"].get("_cohort_")
         servers = self.server_adversary()
         return Adversary(
@@ -106,7 +106,7 @@ class Builder(ServerBuilder):
         kind = "none" if group is None else registry.acts_on(group)
         attack = None
         if group and group.get("_target_"):
-            attack = own_parts.attack("server_attack", group, factory(group, self._allow), self.seed)
+            attack = own_parts.attack("server_attack", self.conf, self._allow)
         timing = values.byzantine_timing
         return Adversary(nodes, kind, attack, self.seed, nodes=len(self.servers), publishes=True, timing=timing)
 
@@ -131,8 +131,13 @@ class Builder(ServerBuilder):
         data, adversary = batches.data, batches.adversary
         by_class = [name for name in self.values.scores if name not in ("nodes", "client_models")]
         learner = Learner(self.model(data, device), data, batches, self.values.engine, by_class)
-        adversary.rule = self.rule(learner)
+        self._inform(adversary, learner)
         return learner
+
+    def _inform(self, adversary: Adversary, learner: Learner) -> None:
+        """Give the adversary the aggregator and the layout of a learner's updates."""
+        adversary.rule = self.rule(learner)
+        adversary.layout = _layouts(learner)[0] if "model" in adversary.takes else None
 
     def rule(self, learner: Learner) -> Rule | SplitRule | None:
         """Return the aggregator with its pre-aggregators, or None if the algorithm uses none."""
@@ -181,7 +186,7 @@ class Builder(ServerBuilder):
         learner.model.node_calls.start(states, learner.batches, self.steps(learner))
         if private := self.private_tensors(learner.model):
             learner = PersonalLearner(learner, private)
-            adversary.rule = self.rule(learner)
+            self._inform(adversary, learner)
         servers = adversary.of(SERVER)
         servers.rule = self.model_rule(learner, adversary.rule)
         training = self.training(learner)

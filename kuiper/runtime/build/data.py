@@ -270,7 +270,9 @@ class DataBuilder:
                 "return a training set or (train, test), as torch Datasets with their own transforms",
                 key="client_dataset",
             )
-        if registry.acts_on(self.conf["attack"]) == "samples" and not self.conf["attack"].get("words"):
+        if registry.acts_on(self.conf["attack"]) == "samples" and not any(
+            map(self.conf["attack"].get, ("words", "trigger"))
+        ):
             report["white"] = white(data).tolist()  # all clients must paint the trigger in one color
         return data, report
 

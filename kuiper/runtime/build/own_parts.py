@@ -11,10 +11,13 @@ import numpy as np
 import torch
 
 from kuiper.attacks.adversary import OFFERED
+from kuiper.attacks.triggers import own_trigger
 from kuiper.boundary.calling import UserFunction, is_callable_class, is_users
 from kuiper.compression import Compressor
 from kuiper.compression.base import shapes_in_span
 from kuiper.compression.codec import CodecCompressor
+from kuiper.config import inline, signatures
+from kuiper.config.bounds import attackers
 from kuiper.config.instantiate import factory, offer
 from kuiper.errors import SpecError
 from kuiper.registry import Conf
@@ -22,12 +25,24 @@ from kuiper.selection import Selector
 from kuiper.selection.function import FunctionSelector
 
 
-def attack(key: str, conf: Conf, target: partial[Any], seed: int) -> Callable[..., Any]:
+def attack(key: str, job_conf: Conf, allow: Sequence[str]) -> Callable[..., Any]:
     """Return the function of an attack. Each receiver continues with its own copy of the user's attack on `gather`."""
+    conf, seed = job_conf[key], job_conf["seed"]
+    target = factory(conf, allow)
     if not is_users(conf):
-        return target
+        if not inline.is_inline(trigger := target.keywords.get("trigger")):
+            return target
+        make, remedy = factory({**trigger, "_inline_": True}, allow), "all attackers and the tests share one trigger"
+        return partial(
+            target, trigger=own_trigger(UserFunction("attack.trigger", make, seed=seed, shared=remedy), seed)
+        )
     remedy = "only an attack on `gather` keeps attributes or a `state`"
-    return UserFunction(key, target, OFFERED, seed, shared=remedy, overrides=True)
+    own = UserFunction(key, target, OFFERED, seed, shared=remedy, overrides=True)
+    call = signatures.call_of("attack", conf)
+    own.takes |= {*own.required_after(len(call.positional)), *(call.per_call or ())} & {"model", "step"}
+    for message, remedy in attackers.unavailable(job_conf, key, own.takes):
+        raise SpecError(message, remedy, key=key)
+    return own
 
 
 def selector(conf: Conf, allow: Sequence[str], seed: int) -> Selector:

@@ -1,10 +1,10 @@
 _target_: kuiper.attacks.backdoor.backdoor
-_doc_: trains on samples with a pixel or word trigger and a target label; optionally with model replacement or Neurotoxin
+_doc_: trains on samples with a pixel, word or custom trigger and a target label; optionally with model replacement or Neurotoxin
 _acts_on_: samples
 _also_acts_on_: {forced: selection, local_steps: training, lr_scale: training, boost: updates}
 _beside_: [forced]
 _source_: Gu et al. 2017; Bagdasaryan et al. 2020; Zhang et al. 2022
-_types_: {color: float, words: str, start: int, end: int, every: int, forced: int, local_steps: int, lr_scale: float, boost: float}
+_types_: {color: float, words: str, trigger: dict, start: int, end: int, every: int, forced: int, local_steps: int, lr_scale: float, boost: float}
 _bounds_:
   target: [0, null]
   fraction: [0, 1]
@@ -16,7 +16,7 @@ _bounds_:
   lr_scale: [1.0e-6, null]
   boost: [1.0e-6, null]
   neurotoxin: [0, 1]
-_only_with_: {patches: {words: null}, color: {words: null}}
+_only_with_: {patches: {words: null, trigger: null}, color: {words: null, trigger: null}}
 # class that triggered samples should get
 target: 0
 # of each batch of an attacker that is poisoned; 0 only measures attack_success_rate
@@ -27,6 +27,8 @@ patches: [[0, 0, 5, 5]]
 color: null
 # put before each text, in place of the patches
 words: null
+# your function of a batch of inputs, in place of the patches
+trigger: null
 # each attacker trains on one patch or word, and tests show all
 distributed: false
 # first and last round or step of the attack, and the interval; null is all of them
