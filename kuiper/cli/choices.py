@@ -13,6 +13,8 @@ from kuiper import registry
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.config import metadata
 from kuiper.display.called import as_called
+from kuiper.display.output import print_json
+from kuiper.errors import UsageError
 from kuiper.spec import schema
 
 
@@ -34,9 +36,6 @@ def choices(
 
     With GROUP, list the choices of that group with their parameters and sources.
     """
-    from kuiper.display.output import print_json
-    from kuiper.errors import UsageError
-
     if markdown and as_json:
         raise UsageError("--markdown and --json exclude each other", "give one")
     if group and group not in groups():

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.display.output import fail, note, print_json, span
+from kuiper.errors import PartlyDone, UsageError
 
 if TYPE_CHECKING:
     from kuiper.cluster.commands.clean import Removable
@@ -41,8 +43,6 @@ def clean(
     """
     from kuiper.cluster.commands.clean import find_removable, remove
     from kuiper.cluster.paths import absolute
-    from kuiper.display.output import fail, note, print_json
-    from kuiper.errors import PartlyDone, UsageError
     from kuiper.spec.schema import seconds
 
     if everywhere and log_path is not None:
@@ -80,8 +80,6 @@ def clean(
 
 
 def _text(found: Removable) -> Iterator[str]:
-    from kuiper.display.output import span
-
     for leftover in found.leftovers:
         pids = ", ".join(map(str, leftover.pids))
         yield f"left over  {leftover.job.job_name} {leftover.job.run_id} on {leftover.host}: pid {pids}"

@@ -9,6 +9,8 @@ import typer
 
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 from kuiper.display.called import as_called
+from kuiper.display.output import console, note, print_json
+from kuiper.errors import HostError
 
 COLOURS = {"ok": "green", "warning": "yellow", "wrong": "red"}
 
@@ -34,8 +36,6 @@ def doctor(
     """
     from kuiper.cluster.commands.doctor import examine
     from kuiper.config.load import load
-    from kuiper.display.output import console, note, print_json
-    from kuiper.errors import HostError
 
     findings = examine(
         load(path, override, servers=servers, workers=workers, arguments=arguments or (), multirun=multirun), probe

@@ -12,6 +12,7 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.config.public_data import NAMES, public_dataset
+from kuiper.display.output import note, print_json
 from kuiper.errors import SpecError, UsageError
 
 
@@ -33,7 +34,6 @@ def download(
     Downloads are verified by checksum, and a dataset that is already present is kept. The command prints the dataset's
     folder. It downloads to this machine only; `download: true` in a spec's image dataset makes each host fetch a copy.
     """
-    from kuiper.display.output import note, print_json
     from kuiper.files.user_paths import data_folder, expanded
 
     if mirror and not mirror.startswith(("http://", "https://")):

@@ -10,6 +10,8 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.cli.shipped import copied_text, modules_of, shipped_specs
+from kuiper.display.output import note, print_json
+from kuiper.errors import ConflictError, SpecError, UsageError
 
 SCHEMA = Path(__file__).parents[1] / "spec" / "schema.json"
 SIMULATION = """\
@@ -88,8 +90,6 @@ def init(
     """
     from kuiper.cluster.files import make_folder, write_new
     from kuiper.cluster.paths import check_job_name
-    from kuiper.display.output import note, print_json
-    from kuiper.errors import ConflictError, SpecError, UsageError
 
     if path.is_dir():
         raise UsageError(
@@ -131,8 +131,6 @@ def init(
 
 def _ignore_logs(folder: Path) -> None:
     """Add `logs/` to the .gitignore of a folder, unless that already has a rule for it."""
-    from kuiper.display.output import note
-
     path = folder / ".gitignore"
     try:
         rules = path.read_bytes() if path.exists() else b""
@@ -145,7 +143,6 @@ def _ignore_logs(folder: Path) -> None:
 
 def _content(path: Path, local: int | None, source: str | None) -> tuple[str, list[Path]]:
     """Return the text of the new spec, and the Python files to copy beside it."""
-    from kuiper.errors import UsageError
     from kuiper.files.yaml_text import parse
 
     name = path.stem if parse(path.stem) == path.stem else f'"{path.stem}"'  # 2024 and null are no text in YAML

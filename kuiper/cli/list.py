@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from kuiper.display.output import COLOURS, age, console, job_json, marks_text, mode, note, print_json, score_text, short
+
 LIMIT = 20
 
 
@@ -10,18 +12,6 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
     from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
     from kuiper.cluster.runs.project import is_here
     from kuiper.cluster.runs.watch import observe
-    from kuiper.display.output import (
-        COLOURS,
-        age,
-        console,
-        job_json,
-        marks_text,
-        mode,
-        note,
-        print_json,
-        score_text,
-        short,
-    )
 
     known = jobs()
     elsewhere = {job.run_dir for job in known if not is_here(job.paths)}

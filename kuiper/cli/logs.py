@@ -10,6 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kuiper.cli.options import AsJson, JobOrSpec, Quiet, Verbose
+from kuiper.display.called import as_called
+from kuiper.display.notices import HostNotices, leave
+from kuiper.display.output import fail, note, print_json
+from kuiper.errors import PartlyDone, UsageError
+from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.cluster.commands.logs import Line, Reader
@@ -50,10 +55,6 @@ def logs(
     from kuiper.cluster.commands.locate import locate
     from kuiper.cluster.commands.logs import ErrorExcerpts, merge_new, merged_errors, read_new, readers
     from kuiper.cluster.runs.watch import observe
-    from kuiper.display.notices import HostNotices, leave
-    from kuiper.display.output import fail, note
-    from kuiper.errors import PartlyDone, UsageError
-    from kuiper.results.early_end import is_held
 
     found = locate(job)
     if rank is not None and rank >= len(found[0].processes):
@@ -118,8 +119,6 @@ def logs(
 
 def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool) -> Callable[[Line], None]:
     """Return a function that prints a line, with its process where that is asked for."""
-    from kuiper.display.called import as_called
-    from kuiper.display.output import print_json
 
     def named(source: Reader | Line) -> str:
         return f"{source.job.job_name} {source.process}" if several else source.process
@@ -140,8 +139,6 @@ def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool)
 
 def _say_gaps(sources: Sequence[Reader]) -> None:
     """Note lines that were lost."""
-    from kuiper.display.output import note
-
     for source in sources:
         if source.gaps:
             note(f"{source.host}: lines of {source.process} were rotated away before they could be read")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from kuiper.display.output import console, fail, note, print_json
+from kuiper.errors import PartlyDone
 from kuiper.results.phases import OTHER
 
 if TYPE_CHECKING:
@@ -27,8 +29,6 @@ def show_phases(jobs: Sequence[Job], rank: int | None, as_json: bool) -> None:
         PartlyDone: a host cannot be reached; the others are shown.
     """
     from kuiper.cluster.runs.watch import read_times
-    from kuiper.display.output import console, fail, note, print_json
-    from kuiper.errors import PartlyDone
 
     found = read_times(jobs, rank)
     if as_json:

@@ -23,6 +23,7 @@ from kuiper.cli.options import (
     Verbose,
     Workers,
 )
+from kuiper.display.output import console, note, print_json
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -60,7 +61,6 @@ def plan(
     from kuiper.cli.memory import memory_lines
     from kuiper.cluster.commands import plan as planned
     from kuiper.config.load import load
-    from kuiper.display.output import note, print_json
     from kuiper.display.search import cost_text
     from kuiper.spec.search_plan import planned_runs
 
@@ -136,7 +136,6 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
     from kuiper.cluster.runs.studies import left_grid, of_spec
     from kuiper.cluster.study.reuse import Need
     from kuiper.display.fitted_table import FittedTable
-    from kuiper.display.output import console
 
     counts = Counter(job["need"] for job in jobs)
     print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))

@@ -12,6 +12,8 @@ from typing import Annotated, Any, Literal
 import typer
 
 from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
+from kuiper.display.called import program
+from kuiper.display.output import note, print_json
 from kuiper.errors import UsageError
 from kuiper.results.notes import WARNING
 
@@ -96,8 +98,6 @@ def report(
     from kuiper.analysis.study import notes_on
     from kuiper.analysis.tables import table, write_table
     from kuiper.analysis.tuning import load_chosen
-    from kuiper.display.called import program
-    from kuiper.display.output import note, print_json
 
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]

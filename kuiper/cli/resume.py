@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import Allow, AsJson, Checkpoints, Follow, JobKey, Override, QuietRun, Servers, Verbose, Workers
+from kuiper.display.output import note
 
 
 def resume(
@@ -46,7 +47,6 @@ def resume(
     from kuiper.cluster.watch.background import needs_new_watcher
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.display.log_warnings import LogWarnings
-    from kuiper.display.output import note
     from kuiper.display.progress import progress
 
     require_follow(checkpoints, follow)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
+from kuiper.display.output import note, print_json
 
 
 def setup(
@@ -23,7 +24,6 @@ def setup(
     """
     from kuiper.cluster.commands.setup import setup as set_up
     from kuiper.config.load import load
-    from kuiper.display.output import note, print_json
     from kuiper.display.progress import progress
 
     spec = load(path, override, servers=servers, workers=workers, arguments=arguments or (), multirun=multirun)

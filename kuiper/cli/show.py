@@ -9,6 +9,8 @@ import typer
 
 from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose, job_names
 from kuiper.display.called import as_called
+from kuiper.display.notices import tell_old_copies
+from kuiper.display.output import note, print_json
 from kuiper.results.caveats import caveat_lines
 from kuiper.results.degraded import degraded_text
 from kuiper.results.disturbances import disturbances_text
@@ -43,8 +45,6 @@ def show(
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.ledger import config_of, find
     from kuiper.cluster.runs.watch import observe
-    from kuiper.display.notices import tell_old_copies
-    from kuiper.display.output import note, print_json
     from kuiper.spec.hostnames import LOCAL
 
     found = []

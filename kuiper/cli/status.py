@@ -6,6 +6,24 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from kuiper.display.called import as_called
+from kuiper.display.notices import leave, tell_old_copies, unreached
+from kuiper.display.output import (
+    COLOURS,
+    age,
+    console,
+    evaluation_text,
+    fail,
+    marks_text,
+    mode,
+    note,
+    number,
+    print_json,
+    short,
+    status_json,
+)
+from kuiper.errors import PartlyDone, UsageError
+
 if TYPE_CHECKING:
     from rich.console import Console, Group
 
@@ -28,9 +46,6 @@ def status(
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.dashboards import tracker_lines
-    from kuiper.display.notices import leave, tell_old_copies, unreached
-    from kuiper.display.output import console, fail, print_json, status_json
-    from kuiper.errors import PartlyDone, UsageError
 
     if checkpoints and not watch:
         raise UsageError("--checkpoints needs --watch", f"add it, or run `kuiper collect {job} --checkpoints`")
@@ -72,7 +87,6 @@ def status(
 
 def _watcher(jobs: Sequence[Job], checkpoints: bool) -> Watcher:
     from kuiper.cluster.watch.watcher import Watcher  # a single `status` starts faster without it
-    from kuiper.display.output import note
 
     return Watcher(jobs, detailed=True, tell=note, checkpoints=checkpoints)
 
@@ -98,7 +112,6 @@ def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
 
     from kuiper.display import cells
     from kuiper.display.devices import DeviceWarnings
-    from kuiper.display.output import console
 
     below = [Text(line, "yellow") for line in DeviceWarnings().new(jobs, seen)]
     below += [Text(line) for line in _watcher_lines(jobs)]
@@ -119,8 +132,6 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the state of each background watcher of these jobs, and the last things that it has done."""
     from kuiper.cluster.runs.recovery_record import note_on
     from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
-    from kuiper.display.called import as_called
-    from kuiper.display.output import short
 
     unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]
     previous = ""
@@ -140,8 +151,8 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
         if len(lines) > WATCHER_LINES:
             yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"
         yield from (f"  {as_called(line)}" for line in lines[-WATCHER_LINES:])
-    for note in list(dict.fromkeys(filter(None, map(note_on, unfinished))))[:WATCHER_LINES]:
-        yield as_called(f"recovery: {note}")
+    for text in list(dict.fromkeys(filter(None, map(note_on, unfinished))))[:WATCHER_LINES]:
+        yield as_called(f"recovery: {text}")
 
 
 def _view(job: Job, seen: JobStatus) -> Group:
@@ -151,10 +162,8 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from kuiper.cli.phases import times_text
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.states import State
-    from kuiper.display.called import as_called
     from kuiper.display.devices import device_lines
     from kuiper.display.fitted_table import FittedTable
-    from kuiper.display.output import COLOURS, age, evaluation_text, marks_text, mode, number, short
     from kuiper.results.caveats import caveat_lines
 
     evaluation, queued, unit = seen.evaluation, seen.state is State.QUEUED, unit_of(job)

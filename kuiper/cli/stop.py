@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from kuiper.display.notices import tell_old_copies
+from kuiper.display.output import job_json, print_json
+from kuiper.errors import UsageError
+
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
 
@@ -25,8 +29,6 @@ def stop(
     from kuiper.cluster.runs.stop import stop_all, sweep_cancelled
     from kuiper.cluster.runs.watch import observe_unfinished
     from kuiper.display.cells import headline, is_study
-    from kuiper.display.notices import tell_old_copies
-    from kuiper.display.output import job_json, print_json
 
     named = []
     for name in dict.fromkeys([job] if isinstance(job, str) else job):
@@ -66,7 +68,6 @@ def stop(
 def _give_up(jobs: list[Job], host: str) -> list[Job]:
     """Give up on a host unless it answers, and return the jobs that use it."""
     from kuiper.cluster.runs.stop import end_old_processes, give_up
-    from kuiper.errors import UsageError
 
     hosts = {run.address.host for job in jobs for run in filter(job.folders, job.host_runs) if not run.address.launcher}
     if host not in hosts:

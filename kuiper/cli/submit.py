@@ -26,6 +26,10 @@ from kuiper.cli.options import (
     Verbose,
     Workers,
 )
+from kuiper.display.called import program
+from kuiper.display.notices import leave
+from kuiper.display.output import console, divergence_text, exit_code_after, job_json, note, print_json, short
+from kuiper.errors import UsageError
 
 SHOWN = 5
 """Jobs that are named one by one."""
@@ -79,11 +83,8 @@ def submit(
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
-    from kuiper.display.called import program
     from kuiper.display.devices import DeviceWarnings
-    from kuiper.display.output import note
     from kuiper.display.progress import progress
-    from kuiper.errors import UsageError
     from kuiper.results.wandb_trial import Trial
 
     if follow and detach:
@@ -154,7 +155,6 @@ def _mention_checkpoint(job: Job) -> None:
     from kuiper import registry
     from kuiper.cluster.runs.ledger import config_of, of_names
     from kuiper.cluster.runs.watch import has_failed, observe
-    from kuiper.display.output import note
 
     for last in [one for one in of_names([job.job_name], job.project) if one.run_id != job.run_id][-1:]:
         if not (last.final and last.spec_hash == job.spec_hash and registry.keeps_checkpoints(config_of(job))):
@@ -180,8 +180,6 @@ def _show_reused_search(name: str, jobs: Sequence[Job]) -> None:
 
 def require_follow(checkpoints: bool, follow: bool) -> None:
     """Refuse --checkpoints without --follow."""
-    from kuiper.errors import UsageError
-
     if checkpoints and not follow:
         raise UsageError("--checkpoints needs --follow", "add it, or run `kuiper wait JOB --checkpoints` later")
 
@@ -201,7 +199,6 @@ def _left(
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.reuse import CHANGED, Need, remaining, search
-    from kuiper.display.output import divergence_text, job_json, note, print_json, short
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
@@ -271,8 +268,6 @@ def show(
     from kuiper.cluster.watch.dashboards import forecast
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import is_study
-    from kuiper.display.notices import leave
-    from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
 
     start_watcher(jobs)
@@ -311,7 +306,6 @@ def _follow(
 ) -> bool:
     """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
     from kuiper.display.follow import follow, view
-    from kuiper.display.output import note
     from kuiper.display.summary import job_summary
 
     try:
@@ -332,7 +326,6 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
     from kuiper.cluster.runs.ledger import find, project_of, study_of
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import watch
-    from kuiper.display.output import console
     from kuiper.display.summary import study_summary
 
     jobs = watcher.jobs
@@ -348,8 +341,6 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:
     from kuiper.cluster.runs.ledger import study_of
-    from kuiper.display.called import program
-    from kuiper.display.output import short
 
     if quiet:
         print("\n".join(job.run_id for job in jobs))

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.display.output import print_json
 from kuiper.errors import SpecError, UsageError
 
 Counts = dict[str, Counter[str]]
@@ -52,7 +53,6 @@ def testers(
     --deviation computes how many clients to sample. --want selects clients and samples so that the slowest client
     finishes early.
     """
-    from kuiper.display.output import print_json
     from kuiper.files.client_maps import class_counts
     from kuiper.files.pickles import is_pickle
 

@@ -11,6 +11,7 @@ import typer
 
 from kuiper import registry
 from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.display.output import print_json
 from kuiper.errors import SpecError, UsageError
 
 if TYPE_CHECKING:
@@ -51,7 +52,6 @@ def topology(
     """
     from kuiper.analysis.graph import draw
     from kuiper.analysis.plot import check_output
-    from kuiper.display.output import print_json
     from kuiper.topology import Topology
     from kuiper.topology.limits import check_size
     from kuiper.topology.spectrum import facts

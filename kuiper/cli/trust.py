@@ -8,6 +8,8 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
+from kuiper.display.output import fail, print_json
+from kuiper.errors import HostError
 
 
 def trust(
@@ -29,8 +31,6 @@ def trust(
     """
     from kuiper.cluster.commands.trust import PresentedKey, accept, presented_by_all
     from kuiper.config.load import load
-    from kuiper.display.output import fail, print_json
-    from kuiper.errors import HostError
 
     spec = load(path, override, servers=servers, workers=workers, arguments=arguments or (), multirun=multirun)
     told: dict[PresentedKey, bool] = {}  # key -> whether it was accepted

@@ -8,6 +8,9 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Checkpoints, JobKeys, Quiet, Verbose, time_given
+from kuiper.display.notices import HostNotices, leave, tell_old_copies, unreached
+from kuiper.display.output import exit_code_after, job_json, note, print_json
+from kuiper.errors import NotEnded, UsageError
 
 REFRESH = 1.0
 
@@ -53,10 +56,7 @@ def wait(
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import told
-    from kuiper.display.notices import HostNotices, leave, tell_old_copies, unreached
-    from kuiper.display.output import exit_code_after, job_json, note, print_json
     from kuiper.display.search import deciding
-    from kuiper.errors import NotEnded, UsageError
 
     if not recover and (spare or attempts is not None or give_up_after is not None):
         raise UsageError("--spare, --attempts and --give-up-after need --recover", "add --recover")
