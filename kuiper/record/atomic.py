@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -15,12 +15,7 @@ from kuiper.errors import RecordError
 REMEDY = "free space on that disk, or choose a log_path (on an SSH host, an exp_path) that this user may write to"
 
 
-def write_bytes(path: Path, data: bytes, mode: int = 0o644) -> None:
-    """Write a file of one part; see `write_parts`."""
-    write_parts(path, [data], mode)
-
-
-def write_parts(path: Path, parts: Sequence[bytes | memoryview], mode: int = 0o644) -> None:
+def write_bytes(path: Path, *parts: bytes, mode: int = 0o644) -> None:
     """Write a temporary file in the same folder, sync it, rename it over `path`.
 
     Args:
@@ -40,19 +35,19 @@ def replacing(path: Path) -> Iterator[Path]:
     """Give a `with` block a temporary path to write and sync, and then rename that file over `path`.
 
     Raises:
-        RecordError: as `write_parts`.
+        RecordError: as `write_bytes`.
     """
-    with _as_record_error(path), files.replacing(str(path), sync_folder=True) as temporary:
+    with as_record_error("write", path), files.replacing(str(path), sync_folder=True) as temporary:
         yield Path(temporary)
 
 
-def write_json(path: Path, value: Any, mode: int = 0o644) -> None:
+def write_json(path: Path, value: Any) -> None:
     """`write_bytes` of indented JSON, for people who open the file.
 
     Raises:
         RecordError: as `write_bytes`.
     """
-    write_bytes(path, (json.dumps(formats.stamped(path, value), indent=2, ensure_ascii=False) + "\n").encode(), mode)
+    write_bytes(path, (json.dumps(formats.stamped(path, value), indent=2, ensure_ascii=False) + "\n").encode())
 
 
 def write_reserved_json(path: Path, value: Any) -> None:
@@ -61,15 +56,16 @@ def write_reserved_json(path: Path, value: Any) -> None:
     Raises:
         RecordError: none is reserved, or it is too little.
     """
-    with _as_record_error(path):
+    with as_record_error("write", path):
         if (size := len(json.dumps(value))) > files.RESERVED_BYTES:
             raise OSError(f"{size} bytes, {files.RESERVED_BYTES} are reserved")
         files.write_reserved(str(path), value)
 
 
 @contextmanager
-def _as_record_error(path: Path) -> Iterator[None]:
+def as_record_error(action: str, path: Path, remedy: str = REMEDY) -> Iterator[None]:
+    """Turn an OSError into a RecordError that says "cannot ACTION PATH" and why."""
     try:
         yield
     except OSError as error:
-        raise RecordError(f"cannot write {path}: {error.strerror or error}", REMEDY) from error
+        raise RecordError(f"cannot {action} {path}: {error.strerror or error}", remedy) from error

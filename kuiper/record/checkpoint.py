@@ -28,7 +28,7 @@ import torch
 
 from kuiper.compat import formats
 from kuiper.errors import RecordError
-from kuiper.record.atomic import replacing
+from kuiper.record.atomic import as_record_error, replacing
 
 _PREFIX = b"kuiper\x02"
 _MAGIC = _PREFIX + bytes([formats.VERSIONS["checkpoint"]])
@@ -77,16 +77,13 @@ class StoredTensor:
         return self._pieces(self.shape[1:], self.shape[0])
 
     def _pieces(self, shape: tuple[int, ...], count: int) -> Iterator[torch.Tensor]:
-        try:
-            with self.path.open("rb") as file:
-                file.seek(self.offset)
-                for _ in range(count):
-                    piece = torch.empty(shape, dtype=self.dtype)
-                    if file.readinto(byte_view(piece)) != piece.nbytes:
-                        raise OSError("it has become shorter")
-                    yield piece
-        except OSError as error:
-            raise _unreadable(self.path, error) from error
+        with as_record_error("read", self.path, "is it there?"), self.path.open("rb") as file:
+            file.seek(self.offset)
+            for _ in range(count):
+                piece = torch.empty(shape, dtype=self.dtype)
+                if file.readinto(byte_view(piece)) != piece.nbytes:
+                    raise OSError("it has become shorter")
+                yield piece
 
 
 def byte_view(tensor: torch.Tensor) -> memoryview:
@@ -133,22 +130,19 @@ def verified(path: Path) -> tuple[dict[str, Any], dict[str, StoredTensor]]:
     Raises:
         RecordError: it cannot be read, is damaged, or is none.
     """
-    try:
-        with path.open("rb") as file:
-            start, digest = file.read(_START + _LENGTH.size), hashlib.sha256()
-            if start.startswith(_PREFIX) and len(start) > len(_PREFIX):
-                formats.require_known(path, {formats.KEY: start[len(_PREFIX)]}, "checkpoint")
-            if not start.startswith((_MAGIC, _PREFIX + b"\x01")) or len(start) < _START + _LENGTH.size:
-                raise RecordError(f"{path} is no checkpoint of this version", _REMEDY)
-            for part in chain([start[_START:]], iter(partial(file.read, _READ_BYTES), b"")):
-                digest.update(part)
-            if digest.digest() != start[len(_MAGIC) : _START]:
-                raise RecordError(f"{path} is damaged: its checksum does not fit", _REMEDY)
-            size, (length,) = file.tell(), _LENGTH.unpack_from(start, _START)
-            file.seek(len(start))
-            text = file.read(min(length, size))
-    except OSError as error:
-        raise _unreadable(path, error) from error
+    with as_record_error("read", path, "is it there?"), path.open("rb") as file:
+        start, digest = file.read(_START + _LENGTH.size), hashlib.sha256()
+        if start.startswith(_PREFIX) and len(start) > len(_PREFIX):
+            formats.require_known(path, {formats.KEY: start[len(_PREFIX)]}, "checkpoint")
+        if not start.startswith((_MAGIC, _PREFIX + b"\x01")) or len(start) < _START + _LENGTH.size:
+            raise RecordError(f"{path} is no checkpoint of this version", _REMEDY)
+        for part in chain([start[_START:]], iter(partial(file.read, _READ_BYTES), b"")):
+            digest.update(part)
+        if digest.digest() != start[len(_MAGIC) : _START]:
+            raise RecordError(f"{path} is damaged: its checksum does not fit", _REMEDY)
+        size, (length,) = file.tell(), _LENGTH.unpack_from(start, _START)
+        file.seek(len(start))
+        text = file.read(min(length, size))
     try:
         header = json.loads(text)
         return dict(header["values"]), _places(path, len(start) + length, size, header["tensors"])
@@ -169,7 +163,3 @@ def _places(path: Path, offset: int, size: int, listed: list[list[Any]]) -> dict
     if offset != size:
         raise ValueError(f"{size - offset} bytes too many")
     return tensors
-
-
-def _unreadable(path: Path, error: OSError) -> RecordError:
-    return RecordError(f"cannot read {path}: {error.strerror or error}", "is it there?")

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.errors import RecordError
-from kuiper.record.atomic import REMEDY
+from kuiper.record.atomic import as_record_error
 
 FILE = "evaluations.jsonl"
 
@@ -39,14 +39,11 @@ class History:
         lines = [json.dumps(entry) + "\n" for entry in entries[self._count - replaced :]]
         data, self._pending = "".join([self._pending, *lines]).encode(), ""
         if data:
-            try:
-                with self._path.open("ab") as file:
-                    file.truncate(self._bytes)  # drops what was evaluated after the checkpoint that the run resumed
-                    file.write(data)
-                    file.flush()
-                    os.fsync(file.fileno())
-            except OSError as error:
-                raise RecordError(f"cannot write {self._path}: {error.strerror or error}", REMEDY) from error
+            with as_record_error("write", self._path), self._path.open("ab") as file:
+                file.truncate(self._bytes)  # drops what was evaluated after the checkpoint that the run resumed
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
             self._bytes, self._crc32 = self._bytes + len(data), zlib.crc32(data, self._crc32)
             self._count, self._last = len(entries), entries[-1]
         return {"bytes": self._bytes, "crc32": self._crc32}
@@ -62,10 +59,8 @@ class History:
         Raises:
             RecordError: it is missing or damaged.
         """
-        try:
+        with as_record_error("read", self._path, "restore it"):
             data = self._path.read_bytes()[: mark["bytes"]] if mark["bytes"] else b""
-        except OSError as error:
-            raise RecordError(f"cannot read {self._path}: {error.strerror or error}", "restore it") from error
         if (len(data), zlib.crc32(data)) != (mark["bytes"], mark["crc32"]):
             raise RecordError(f"{self._path} is damaged: its checksum does not fit", "restore it")
         return data

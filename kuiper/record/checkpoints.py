@@ -18,7 +18,7 @@ from typing import Any
 import torch
 
 from kuiper.errors import KuiperError, NewerFormat, RecordError
-from kuiper.record.atomic import REMEDY
+from kuiper.record.atomic import as_record_error
 from kuiper.record.checkpoint import StoredTensor, TensorRows, save, verified
 from kuiper.record.checkpoint_history import History
 
@@ -142,10 +142,8 @@ class CheckpointManager:
             self._parts[role] = (values, {} if missed else {name: each.clone() for name, each in tensors.items()})
             return
         folder = self._path(step).parent
-        try:
+        with as_record_error("make", folder):
             folder.mkdir(exist_ok=True)
-        except OSError as error:
-            raise RecordError(f"cannot make {folder}: {error.strerror or error}", REMEDY) from error
         with self.timer.writing(step):
             save(
                 self._path(step),

@@ -12,7 +12,7 @@ from typing import Any
 
 from kuiper.compat import formats
 from kuiper.errors import RecordError
-from kuiper.record.atomic import REMEDY, write_bytes
+from kuiper.record.atomic import REMEDY, as_record_error, write_bytes
 from kuiper.record.plain import finite, plain
 from kuiper.results import degraded
 
@@ -32,11 +32,9 @@ class MetricsLog:
     def __init__(self, path: Path) -> None:
         self.path = Path(path)
         self._attendance_changed = False
-        try:
+        with as_record_error("open", self.path):
             self._file = open(self.path, "ab+", buffering=0)  # noqa: SIM115 - until `close`
             self._drop_torn_line()
-        except OSError as error:
-            raise RecordError(f"cannot open {self.path}: {error.strerror or error}", REMEDY) from error
 
     def event(self, event: str, **values: Any) -> None:
         """Append one line: the event's name, the time in unix seconds, then `values`.
@@ -83,10 +81,8 @@ class MetricsLog:
 
         kept = next((index for index, event in enumerate(events) if is_later(event)), len(events))
         lines = self.path.read_bytes().split(b"\n")[:kept]
-        try:
+        with as_record_error("shorten", self.path):
             os.ftruncate(self._file.fileno(), sum(len(line) + 1 for line in lines))
-        except OSError as error:
-            raise RecordError(f"cannot shorten {self.path}: {error.strerror or error}", REMEDY) from error
 
     def _set_length(self, steps: int) -> None:
         """If the run has become longer, put its length into the first line, and drop the line of its earlier end."""
@@ -115,11 +111,8 @@ def read_metrics(path: Path) -> list[dict[str, Any]]:
     Raises:
         RecordError: the file cannot be read, or a line before the last is not a JSON object.
     """
-    try:
+    with as_record_error("read", path, "give a run's metrics.jsonl"):
         lines = Path(path).read_bytes().split(b"\n")
-    except OSError as error:
-        reason = error.strerror or error
-        raise RecordError(f"cannot read {path}: {reason}", "give a run's metrics.jsonl") from error
     lines.pop()  # what follows the last newline: nothing, or a line still being written
     with suppress(ValueError):  # One call is faster than one per line, but cannot name a damaged line.
         later = json.loads(b"[" + b",".join(lines[1:]) + b"]")

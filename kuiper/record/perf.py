@@ -15,7 +15,7 @@ from kuiper._base.score import ACCURACY, PERPLEXITY, perplexity
 from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.files import plain_pickle
-from kuiper.record.atomic import write_bytes
+from kuiper.record.atomic import as_record_error, write_bytes
 from kuiper.record.plain import find_foreign, plain
 
 FORMAT = formats.VERSIONS["training_perf"]
@@ -118,17 +118,12 @@ def load_perf(path: Path) -> dict[str, Any]:
     Raises:
         RecordError: the file cannot be read, asks for a class or function, or holds no `perf`.
     """
-    try:
+    with as_record_error("read", path, "give the run's ps/training_perf; it appears with the first evaluation"):
         if Path(path).stat().st_size > _START_BYTES:
             with open(path, "rb") as file:
                 if not plain_pickle.mentions(file.read(_START_BYTES), ("data_set", "perf")):
                     raise _not_ours(path, "it does not begin like a pickle with the key 'data_set' or 'perf'")
         data = Path(path).read_bytes()
-    except OSError as error:
-        raise RecordError(
-            f"cannot read {path}: {error.strerror or error}",
-            "give the run's ps/training_perf; it appears with the first evaluation",
-        ) from error
     try:
         content = plain_pickle.loads(data)
     except pickle.UnpicklingError as error:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.errors import RecordError
-from kuiper.record.atomic import REMEDY, write_parts
+from kuiper.record.atomic import as_record_error, write_bytes
 from kuiper.record.perf import PROTOCOL, TrainingPerf, dump_perf
 from kuiper.record.plain import find_foreign
 
@@ -42,15 +42,12 @@ class PerfFile:
         if self._used + len(tail) > self._size or not self._path.exists():
             self._grow(perf)
             return
-        try:
-            with open(self._path, "r+b") as file:
-                for offset, data in ((self._used, tail), (self._used - 1, pickle.BINGET)):
-                    file.seek(offset)
-                    file.write(data)
-                    file.flush()
-                    os.fsync(file.fileno())
-        except OSError as error:
-            raise RecordError(f"cannot write {self._path}: {error.strerror or error}", REMEDY) from error
+        with as_record_error("write", self._path), open(self._path, "r+b") as file:
+            for offset, data in ((self._used, tail), (self._used - 1, pickle.BINGET)):
+                file.seek(offset)
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
         self._used += len(tail)
 
     def _grow(self, perf: TrainingPerf) -> None:
@@ -58,7 +55,7 @@ class PerfFile:
         content = perf.as_dict()
         data = pickle.PROTO + bytes([PROTOCOL]) + self._opcodes({**content, "perf": None}, "perf", content["perf"])
         data += pickle.BINPUT + _PERF + pickle.SETITEM + pickle.STOP
-        write_parts(self._path, [data, bytes(len(data))])
+        write_bytes(self._path, data, bytes(len(data)))
         self._used, self._size = len(data), 2 * len(data)
 
     def _opcodes(self, *values: Any) -> bytes:
