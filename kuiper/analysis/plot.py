@@ -51,24 +51,6 @@ def plot_curves(curves: Sequence[Curve], output: Path, x: X | None = None, width
     return save(figure, output, width)
 
 
-def plot_panels(panels: Sequence[Panel], output: Path, width: Width | None = None) -> Path:
-    """Draw several numbers of the same configurations, a panel each, and write the picture.
-
-    Args:
-        panels: curves of one number, as `load_curves` returns them, and what to draw them against.
-        output, width: as `plot_curves` takes them.
-
-    Raises:
-        UsageError: it cannot be a picture, or a run has no record of what it is to be drawn against.
-        RecordError: the picture cannot be written.
-    """
-    output = Path(output)
-    check_output(output)
-    with styled(SIZES[width]):
-        figure = grid(panels, width, opaque=output.suffix.lower() == ".eps")
-    return save(figure, output, width)
-
-
 def save(figure: Figure, output: Path, width: Width | None = None) -> Path:
     """Write a figure in the format that its name ends in, with its fonts embedded; return `output`."""
     picture, size = io.BytesIO(), SIZES[width]

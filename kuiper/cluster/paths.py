@@ -52,11 +52,6 @@ class ProcessPaths:
         return self.folder / "training_perf"
 
     @property
-    def used(self) -> Path:
-        """List of the files of code that the process had imported at its end."""
-        return self.folder / "code.json"
-
-    @property
     def endpoint(self) -> Path:
         return self.folder / "endpoint.json"
 

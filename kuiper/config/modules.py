@@ -121,13 +121,13 @@ def names(module: ast.Module) -> set[str]:
     return found
 
 
-def unimportable(module: Path, folder: Path, seen: frozenset[Path] = frozenset()) -> tuple[str, str]:
+def unimportable(module: Path, folder: Path) -> tuple[str, str]:
     """Why a module beside the spec cannot be imported on this machine, and what to do; ("", "") if nothing is found.
 
     Imports within `try`, `if` or a function are left to the module itself, and so are those of modules that change
     `sys.path`.
     """
-    return _unimportable(module, folder, dict.fromkeys(seen, False))
+    return _unimportable(module, folder, {})
 
 
 def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[str, str]:

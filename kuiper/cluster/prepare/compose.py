@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 
-def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Progress = silent) -> dict[str, Any]:
+def compose_checked(spec: Spec, simulate: bool, progress: Progress = silent) -> dict[str, Any]:
     """Compose the configuration of one job and check what it needs of this machine.
 
     Raises:
@@ -37,7 +37,7 @@ def compose_checked(spec: Spec, simulate: bool, run_id: str = "", progress: Prog
     from kuiper.config.warnings import warnings
 
     try:
-        config = compose(spec, simulate, run_id)
+        config = compose(spec, simulate)
     except InvalidSpec as error:  # report every problem at once
         count = 1 + sum(worker.processes for worker in spec.worker_ips)
         raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error

@@ -58,7 +58,7 @@ def test_it_is_so_in_a_simulation_and_only_there(tmp_path: Path, monkeypatch: py
 
     for simulate in (True, False):
         one = load(tmp_path / "conf.yml", (), simulate)
-        config = compose.compose_checked(one, simulate, "run")
+        config = compose.compose_checked(one, simulate)
         snapshot = submit.snapshot_of(one)
         with Lease() as lease:
             prepared_hosts = submit.prepare(one, [config], snapshot, lambda *_: None, lease)
