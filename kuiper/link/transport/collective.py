@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -51,13 +51,6 @@ def announcements(channels: Sequence[Channel]) -> tuple[Channel, ...]:
 
 def _announcement(channel: Channel) -> Channel:
     return replace(channel, width=0, reply=None if channel.reply is None else _announcement(channel.reply))
-
-
-def backend(processes: Sequence[Mapping[str, Any]]) -> str:
-    """Return "nccl" where each of the processes (`host`, `device`) has a GPU to itself, else "gloo"."""
-    locations = {(process["host"], process["device"]) for process in processes}
-    alone = len(locations) == len(processes) and all(device.startswith("cuda") for _, device in locations)
-    return "nccl" if alone else "gloo"
 
 
 class CollectiveTransport(MeshTransport):

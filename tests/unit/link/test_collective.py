@@ -1,4 +1,4 @@
-"""The collective link without a group: its calls never wait for ever, and which backend it takes."""
+"""The collective link without a group: its calls never wait for ever, and processes may not share a GPU."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from kuiper.config.compose import problems
 from kuiper.config.load import load
 from kuiper.errors import JobFailed, QuorumLost
 from kuiper.link.transport.calls import Calls
-from kuiper.link.transport.collective import backend
 
 
 @pytest.fixture
@@ -57,12 +56,6 @@ def test_a_collective_that_fails_by_itself(calls: Calls, monkeypatch: pytest.Mon
     monkeypatch.setattr("kuiper.link.transport.calls._REASON_SECONDS", 0)
     with pytest.raises(JobFailed, match="pop from empty list"):
         calls.submit(lambda: [].pop()).result(60)
-
-
-def test_nccl_only_where_every_process_has_a_gpu_to_itself() -> None:
-    gpus = [{"host": host, "device": device} for host in ("a", "b") for device in ("cuda:0", "cuda:1")]
-    assert backend(gpus) == "nccl"
-    assert backend([*gpus, gpus[0]]) == backend([*gpus, {"host": "a", "device": "cpu"}]) == "gloo"
 
 
 def test_a_shared_gpu_is_refused_with_the_reason() -> None:
