@@ -38,26 +38,16 @@ def write_data(
     write_json(path, {"dataset": dataset, "source": source, "held": held, **optional})
 
 
-def read_data(path: Path) -> dict[str, Digests]:
-    """Return the digests of the data that each process held, by its name; empty without a record.
+def read_data(path: Path) -> dict[str, Any]:
+    """Return `held`, `frozen` and `clients` as `write_data` takes them; they are empty without a record.
 
     Raises:
         RecordError: the record is damaged.
     """
     try:
-        held: dict[str, Digests] = formats.unstamped(path, json.loads(path.read_bytes()))["held"]
+        record = formats.unstamped(path, json.loads(path.read_bytes()))
+        return {"held": record["held"], "frozen": record.get("frozen", ""), "clients": record.get("clients", {})}
     except FileNotFoundError:
-        return {}
+        return {"held": {}, "frozen": "", "clients": {}}
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise RecordError(f"cannot read {path}: {error}", "submit the job again") from error
-    return held
-
-
-def read_clients(path: Path) -> dict[str, Any]:
-    """Return the reports on the clients' data that the run began with; empty if none are recorded."""
-    return json.loads(path.read_bytes()).get("clients", {}) if read_data(path) else {}
-
-
-def read_frozen(path: Path) -> str | None:
-    """Return the digest of the frozen tensors that the run began with, or None if none is recorded."""
-    return json.loads(path.read_bytes()).get("frozen") if read_data(path) else None

@@ -10,7 +10,7 @@ from kuiper.data.silos import SERVER, Report, require_unchanged
 from kuiper.errors import DifferentData, JobFailed
 from kuiper.files.user_paths import data_folder
 from kuiper.link.transport.mesh.holding import Holding, difference, pack, unpack
-from kuiper.record.data import Digests, read_clients, read_data, read_frozen, write_data
+from kuiper.record.data import Digests, read_data, write_data
 
 RECORD = "data.json"
 NAMED = 3
@@ -49,7 +49,7 @@ class RunData:
         """
         holding = self.holding
         holding.frozen, form = frozen, f"frozen weights {frozen}, {form}" if frozen else form
-        if not self._rank and read_frozen(self._record) not in (None, frozen):
+        if not self._rank and read_data(self._record)["frozen"] not in ("", frozen):
             raise DifferentData(
                 "the frozen weights of the model have changed since this run began",
                 "bring back the weights that it began with, or submit the job again for a new run",
@@ -57,7 +57,7 @@ class RunData:
         files = (f"{parameter} {path}" for parameter, path in self._source().items())
         holding.data, holding.form = pack(digests, form), form
         holding.source = ", ".join([self._dataset["_name_"], *files])
-        held = {} if self._rank else read_data(self._record)
+        held = {} if self._rank else read_data(self._record)["held"]
         ranks = {process["name"]: rank for rank, process in enumerate(self._processes)}
         holding.known |= {ranks[name]: pack(parts, form) for name, parts in held.items()}
         began = holding.known.pop(0, holding.data)
@@ -75,7 +75,7 @@ class RunData:
             DifferentData: the data of a client has changed since the run began.
             JobFailed: a client has never reported.
         """
-        recorded = read_clients(self._record)
+        recorded = read_data(self._record)["clients"]
         for key in (key for key in reports if key in recorded):
             require_unchanged("the server" if key == SERVER else f"client {key}", recorded[key], reports[key])
         self._reports = recorded | reports
