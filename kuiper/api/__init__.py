@@ -11,12 +11,16 @@ from typing import TYPE_CHECKING, Any
 from kuiper.analysis.figure import plot
 from kuiper.analysis.study import Runs, load
 from kuiper.analysis.tables import table
+from kuiper.cluster.files import names_locked
+from kuiper.cluster.paths import absolute
+from kuiper.cluster.runs.ledger import Job, find
+from kuiper.cluster.runs.project import Project
+from kuiper.cluster.runs.studies import of_spec, save_labels
+from kuiper.cluster.runs.watch import observe
 from kuiper.errors import JobFailed, NotEnded
 from kuiper.results.wandb_trial import Trial
 
 if TYPE_CHECKING:
-    from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.runs.states import JobStatus
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.spec.job import Spec as ReadSpec
 
@@ -46,7 +50,7 @@ class Submitted:
 
     def states(self) -> dict[str, str]:
         """Return the state of each run: QUEUED, RUNNING, SUCCEEDED, FAILED, ... by run id."""
-        return {run_id: status.state.value for run_id, status in zip(self.run_ids, self._observe(), strict=True)}
+        return {run_id: status.state.value for run_id, status in zip(self.run_ids, observe(self._jobs), strict=True)}
 
     def wait(self, timeout: float | None = None) -> Runs:
         """Wait until all have ended, and load them.
@@ -85,7 +89,6 @@ class Submitted:
         Raises:
             PartlyDone: a host could not be reached, or a process survived.
         """
-        from kuiper.cluster.files import names_locked
         from kuiper.cluster.runs.stop import stop_all
 
         with names_locked({job.lock for job in self._jobs}):  # no waiting job is moved meanwhile
@@ -96,11 +99,6 @@ class Submitted:
         from kuiper.display.output import note
 
         return Watcher(self._jobs, tell=note)
-
-    def _observe(self) -> list[JobStatus]:
-        from kuiper.cluster.runs.watch import observe
-
-        return observe(self._jobs)
 
     def _follow(self) -> Runs:
         """Show the jobs until they have ended; an interrupt stops all."""
@@ -119,7 +117,7 @@ class Submitted:
         return self._results()
 
     def _results(self) -> Runs:
-        statuses = self._observe()
+        statuses = observe(self._jobs)
         if not any(status.state.value == "SUCCEEDED" for status in statuses):
             reason = next(filter(None, (status.reason for status in statuses)), statuses[0].state.value)
             raise JobFailed(f"{self.name}: {reason}", f"see why: `kuiper logs {self.run_ids[0]} --errors`")
@@ -177,13 +175,9 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
         ConflictError: a job of that name is running.
         HostError, JobFailed: a process did not start; those that had started are stopped.
     """
-    from kuiper.cluster.paths import absolute
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.prepare.run_dirs import record_study
-    from kuiper.cluster.runs import ledger
-    from kuiper.cluster.runs.project import Project
     from kuiper.cluster.runs.start import cancelled_by_signals
-    from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.rest import submit_rest
     from kuiper.cluster.study.search.submit import submit_search
@@ -204,7 +198,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
                 submit_rest(left, found, reused, _warn)
             elif study := of_spec(whole, reused):
                 record_study(study, absolute(whole.log_path))
-            jobs = ledger.find(whole.job_name, Project.of_spec(whole))
+            jobs = find(whole.job_name, Project.of_spec(whole))
     start_watcher(jobs)
     save_labels(whole)
     return Submitted(whole.job_name, jobs, whole)
@@ -223,7 +217,6 @@ def fork(job: str, overrides: Sequence[str] = (), from_step: int | None = None, 
         ConflictError: the parent has no such checkpoint, or a job of the fork's name is running.
     """
     from kuiper.cluster.restart.fork import fork as fork_job
-    from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.watch.background import start_watcher
 
@@ -252,7 +245,6 @@ def simulate(spec: Spec, in_process: bool = False) -> Runs:
         with submitted._as_trial():
             return submitted._follow()
     from kuiper.api.in_process.job import run, stage
-    from kuiper.cluster.runs.studies import save_labels
 
     whole = _read(spec, simulate=True)
     job = stage(whole, _warn)
