@@ -15,6 +15,7 @@ from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 from kuiper.results.degraded import nodes_text
+from kuiper.results.notes import first_few
 from kuiper.results.settings import Settings, as_record, recorded
 
 if TYPE_CHECKING:
@@ -279,5 +280,4 @@ def _call(group: Any) -> str:
 
 def _tensor_line(kind: str, sizes: dict[str, int]) -> str:
     """Return a line with the size and the first names of the model's tensors of one kind."""
-    more = f" and {len(sizes) - 4} more" if len(sizes) > 4 else ""
-    return f"  {kind:<10} {sum(sizes.values()):,} values: {', '.join(list(sizes)[:4])}{more}"
+    return f"  {kind:<10} {sum(sizes.values()):,} values: {first_few(list(sizes), 4)}"

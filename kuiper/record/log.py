@@ -27,7 +27,7 @@ class BunyanFormatter(logging.Formatter):
             "hostname": self._hostname,
             "pid": record.process,
             "level": bunyan_level(record.levelno),
-            "time": _iso_time(record.created),
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat("T", "milliseconds").replace("+00:00", "Z"),
             "msg": record.getMessage(),
             "v": 0,
         }
@@ -61,8 +61,3 @@ def bunyan_handler(name: str, stream: TextIO) -> logging.Handler:
 def bunyan_level(level: int) -> int:
     """logging's 10 (debug) .. 50 (critical) as Bunyan's 20 .. 60; below debug is Bunyan's trace, 10."""
     return max(10, min(60, level // 10 * 10 + 10))
-
-
-def _iso_time(seconds: float) -> str:
-    moment = datetime.fromtimestamp(seconds, UTC)
-    return moment.strftime("%Y-%m-%dT%H:%M:%S.") + f"{moment.microsecond // 1000:03d}Z"

@@ -6,6 +6,7 @@ import base64
 import json
 import zlib
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -48,11 +49,9 @@ def ask_agent(address: Address, command: str, words: Sequence[str]) -> dict[str,
     """
     host = connect(address)
     done = host.run([host.python, "-I", host.agent, command, *words], timeouts.FETCH)
-    try:
+    with suppress(ValueError):
         if not done.code:
             return dict(done.json())
-    except ValueError:
-        pass
     raise HostError(f"{host.name}: the agent cannot read the run: {(done.err or done.out).strip()[-300:]}", "")
 
 

@@ -7,6 +7,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from kuiper import registry
+from kuiper.config.sizes import has_batch_norm
 from kuiper.errors import SpecError
 from kuiper.privacy.accountant import epsilon_of, noise_for
 from kuiper.registry import Conf
@@ -90,13 +91,9 @@ def _settings(conf: Conf, good: set[str]) -> Iterator[tuple[str, str, str]]:
             if conf[key] != disjoint:
                 reason = "attackers copy a client's data, which then enters several updates"
                 yield refused(key, conf[key], reason, "leave it out")
-    if {"model", "buffers"} <= good and conf["buffers"] == "reestimate":
-        setting = conf["model"].get("_batch_norm_")
-        if setting is not None and all(conf["model"][name] == value for name, value in setting.items()):
-            reason = "the model's BatchNorm statistics would come from clients' data without noise"
-            yield refused(
-                "buffers", "reestimate", reason, "write `buffers: aggregate`, or use a model without BatchNorm"
-            )
+    if {"model", "buffers"} <= good and conf["buffers"] == "reestimate" and has_batch_norm(conf["model"]):
+        reason = "the model's BatchNorm statistics would come from clients' data without noise"
+        yield refused("buffers", "reestimate", reason, "write `buffers: aggregate`, or use a model without BatchNorm")
 
 
 def _name(value: Any) -> Any:
