@@ -133,7 +133,7 @@ def test_a_value_is_chosen_for_each_method_by_validation_and_the_test_set_is_rep
     assert str(choices[1]) == "b: optimizer.lr 0.1 (validation accuracy 0.1: 55.00%, 0.01: 1 of 2 diverged)"
     made = tables.table(runs, worst_over="attack")  # a tuned study is tabulated at the chosen values
     assert [made.cells[row, ""].mean for row in "ab"] == [70, 60]
-    assert made.notes == tables.table(left).notes and "by validation accuracy" in made.notes[0]
+    assert made.notes == tables.table(left).notes and "by the highest validation accuracy" in made.notes[0]
     _, choices = tables.choose(runs, tune | {"by": "top_1"})
     assert choices[0].chosen == "0.1"
     assert "optimistic" in tables.choose(runs, tune | {"by": "top_1"})[0].notes[0]

@@ -207,7 +207,7 @@ class SearchState:
                     tried, values = [candidate[key] for candidate in self.search.candidates], self.search.space[key]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values))
                     said.append(gap_warning(key, tried[standing.chosen], tried, values))
-            elif not standing.waiting:
+            elif standing.chosen is None and not standing.waiting:
                 results = [result for ranking in standing.rankings for result in ranking.values()]
                 reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
                 said.append(f"no values were chosen, because every candidate has a run marked {' or '.join(reasons)}.")

@@ -46,3 +46,4 @@ def test_the_attack_that_diverges_wins_a_search_and_a_tuning(tmp_path: Path) -> 
             assert manager("report", "s", "--table", "-o", str(table)).returncode == 0
             text = table.read_text()
             assert ("| diverged" in text, "the lowest validation" in text, "weakest" not in text) == (bool(by),) * 3, text
+            assert "no values" not in text
