@@ -8,7 +8,7 @@ from typing import Any
 from kuiper.analysis.labels import ENGINE, differing_keys, settings_of, show
 from kuiper.identity.configuration import effective
 
-SEED = "seed"
+SEED, ATTACK, ATTACKERS = "seed", "attack", "num_byzantine"
 CONDITIONS = ("attack", "num_byzantine", "f", "dataset", "partition", "devices")
 """Axes that methods are compared under, which stand in the columns unless said otherwise."""
 

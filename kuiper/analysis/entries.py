@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from kuiper._base.score import REJECTED, Score
 from kuiper._base.score.names import as_recorded
-from kuiper.analysis.cells import SEED
+from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
 from kuiper.analysis.clocks import TIMES, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
@@ -70,6 +70,8 @@ class Entry:
         speedup: the baseline's mean divided by this one; None without a baseline.
         p_value: of the test against the best of its column, Holm-corrected; None if no test ran.
         marks: the labels that qualify the cost of each seed of `values` that has any, such as "diverged later".
+        worst: the value in `worst_of` with the most diverged runs, or else with the worst mean; "" without one.
+        untried: the number of values that other entries of the table have in `worst_of`, and this one lacks.
     """
 
     mean: float | None
@@ -92,6 +94,8 @@ class Entry:
     speedup: float | None = None
     p_value: float | None = None
     marks: dict[int | None, list[str]] = field(default_factory=dict)
+    worst: str = ""
+    untried: int = 0
 
     @property
     def like_best(self) -> bool:
@@ -128,6 +132,8 @@ class Entry:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early:
             said.append("ended early" if self.ended_early == total else f"{self.ended_early} of {total} ended early")
+        if self.untried and self.mean is not None:
+            said.append(f"worst of only {len(self.worst_of)}")
         said += counted_labels(self.marks.values(), self.count)
         return ", ".join([*said, *counted_labels(self.caveats.values(), self.count)])
 
@@ -183,6 +189,8 @@ def entries(
     x = axis_of(score.name, runs)
     for cell, seed, each in _outcomes(runs, score, target, x):
         key, along = key_of(cell), cell.get(worst_over) if worst_over else None
+        if cell.get(ATTACKERS) == "0" and along == "none" and str(worst_over).partition(".")[0] == ATTACK:
+            along = None  # Without attackers, one run stands for all attacks.
         other = taken.setdefault((key, seed, along), cell)
         if different := [axis for axis in runs.axes if axis != SEED and cell.get(axis) != other.get(axis)]:
             raise UsageError(
@@ -226,9 +234,14 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
     shown = result.values and not (is_cost and is_censored(result))
     mean, half = mean_and_half_width(list(result.values.values())) if shown else (None, None)
     counts: dict[str, Any] = {_COUNTS[reason]: count for reason, count in result.lacking.items()}
-    return Entry(
-        mean, half, dict(result.values), worst_of=tuple(along for along in every if along is not None), **counts
-    )
+
+    def harm(along: str) -> tuple[int, float]:
+        broken = sum(outcomes.get(along) in (DIVERGED, UNREACHED) for outcomes in seeds.values())
+        return broken, sum(float(seeds[seed][along]) for seed in result.values) * (1 if score.lower_is_better else -1)
+
+    worst_of = tuple(along for along in every if along is not None)
+    worst = max(worst_of, key=harm, default="") if result.values or {DIVERGED, UNREACHED} & {*result.lacking} else ""
+    return Entry(mean, half, dict(result.values), worst_of=worst_of, worst=worst, **counts)
 
 
 def mark_best(column: Sequence[Entry], score: Score) -> None:

@@ -14,19 +14,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.analysis.bands import BANDS
-from kuiper.analysis.cells import SEED
+from kuiper.analysis.breakdown import Breakdown
+from kuiper.analysis.cells import ATTACK, SEED
 from kuiper.analysis.clocks import time_axis, time_marks
 from kuiper.analysis.curves import Curve, average, mean_curve, repeats, runs_of, shared_score
+from kuiper.analysis.entries import score_named
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.notes import quantities
-from kuiper.analysis.outcomes import parse_target
+from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
-from kuiper.analysis.study import Cell, Runs, figure_names, notes_on, selection_notes
+from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
 from kuiper.analysis.style import SIZES, Width, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
@@ -37,7 +39,6 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 X_AXES = {x.value: x for x in X if x is not X.TRAIN} | {"time": X.TRAIN, "clock": X.TIME, "step": X.ROUND}
-ATTACK = "attack"
 
 
 class Drawing(NamedTuple):
@@ -62,12 +63,14 @@ def plot(
     width: str | None = None,
     output: str | Path | None = None,
     band: str | None = None,
+    worst_over: str | None = None,
 ) -> Figure:
     """Plot learning curves as the `plot` subcommand does, and return the Matplotlib figure. Notes go to stderr.
 
     Args:
         x: time, clock, step, round, wall, bytes, epoch or epsilon. By default steps, and time too if it shows
             something else and there is room. Time is `train_clock` if all runs have it, else `clock`.
+            A numeric axis of the runs, such as num_byzantine, plots the final score against it.
         y: one or more recorded metrics. By default the primary metric.
         panels: an axis of the runs. Each of its values gets a panel. By default the attacks do, if methods are
             compared under several.
@@ -77,31 +80,66 @@ def plot(
         width: column or page, for a paper. By default the figure is for a screen and has a title.
         output: also write the figure to this .png, .pdf, .svg or .eps file.
         band: ci (the 95% confidence interval), std, range or none. By default ci, or range if a curve has two seeds.
+        worst_over: an axis such as attack, over which each seed's worst run counts. It needs an axis as `x`.
 
     Raises:
         UsageError: there is no such axis or metric, the runs do not compare, or the limits hold no evaluation.
     """
     if not isinstance(runs, Runs):
         raise UsageError(f"cannot plot {runs!r}", "load the runs first: plot(load('NAME'))")
-    for name, value, known in (("x", x, list(X_AXES)), ("width", width, list(Width)), ("band", band, list(BANDS))):
+    for name, value, known in (("width", width, list(Width)), ("band", band, list(BANDS))):
         if value is not None and value not in known:
             raise UsageError(f"{name} is {value!r}", f"choose one of {', '.join(known)}")
     metrics = list(y) if isinstance(y, Iterable) and not isinstance(y, str) else [] if y is None else [y]
-    for name, given in (("panels", panels), ("output", output), *(("y", metric) for metric in metrics)):
+    texts = {"x": x, "worst_over": worst_over, "panels": panels, "output": output}
+    for name, given in (*texts.items(), *(("y", metric) for metric in metrics)):
         if not isinstance(given, str | os.PathLike | None):
             raise UsageError(f"{name} is {given!r}, and must be a string", "write its name in quotes")
     if not any(run.rounds for run in runs):
         raise UsageError("no run has an evaluation to plot", "wait for the first one")
+    view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), band=band)
+    if is_setting(x, worst_over, best_so_far):
+        return plot_setting(runs, str(x), metrics, worst_over, panels, view, target, width, output)[0]
     numbers = [average(_measured(runs, name)) for name in metrics] or [average(runs)]
     goal = None if target is None else parse_target(target, shared_score(numbers[0]), "target=")
-    view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), goal, band)
     drawing = draw_comparison(
-        runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=view,
+        runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=replace(view, target=goal),
         best_so_far=best_so_far, width=Width(width) if width else None, output=Path(output) if output else None,
     )  # fmt: skip
     for note in drawing.notes:
         print(f"note: {note}", file=sys.stderr)
     return drawing.figure
+
+
+def is_setting(x: str | None, worst_over: str | None, best_so_far: bool) -> bool:
+    """Return True if `x` is no axis of learning curves, and refuse the options that do not apply to it."""
+    of_curves = x is None or x in X_AXES
+    if of_curves and worst_over:
+        raise UsageError("the worst case needs a setting on the x axis", "name one, as in --x num_byzantine")
+    if best_so_far and not of_curves:
+        raise UsageError(f"--best-so-far needs learning curves, and x is {x!r}", "use a metric such as --y best_top_1")
+    return not of_curves
+
+
+def plot_setting(
+    runs: Runs, x: str, metrics: Sequence[str], worst_over: str | None, panels: str | None, view: View,
+    target: float | str | None, width: str | None, output: str | Path | None,
+) -> tuple[Figure, Breakdown]:  # fmt: skip
+    """Plot final scores against a setting, with the arguments of `plot`. Notes go to stderr."""
+    if target is not None:
+        score = score_named(next((name for name in metrics[:1] if name not in COSTS), None), runs.score)
+        view = replace(view, target=parse_target(target, score))
+    made, size = Breakdown(runs, x, metrics, worst_over, panels, view), Width(width) if width else None
+    points = [point for lines in made.lines(made.tables[0]).values() for line in lines.values() for point in line]
+    _check_limits(view, len(metrics), [at for at, _ in points], [y for _, one in points for y in one.values.values()])
+    with styled(SIZES[size]):
+        figure = made.draw(size)
+    if output:
+        check_output(Path(output))
+        save(figure, Path(output), size)
+    for note in dict.fromkeys(note for table in made.tables for note in table.notes):
+        print(f"note: {note}", file=sys.stderr)
+    return figure, made
 
 
 def as_limits(name: str, given: Any) -> Limits:
@@ -161,7 +199,7 @@ def draw_comparison(
     if not panels and (compared > 1 or (compared and len(per_attack) > 2)):
         panels = ATTACK
     if by_axes or panels:
-        numbers = [with_names(sorted(each, key=position), shown, panels, figure_names(shown)) for each in numbers]
+        numbers = [with_names(sorted(each, key=position), shown, panels, shown.display_names) for each in numbers]
     numbers = [curves for curves in numbers if curves]
     if best_so_far:
         numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
@@ -196,9 +234,9 @@ def with_names(
 
     Args:
         panels: an axis that the names leave out, with those that it determines.
-        names: in place of those of `runs`.
+        names: in place of the labels of `runs`.
     """
-    names, cells = names or runs.display_names, _cells(runs)
+    names, cells = names or DisplayNames(runs.display_names.labels), _cells(runs)
     groups = len({cell.get(panels or "") for cell in cells.values()})
     axes = [
         axis
@@ -228,13 +266,15 @@ def _check_options(runs: Runs, numbers: Sequence[Sequence[Curve]], x: X | None, 
         check_clocks(numbers[0], x)
     if view.xlim != (None, None) and x is None:
         raise UsageError("xlim needs to know its x axis", "choose one, as in --x step")
-    if view.ylim != (None, None) and len(numbers) > 1:
+    xs = [at for curve in numbers[0] for at in curve.along(x or X.ROUND)]
+    _check_limits(view, len(numbers), xs, [value for curve in numbers[0] for value in curve.values])
+
+
+def _check_limits(view: View, metrics: int, xs: Sequence[float], ys: Sequence[float]) -> None:
+    if view.ylim != (None, None) and metrics > 1:
         raise UsageError("ylim cannot apply to several metrics", "plot one metric at a time")
-    for name, (low, high), values in (
-        ("xlim", view.xlim, [at for curve in numbers[0] for at in curve.along(x or X.ROUND)]),
-        ("ylim", view.ylim, [value for curve in numbers[0] for value in curve.values if math.isfinite(value)]),
-    ):
-        if values and (low, high) != (None, None):
+    for name, (low, high), drawn in (("xlim", view.xlim, xs), ("ylim", view.ylim, ys)):
+        if (values := [*filter(math.isfinite, drawn)]) and (low, high) != (None, None):
             low, high = -math.inf if low is None else low, math.inf if high is None else high
             if not (low < high and low < max(values) and min(values) < high):
                 message = f"{name} from {low:g} to {high:g} shows nothing"
@@ -253,7 +293,7 @@ def _panels(
     numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X], view: View
 ) -> tuple[list[Panel], list[str]]:
     """Return the panels and the entries of the legend. Curves with one name have the same style in all panels."""
-    cells, names = _cells(runs), figure_names(runs)
+    cells, names = _cells(runs), runs.display_names
     titles = {value: names.setting(axis, value) for value in runs.axes[axis]} if axis else {"": ""}
     styles = list(dict.fromkeys(curve.label for curves in numbers for curve in curves))
     remarks: dict[str, list[str]] = {label: [] for label in styles}

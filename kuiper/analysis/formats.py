@@ -57,6 +57,9 @@ HEADING, ENTRY = 16, 50
 _FIT = r"\resizebox{\ifdim\width>\linewidth\linewidth\else\width\fi}{!}{%"
 """Begins a box that is scaled down if it is wider than the text, which only the paper's class knows."""
 
+SECOND_LINE = "\u2028"
+"""Separates the two lines of an entry. Markdown shows a space instead."""
+
 Row = Sequence[tuple[str, bool]]
 """Text of each entry, and True where it is to be bold."""
 
@@ -128,7 +131,7 @@ def latex_table(
     What a page has no room for goes on in further ones; a `longtable` would not work in a paper of two columns.
     """
     texts = [header, *([text for text, _ in row] for row in rows)]
-    letters = sum(2 + max(map(len, column)) for column in zip(*texts, strict=True))
+    letters = sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in zip(*texts, strict=True))
     place = "table*" if letters > COLUMN else "table"
     wide = letters > 2 * COLUMN
     small = [r"\footnotesize"] if wide or len(rows) > ROWS else []
@@ -165,7 +168,9 @@ def _upper_header(above: Sequence[str]) -> list[str]:
 
 def _entry(text: str, bold: bool, side: str, room: int) -> str:
     """Return an entry of a table, in several lines if it has more letters than there is room for."""
+    text, _, second = text.partition(SECOND_LINE)
     lines = [escaped(line) for line in textwrap.wrap(text, room, break_long_words=False)]
+    lines += [rf"\textmd{{\scriptsize {escaped(second)}}}"] if second else []
     text = r"\\".join(lines)
     if lines[1:]:
         text = rf"\begin{{tabular}}[t]{{@{{}}{side}@{{}}}}{text}\end{{tabular}}"

@@ -55,30 +55,12 @@ def grid(
         names: of the lines, by their style; None: as the first panel's curves are called.
         view: its target is drawn in the panels of the first number.
     """
-    from matplotlib.backends.backend_agg import FigureCanvasAgg
-    from matplotlib.figure import Figure
-
     view = view.of([curve for panel in panels for curve in panel.curves], (panel.x for panel in panels))
-    size = SIZES[width]
-    wide = size.width or SCREEN_WIDTH
-    columns = min(len(panels), max(1, int(wide / NARROWEST)))
-    rows = -(-len(panels) // columns)
-    columns = -(-len(panels) // rows)
-    first = panels[0].curves
-    figure = Figure(figsize=(wide, TALL * rows), facecolor="white", layout="constrained")
-    FigureCanvasAgg(figure)  # so that all texts are measured with one renderer
-    above = 0.0 if width else _title(figure, panels, wide, view)
+    size, first = SIZES[width], panels[0].curves
+    metrics = ", ".join(dict.fromkeys(panel.curves[0].measured for panel in panels))
+    heading = ("", "") if width else headline(_curves(panels, first[0].measured), metrics, view)
     lines = names or [named(curve, first, view) for curve in first]
-    room = (TALL * rows + above) * MAX_SHARE / (1 - MAX_SHARE)
-    below = add_legend(figure, lines, size, room) if any(lines) else 0.0
-    height = max(TALL * rows + above + below, below / MAX_SHARE)
-    figure.set_size_inches(wide, height)
-    pad = 0.04
-    engine = figure.get_layout_engine()
-    assert engine is not None
-    engine.set(  # type: ignore[call-arg]
-        w_pad=pad, h_pad=pad, wspace=0.03, hspace=0.04, rect=(0, below / height, 1, 1 - (above + below) / height)
-    )
+    figure, rows, columns = empty_grid(len(panels), width, lines, heading)
     for index, panel in enumerate(panels):
         measured = panel.curves[0].measured
         own = view if measured == first[0].measured else replace(view, target=None)
@@ -90,9 +72,37 @@ def grid(
             axes.set_ylabel(textwrap.fill(capitalised(measured), LABEL))
         else:
             axes.tick_params(which="both", labelleft=False)
+    return figure
+
+
+def empty_grid(
+    count: int, width: Width | None, lines: Sequence[str], heading: Sequence[str], tall: float = TALL
+) -> tuple[Figure, int, int]:
+    """Return a figure with a legend and room for `count` panels, and its numbers of rows and columns."""
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
+    from matplotlib.figure import Figure
+
+    size = SIZES[width]
+    wide = size.width or SCREEN_WIDTH
+    columns = min(count, max(1, int(wide / NARROWEST)))
+    rows = -(-count // columns)
+    columns = -(-count // rows)
+    figure = Figure(figsize=(wide, tall * rows), facecolor="white", layout="constrained")
+    FigureCanvasAgg(figure)  # so that all texts are measured with one renderer
+    above = 0.0 if width else _title(figure, heading, wide)
+    room = (tall * rows + above) * MAX_SHARE / (1 - MAX_SHARE)
+    below = add_legend(figure, lines, size, room) if any(lines) else 0.0
+    height = max(tall * rows + above + below, below / MAX_SHARE)
+    figure.set_size_inches(wide, height)
+    pad = 0.04
+    engine = figure.get_layout_engine()
+    assert engine is not None
+    engine.set(  # type: ignore[call-arg]
+        w_pad=pad, h_pad=pad, wspace=0.03, hspace=0.04, rect=(0, below / height, 1, 1 - (above + below) / height)
+    )
     for text in figure.texts:
         text.set_y(1 - text.get_position()[1] / height)
-    return figure
+    return figure, rows, columns
 
 
 def _curves(panels: Sequence[Panel], measured: str) -> list[Curve]:
@@ -100,10 +110,9 @@ def _curves(panels: Sequence[Panel], measured: str) -> list[Curve]:
     return list({id(curve): curve for panel in panels for curve in panel.curves if curve.measured == measured}.values())
 
 
-def _title(figure: Figure, panels: Sequence[Panel], wide: float, view: View) -> float:
+def _title(figure: Figure, heading: Sequence[str], wide: float) -> float:
     """Write a title and a subtitle, their heights in inches from the top; return the inches that they take."""
-    measured = list(dict.fromkeys(panel.curves[0].measured for panel in panels))
-    title, subtitle = headline(_curves(panels, measured[0]), ", ".join(measured), view)
+    title, subtitle = heading
     top = 0.14
     for text, font, colour, weight in ((title, 13.5, INK, "bold"), (subtitle, 9.5, GREY, "normal")):
         lines = textwrap.wrap(text, int((wide - 0.4) / (LETTER * font / 72)))

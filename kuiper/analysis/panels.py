@@ -98,7 +98,7 @@ def draw_panel(
     if is_logarithmic(curves) and low > 0:
         axes.set_yscale("log")
     axes.set_ylim(low, high)
-    _format_axes(axes, size, curves[0].score.unit, whole=x is X.ROUND)
+    format_axes(axes, size, curves[0].score.unit, whole=x is X.ROUND)
     if view.target is not None:
         _target_line(axes, view.target, curves[0].score.unit, size)
 
@@ -256,7 +256,8 @@ def _marks(curve: Curve) -> list[tuple[str, int]]:
     return list(dict.fromkeys(marks))
 
 
-def _format_axes(axes: Axes, size: Size, unit: str, whole: bool) -> None:
+def format_axes(axes: Axes, size: Size, unit: str, whole: bool) -> None:
+    """Set the ticks and grid lines. With `whole`, the x axis has only integer ticks."""
     from matplotlib.ticker import LogLocator, MaxNLocator, NullLocator
 
     if axes.get_yscale() == "linear":

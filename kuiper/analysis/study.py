@@ -6,6 +6,7 @@ import warnings
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, overload
@@ -59,6 +60,8 @@ class Runs(Sequence[Run]):
 
     Attributes:
         axes: axis -> its values, in order; `seed` among them where seeds differ.
+        skipped: the cells of the study that are beyond their aggregator's bound.
+        has_merged_cells: True if the study ran its cells with zero attackers once for all attacks.
     """
 
     def __init__(
@@ -76,15 +79,14 @@ class Runs(Sequence[Run]):
         self._search: SearchState | None = None
         self._tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
         self.chosen_axes: Collection[str] = ()  # the axes whose values were chosen by tuning or by `engine: auto`
-        given = {name: list(values) for name, values in (axes or {}).items()}
-        present: dict[str, dict[str, None]] = {name: {} for name in given}
+        self.skipped, self.has_merged_cells = list[Cell](), False
+        present: dict[str, dict[str, None]] = {name: {} for name in axes or ()}
         for cell in (*cells, *gaps):
             for name, value in cell.items():
                 present.setdefault(name, {})[value] = None
+        self._order = {name: list((axes or {}).get(name) or values) for name, values in present.items()}
         self.axes: dict[str, list[str]] = {
-            name: sorted(values, key=lambda value: given[name].index(value) if value in given.get(name, ()) else -1)
-            for name, values in present.items()
-            if values
+            name: sorted(values, key=partial(self.position, name)) for name, values in present.items() if values
         }
 
     @overload
@@ -130,9 +132,9 @@ class Runs(Sequence[Run]):
 
     @property
     def display_names(self) -> DisplayNames:
-        """The `labels` of the runs' specs. Where these disagree, the earlier run decides."""
-        labelled = any(run.display_names.labels for run in self)
-        return DisplayNames(figure_names(self).labels if labelled else {})
+        """The `labels` of the runs' specs, of which the earlier run's decide, and choices with their parameters."""
+        labels = {key: text for run in reversed(self) for key, text in run.display_names.labels.items()}
+        return with_choices(DisplayNames(labels), ((self.cell(run), run.config["conf"]) for run in self))
 
     @property
     def tuned_keys(self) -> list[str]:
@@ -151,6 +153,15 @@ class Runs(Sequence[Run]):
         """
         self.check_axis(name)
         return self.cell(run).get(name, "")
+
+    def position(self, axis: str, value: str) -> int:
+        """Return the index of a value in the study's grid; -1 if it has none, like the attack of zero attackers."""
+        return self._order[axis].index(value) if value in self._order[axis] else -1
+
+    def in_grid_of(self, whole: Runs) -> Runs:
+        """Take over the skipped and merged cells of the runs from which these were selected, and return self."""
+        self.skipped, self.has_merged_cells, self._order = whole.skipped, whole.has_merged_cells, whole._order
+        return self
 
     def check_axis(self, name: str) -> None:
         """Raise UsageError if no axis has that name."""
@@ -180,13 +191,14 @@ class Runs(Sequence[Run]):
         runs = [run for run in self if fits(self.cell(run))]
         kept, every = self.having(runs, [gap for gap in self.gaps if fits(gap)]), [*self._cells.values(), *self.gaps]
         kept.notes = (*narrowed(self._given_notes, [*filter(fits, every)], every), *notes)
+        kept.skipped = [*filter(fits, self.skipped)]
         return kept
 
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
         some = Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self._given_notes, *notes], self.axes)
         some._tuned_per, some.chosen_axes = self._tuned_per, self.chosen_axes
-        return some
+        return some.in_grid_of(self)
 
     def is_bound(self, axis: str, others: Collection[str]) -> bool:
         """Return True if runs that are equal on the other axes are equal on this one too."""
@@ -210,7 +222,7 @@ class Runs(Sequence[Run]):
         left = [{axis: value for axis, value in self.cell(run).items() if axis not in hidden} for run in self]
         found = Runs(self, left, self.tune, self.gaps, self._given_notes, self.axes)
         found._tuned_per, found.chosen_axes = self._tuned_per, set(self.chosen_axes) - set(hidden)
-        return found
+        return found.in_grid_of(self)
 
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
         """Build the trained model of the only run, see `Run.model`.
@@ -279,12 +291,6 @@ def selection_notes(runs: Runs) -> tuple[Note, ...]:
 def _not_derived(notes: Sequence[str]) -> tuple[Note, ...]:
     """Drop the notes that `collect` derives again from the runs that are shown."""
     return tuple(note for note in map(as_note, notes) if not note.runs)
-
-
-def figure_names(runs: Runs) -> DisplayNames:
-    """Return the labels of some runs, with the parameters of their choices spelled out for figures."""
-    labels = {key: text for run in reversed(runs) for key, text in run.display_names.labels.items()}
-    return with_choices(DisplayNames(labels), ((runs.cell(run), run.config["conf"]) for run in runs))
 
 
 def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
@@ -372,7 +378,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
         notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
     chosen._search, chosen._tuned_per = search, search.search.methods
-    return chosen
+    return chosen.in_grid_of(whole)
 
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
@@ -444,7 +450,9 @@ def compared(
     gaps = [{**lengths[0], **gap} for gap in gaps]
     shown = {axis for length in lengths for axis in length}
     axes = {axis: values for axis, values in study.get("axes", {}).items() if axis not in shown}
-    return Runs(_including_single(runs, [*recorded, *gaps]), recorded, study.get("tune"), gaps, axes=axes)
+    made = Runs(_including_single(runs, [*recorded, *gaps]), recorded, study.get("tune"), gaps, axes=axes)
+    made.skipped, made.has_merged_cells = study.get("skipped", []), bool(study.get("merged"))
+    return made
 
 
 def _by_settings(runs: Sequence[Run], tuned: Mapping[Path, Collection[str]]) -> Runs:

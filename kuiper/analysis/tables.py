@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import REJECTED, Score
 from kuiper._base.score.names import has_direction
 from kuiper.analysis import formats
-from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
+from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS, Entry, axis_of, cost_named, entries, mark_best, score_named
-from kuiper.analysis.formats import Grid
+from kuiper.analysis.formats import SECOND_LINE, Grid
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
@@ -69,6 +69,7 @@ class Table:
     _time: str = ""
     _at: str = LAST
     _readout: str = ""
+    _worst_axis: str = ""
 
     @property
     def _is_cost(self) -> bool:
@@ -93,6 +94,8 @@ class Table:
         speedup = f" In parentheses: the speed-up over {baseline}." if baseline else ""
         time = f" {self._time.capitalize()}." if self._time else ""
         readout = f" {self._readout}".rstrip()
+        if self._worst_axis:
+            readout += f" The {self._names.words(self._worst_axis)} that diverged or has the worst mean is named."
         said = f"{self.score.label[:1].upper()}{self.score.label[1:]}{unit}{worst}"
         if counts[-1] < 2:
             return f"{said}, one seed.{readout}{time}{speedup}{self._legend}"
@@ -109,7 +112,7 @@ class Table:
         others = {
             at: one for at, one in self.cells.items() if at[1] in ranked and one.mean is not None and not one.best
         }
-        untested = [self._name(*at) for at, entry in others.items() if entry.p_value is None]
+        untested = [self.entry_name(*at) for at, entry in others.items() if entry.p_value is None]
         said = " Bold: the best of its column."
         if len(untested) < len(others):
             said += (
@@ -121,7 +124,7 @@ class Table:
             said += " No significance test was possible."
         return said
 
-    def _name(self, row: str, column: str) -> str:
+    def entry_name(self, row: str, column: str) -> str:
         """Return the name of an entry in a sentence."""
         return " ".join([", ".join(self._row_text(row)), *self._column_text(column)])
 
@@ -151,6 +154,7 @@ class Table:
                 **({"std": entry.std} if self._std else {}), **({"speedup": entry.speedup} if self._baseline else {}),
                 "p_value": entry.p_value, "marks": ", ".join(counted_labels(entry.marks.values(), entry.count)),
                 **({} if self._at == LAST else {"at": self._at}),
+                **({"worst": entry.worst, "untried": entry.untried} if self._worst_axis else {}),
             }
             for row in self.row_values for column in self.column_values
             if (entry := self.cells.get((row, column)))
@@ -201,6 +205,7 @@ def table(
     """Tabulate a score, or the cost of reaching a target, over seeds.
 
     A study that is tuned is tabulated at the chosen values (see `choose`), unless the tuned axis is in the table.
+    If its cells with zero attackers ran once for all attacks, the default is the worst attack per number of attackers.
 
     Args:
         rows, columns: axes, or several with a comma between them. Without rows, all that columns does not have; without
@@ -250,6 +255,8 @@ def table(
     if runs.tune and runs.tune["over"] not in (worst_over, *asked):
         runs, _ = choose(runs)
     runs = runs.without_chosen([worst_over, *asked, *(baseline or ())])
+    if runs.has_merged_cells and (rows, columns, worst_over, baseline or None) == (None,) * 4:
+        worst_over = worst_case_axis(runs) if runs.axes[ATTACKERS][1:] else None
     free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis not in (SEED, worst_over, *asked)]
     if columns is None:
         others = free if rows else free[1:]  # a single axis is that of the rows
@@ -272,7 +279,7 @@ def table(
     score = cost_named(value, goal, runs[0].unit) if goal else score_named(value, runs.score, central_dp)
     read, readout = read_at(runs, value, at)
     found = entries(read, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
-    row_parts, column_parts = combinations(runs, rows), combinations(runs, columns)
+    row_parts, column_parts = (combinations(runs, axes, runs.skipped) for axes in (rows, columns))
     x = axis_of(value, runs)
     applies = {"disturbed": any(entry.marks for entry in found.values()), "different clocks": x is not X.WALL}
     notes: list[str] = [note for note in notes_on(runs, quantities(value)) if applies.get(note.code, True)]
@@ -282,6 +289,8 @@ def table(
         notes.append(
             f"Each {runs.display_names.words(worst_over)} was tuned by itself, so the worst case is optimistic."
         )
+    if runs.skipped:
+        notes.append("Cells beyond an aggregator's bound were skipped.")
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
     if at == LAST and any(entry.ended_early for entry in found.values()):
@@ -293,9 +302,15 @@ def table(
     made = Table(
         rows, columns, [*row_parts], [*column_parts], score.name, score, found, notes, worst_over,
         _row_parts=row_parts, _column_parts=column_parts, _std=std, _names=runs.display_names,
-        _time=time_text(runs, x) if x in TIMES else "", _at=at, _readout=readout,
+        _time=time_text(runs, x) if x in TIMES else "", _at=at, _readout=readout, _worst_axis=worst_over or "",
     )  # fmt: skip
-    names = made._names
+    names, nodes = made._names, {run.config["conf"].get("num_workers") for run in runs}
+    if worst_over and columns == ATTACKERS and len(nodes) == 1 and (n := nodes.pop()):
+        shares = {(columns, each): f"{each} ({100 * int(each) / n:.3g}%)" for each in column_parts if each.isdecimal()}
+        made._names = replace(names, spelled={**names.spelled, **shares})
+    tried = {each for entry in found.values() for each in entry.worst_of}
+    for entry in found.values():
+        entry.untried = len(tried) - len(entry.worst_of) if entry.worst_of else 0
     if baseline:
         _add_speedups(made, runs, {axis: label_on(runs.axes.get(axis, ()), each) for axis, each in baseline.items()})
     for column in made.column_values:
@@ -303,13 +318,18 @@ def table(
         mark_best(list(there.values()), score)
         most = len({value for entry in there.values() for value in entry.worst_of})
         notes += [
-            f"{made._name(row, column)} was run with {names.key(worst_over or '')} "
+            f"{made.entry_name(row, column)} was run with {names.key(worst_over or '')} "
             f"{' and '.join(names.value(worst_over or '', each) for each in entry.worst_of)} only, "
             "and is not compared in that column."
             for row, entry in there.items()
-            if len(entry.worst_of) < most
+            if 0 < len(entry.worst_of) < most
         ]
     return made
+
+
+def worst_case_axis(runs: Runs) -> str | None:
+    """Return the axis of the attacks if there are several, and they were not tuned separately."""
+    return ATTACK if runs.axes.get(ATTACK, ())[1:] and ATTACK not in runs._tuned_per else None
 
 
 def with_worst(made: Table, worst: Table) -> Table:
@@ -321,6 +341,7 @@ def with_worst(made: Table, worst: Table) -> Table:
         column_values=[*made.column_values, name],
         cells=made.cells | {(row, name): entry for (row, _), entry in worst.cells.items()},
         notes=list(dict.fromkeys([*made.notes, *worst.notes, note])),
+        _worst_axis=made.columns,
     )
 
 
@@ -369,12 +390,14 @@ def as_grid(made: Table) -> Grid:
     rows = []
     for row in made.row_values:
         found = [made.cells.get((row, column)) for column in made.column_values]
-        texts = [
-            (made.entry_text(one) + (LIKE_BEST if one and one.like_best else ""), bool(one and one.best))
-            for one in found
-        ]
+        texts = [(_marked(made, one), one.best) if one else (made.entry_text(one), False) for one in found]
         rows.append([*((name, False) for name in made._row_text(row)), *texts])
     return Grid([*keys, *header], rows, made.caption, made.notes, len(keys), above)
+
+
+def _marked(made: Table, entry: Entry) -> str:
+    worst = f"{SECOND_LINE}under {made._names.setting(made._worst_axis, entry.worst)}" if entry.worst else ""
+    return made.entry_text(entry) + (LIKE_BEST if entry.like_best else "") + worst
 
 
 def text(table: Table, form: str, label: str = "") -> str:
@@ -433,9 +456,9 @@ def parquet(frame: pandas.DataFrame) -> bytes:
     return content
 
 
-def combinations(runs: Runs, axes: str) -> dict[str, tuple[str, ...]]:
-    """Return the values that runs and gaps have on some axes, by their text. The first axis changes slowest."""
+def combinations(runs: Runs, axes: str, more: Sequence[Cell] = ()) -> dict[str, tuple[str, ...]]:
+    """Return the values that runs, gaps and more cells have on some axes, by their text, sorted by axis."""
     names = axis_names(axes)
-    cells: list[Cell] = [*map(runs.cell, runs), *runs.gaps]
-    cells.sort(key=lambda cell: [runs.axes[name].index(cell[name]) for name in names if name in cell])
+    cells: list[Cell] = [*map(runs.cell, runs), *runs.gaps, *(cell for cell in more if cell.keys() >= {*names})]
+    cells.sort(key=lambda cell: [runs.position(name, cell[name]) for name in names if name in cell])
     return {joined(cell, axes): tuple(cell.get(name, "") for name in names) for cell in cells}

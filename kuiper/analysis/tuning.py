@@ -136,7 +136,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     notes = [as_note(note, "tuning") for note in dict.fromkeys(notes)]
     found = Runs(left, cells, None, gaps, [*selection_notes(runs), *notes], runs.axes)
     found._tuned_per = per
-    return found, choices
+    return found.in_grid_of(runs), choices
 
 
 def _criterion(runs: Runs, score: Score, primary: Score) -> tuple[Score, Target | None]:

@@ -44,11 +44,13 @@ def plot(
         ),
     ] = None,
     x: Annotated[
-        Literal["clock", "time", "step", "round", "wall", "bytes", "epoch", "epsilon"] | None,
+        str | None,
         typer.Option(
             "--x",
-            help="The x axis: time (train_clock if all jobs have it), the job's clock, steps or rounds, wall time, "
-            "bytes sent, epochs, or the epsilon spent. Default: steps, and time unless it is proportional.",
+            metavar="AXIS",
+            help="The x axis: time (train_clock if all jobs have it), clock, step, round, wall, bytes, epoch or "
+            "epsilon. Default: steps, and time unless it is proportional. A numeric setting, such as num_byzantine, "
+            "plots the final score against it.",
         ),
     ] = None,
     y: Annotated[
@@ -96,6 +98,10 @@ def plot(
             "or none. Default: ci, or range if a curve has two seeds."
         ),
     ] = None,
+    worst_over: Annotated[
+        str | None,
+        typer.Option(metavar="AXIS", help="With a setting as --x, take each seed's worst run over this one: attack."),
+    ] = None,
 ) -> None:
     """Plot learning curves and print a table of results.
 
@@ -107,7 +113,7 @@ def plot(
     including one written by Oort or FedScale.
     """
     from kuiper.analysis.curves import average, shared_score
-    from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, with_names
+    from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, is_setting, plot_setting, with_names
     from kuiper.analysis.mismatches import as_caution
     from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.panels import View
@@ -115,17 +121,29 @@ def plot(
     from kuiper.analysis.runs import load_runs
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
+    from kuiper.analysis.tuning import load_chosen
     from kuiper.cluster.commands.locate import locate
     from kuiper.cluster.runs.active import is_server_left_alone
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.search.state import without_pruned
+    from kuiper.display.fitted_table import scores_text
     from kuiper.display.output import fail, note, print_json
     from kuiper.results.degraded import degraded_text
 
     if output is not None:
         check_output(output)
     x_limits, y_limits = as_limits("--xlim", xlim), as_limits("--ylim", ylim)
+    if is_setting(x, worst_over, best_so_far):
+        study, view = load_chosen(jobs, include_degraded), View(x_limits, y_limits, band=band)
+        output = output or Path(f"{y[0] if y else study.score.label}-{x}.png".replace(" ", "_").replace("/", "_"))
+        _, made = plot_setting(study, str(x), y or (), worst_over, panels, view, target, width, output)
+        if as_json:
+            points = [record for table in made.tables for record in table.records()]
+            print_json({"output": str(output.absolute()), "points": points, "caption": made.caption})
+        elif not quiet:
+            print(*map(scores_text, made.tables), output, *[f"caption: {made.caption}"] * bool(width), sep="\n")
+        return
     files = [Path(key) for key in jobs if Path(key).is_file()]
     found = [without_pruned(key, locate(key)) for key in jobs if Path(key) not in files]
     statuses = observe([job for same in found for job in same])

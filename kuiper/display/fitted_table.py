@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 from rich.text import Text
+
+if TYPE_CHECKING:
+    from kuiper.analysis import tables
 
 NAME_WIDTH = 16
 """A longer name may be folded over several lines."""
@@ -40,6 +44,20 @@ class FittedTable(Table):
         for column, width in zip(self.columns, widths, strict=True):
             column.width, column.no_wrap, column.overflow = width, False, "fold"
         yield from super().__rich_console__(console, options)
+
+
+def scores_text(scores: tables.Table) -> str:
+    """Return a table of scores and its caption, fitted to the terminal."""
+    from kuiper.analysis.tables import as_grid
+    from kuiper.display.output import console
+
+    grid, terminal = as_grid(scores), console()
+    table = FittedTable(*grid.flat_header, box=None, pad_edge=False)
+    for row in grid.rows:
+        table.add_row(*(Text("\n".join(text.splitlines()), "bold" if best else "") for text, best in row))
+    with terminal.capture() as captured:
+        terminal.print(table)
+    return captured.get() + grid.caption
 
 
 def _least_width(cell: Text) -> int:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from kuiper._base.score import ATTACK_SUCCESS, Score
 from kuiper.cluster.files import read_json
+from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import incomplete_copy
@@ -62,6 +64,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     yield from (f"  {as_called(line)}" for line in study_lines(jobs, name))
     yield from _warnings(jobs)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
+    yield from _breakdown(name, jobs)
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
@@ -83,6 +86,20 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     else:
         command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {name}"
     yield f"  next: {program()} {command}"
+
+
+def _breakdown(name: str, jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield the table of a study that goes from zero to more attackers, and the command for its figure."""
+    from kuiper.analysis.study import load_reusing
+    from kuiper.analysis.tables import table
+    from kuiper.display.fitted_table import scores_text
+
+    with suppress(KuiperError):  # A search has not ended, or results are not on this machine.
+        if studies.read(jobs[0].paths.log_path / name).get("merged"):
+            runs = load_reusing([name], False, ())
+            if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
+                yield f"\n{scores_text(made)}\n"
+                yield f"  figure: {program()} plot {name} --x num_byzantine --worst-over attack"
 
 
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:

@@ -6,9 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from kuiper._base.score import ATTACK_SUCCESS
-from kuiper.analysis.cells import SEED, axis_names
+from kuiper.analysis.breakdown import Breakdown
+from kuiper.analysis.cells import ATTACKERS, SEED, axis_names
 from kuiper.analysis.curves import average
 from kuiper.analysis.headline import SEPARATOR, headline
+from kuiper.analysis.outcomes import COSTS
+from kuiper.analysis.panels import View
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
@@ -22,10 +25,10 @@ from kuiper.analysis.report.provenance import (
     shared_settings,
     spec_listings,
 )
-from kuiper.analysis.report.scores import choice_grid, score_parts
+from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts
 from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs, notes_on, selection_notes
-from kuiper.analysis.tables import target_of
+from kuiper.analysis.tables import target_of, worst_case_axis
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.results.notes import REMARK
 
@@ -79,6 +82,7 @@ def compose(
         shared_settings(whole),
     ]
     sections = [
+        Section("Breakdown", _breakdown_parts(runs, value, **options) if len(begun) else []),
         Section("Scores", score_parts(runs, layout, value, target=target, **options)),
         Section("Attack success", _attack_parts(runs, layout, value, **options | {"baseline": None})),
         Section(
@@ -112,6 +116,16 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
         runs.check_axis(axis)
     chosen, choices = choose(runs) if runs.tune and runs.tune["over"] not in asked else (runs, [])
     return chosen, choices, Layout.of(chosen, rows, columns)
+
+
+def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid | Picture]:
+    """Return the table of the worst attack and the figure, if the runs have at least three numbers of attackers."""
+    if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS or options.get("baseline"):
+        return []
+    worst_over, view = worst_case_axis(runs), View(band="std" if options.get("std") else None)
+    made = Breakdown(runs, ATTACKERS, [value], worst_over, view=view, **options)
+    picture = Picture("breakdown", made.caption, made.draw)
+    return [grid_of(made.tables[0], {}), picture] if worst_over else [picture]
 
 
 def _attack_parts(runs: Runs, layout: Layout, value: str | None, **options: Any) -> list[Grid | Picture]:

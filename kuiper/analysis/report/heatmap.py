@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import product
 from typing import TYPE_CHECKING
 
+from kuiper.analysis.cells import axis_names
+from kuiper.analysis.headline import capitalised
 from kuiper.analysis.style import GREY, INK, SIZES, Width
 from kuiper.analysis.tables import Entry, Table
 
@@ -26,24 +29,26 @@ def heat_map(made: Table, width: Width) -> Figure:
     rows, columns = made.row_values, made.column_values
     row_texts = [", ".join(made._row_text(row)) for row in rows]
     column_texts = [", ".join(made._column_text(column)) for column in columns]
-    left = min(_inches(row_texts, size.font) + GAP, 0.4 * size.width)
+    down, across = (capitalised(", ".join(map(made._names.words, axis_names(of)))) for of in (made.rows, made.columns))
+    left = min(_inches([*row_texts, down], size.font) + GAP, 0.4 * size.width)
     cell = min((size.width - left - GAP) / len(columns), WIDEST)
     turned = _inches(column_texts, size.font) > cell - GAP / 2
-    above = (min(_inches(column_texts, size.font), 1.5) if turned else size.font / 72) + 2 * GAP
+    above = (min(_inches(column_texts, size.font), 1.5) if turned else size.font / 72) + 4 * GAP
     height = above + TALL * len(rows) + GAP / 2
     figure = Figure(figsize=(size.width, height), facecolor="white")
     axes = figure.add_axes(
         (left / size.width, GAP / 2 / height, cell * len(columns) / size.width, TALL * len(rows) / height)
     )
-    numbers = {at: _short(made, entry) for at, entry in made.cells.items()}
-    font = min(size.font, size.font * 0.9 * cell / _inches(list(numbers.values()), size.font))
-    for (row, column), entry in made.cells.items():
+    numbers = [_short(made, entry) for entry in made.cells.values()]
+    font = min(size.font, size.font * 0.9 * cell / _inches(numbers, size.font))
+    for row, column in product(rows, columns):
+        entry = made.cells.get((row, column), Entry(None, None))
         x, y = columns.index(column), rows.index(row)
         colour, ink = _colour(made, entry)
         axes.fill([x, x + 1, x + 1, x], [y, y, y + 1, y + 1], facecolor=colour, edgecolor="white", linewidth=1)
         if font >= SMALLEST:
             axes.text(
-                x + 0.5, y + 0.5, numbers[row, column], ha="center", va="center", color=ink, fontsize=font,
+                x + 0.5, y + 0.5, _short(made, entry), ha="center", va="center", color=ink, fontsize=font,
                 fontweight="bold" if entry.best else "normal",
             )  # fmt: skip
     axes.set(xlim=(0, len(columns)), ylim=(len(rows), 0))
@@ -54,6 +59,10 @@ def heat_map(made: Table, width: Width) -> Figure:
         axis="x",
     )  # fmt: skip
     axes.tick_params(length=0, pad=3, labelsize=size.font, axis="y")
+    axes.xaxis.set_label_position("top")
+    axes.set_xlabel(_cut([across], size.width - left, size.font)[0])
+    axes.set_ylabel(_cut([down], left - GAP, size.font)[0], rotation=0, ha="right", va="bottom")
+    axes.yaxis.set_label_coords(-GAP / 2 / (cell * len(columns)), 1 + GAP / 2 / (TALL * len(rows)))
     axes.spines[:].set_visible(False)
     return figure
 

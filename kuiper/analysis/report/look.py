@@ -46,6 +46,8 @@ thead th[colspan] { text-align: center; border-bottom-width: 1px; }
 tbody th { font-weight: 600; }
 .long { white-space: normal; min-width: 14rem; overflow-wrap: anywhere; }
 tbody th:first-child, thead th:first-child { position: sticky; left: 0; background: var(--paper); padding-left: 0; }
+td small { display: block; color: var(--grey); font-weight: 400; }
+tbody tr { vertical-align: baseline; }
 td.best { font-weight: 700; background: var(--best); }
 .notes { margin: .25rem 0 1.25rem; padding: 0; list-style: none; }
 svg { display: block; width: 100%; height: auto; }

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from html import escape
 
-from kuiper.analysis.formats import spans
+from kuiper.analysis.formats import SECOND_LINE, spans
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section
 from kuiper.analysis.report.drawing import inline
 from kuiper.analysis.report.look import CSS
@@ -14,7 +14,7 @@ from kuiper.analysis.style import Width
 
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 LONG = 40  # characters from which on an entry is broken into lines
-NUMBER = re.compile(r"[-−]?[\d.]+(e[-+]?\d+)?([ %].*)?$")
+NUMBER = re.compile(r"[-−]?[\d.]+(e[-+]?\d+)?([\s%].*)?$")
 FOLDED = 30  # rows from which on a table of the last section is folded
 
 
@@ -79,8 +79,9 @@ def _table(grid: Grid) -> Iterator[str]:
             if index < grid.keys:
                 cells.append(f'<th scope="row" class="text">{escape(text)}</th>')
             else:
+                text, _, second = text.partition(SECOND_LINE)
                 kind = _kind(text=texts[index], best=best, long=len(text) > LONG)
-                cells.append(f"<td{kind}>{escape(text)}</td>")
+                cells.append(f"<td{kind}>{escape(text)}{second and f'<small>{escape(second)}</small>'}</td>")
         yield f"<tr>{''.join(cells)}</tr>"
     yield "</tbody>\n</table>\n</div>"
     if grid.notes:

@@ -21,7 +21,7 @@ from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.study import Runs, figure_names, notes_on
+from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.style import Width
 from kuiper.analysis.tables import combinations
 from kuiper.analysis.units import duration, number, size
@@ -130,7 +130,7 @@ def _draw(panels: Sequence[Panel], names: Sequence[str], width: Width) -> Figure
 
 def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
     """Return the curves of each column, in the order of the rows."""
-    facets, names = [], figure_names(runs)
+    facets, names = [], runs.display_names
     for column, values in combinations(runs, layout.columns).items():
         part = [run for run in runs if joined(runs.cell(run), layout.columns) == column]
         curves: dict[str, Curve] = {}

@@ -12,7 +12,7 @@ from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.study import Runs
-from kuiper.analysis.tables import Table, as_grid, table, target_of, with_worst
+from kuiper.analysis.tables import Table, as_grid, table, target_of, with_worst, worst_case_axis
 from kuiper.analysis.tuning import Choice
 from kuiper.results.notes import ADVICE, as_note
 
@@ -32,7 +32,7 @@ def tables(
     target = options.pop("target", None)
     if value in COSTS or (value is None and options.get("baseline")):
         options["target"] = target_of(runs, target)
-    has_worst = layout.columns == "attack" and "attack" not in runs._tuned_per and not options.get("baseline")
+    has_worst = layout.columns == worst_case_axis(runs) and not options.get("baseline")
     for shared, part in layout.parts(runs):
         made = table(part, layout.rows, layout.columns, value, **options)
         over_attacks = has_worst and len(made.column_values) > 1
