@@ -58,6 +58,8 @@ def same_values(first: Tensor, second: Tensor) -> bool:
     if (first.shape, first.dtype) != (second.shape, second.dtype):
         return False
     first, second = stored_values(first), stored_values(second)
+    if torch.equal(first, second):
+        return True
     return first.shape == second.shape and bool(((first == second) | (first.isnan() & second.isnan())).all())
 
 

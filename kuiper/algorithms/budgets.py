@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 import torch
@@ -32,12 +33,14 @@ class Budgets:
     def __bool__(self) -> bool:
         return any(self._budgets)
 
-    def hold(self, models: torch.Tensor, nodes: np.ndarray | None = None) -> None:
+    def hold(self, models: torch.Tensor, nodes: np.ndarray | None = None, attached: Any = ()) -> None:
         """Keep one model (d,), or the models (m, d) of `nodes`, from a step that has no regular evaluation."""
         if self:
             self.state["models"] = models.clone()
             if nodes is not None:
                 self.state["nodes"] = torch.tensor(nodes)
+            if any(sizes := [len(each) for each in attached]):  # the bytes that came with each model
+                self.state |= {"attached": torch.tensor(np.concatenate(list(attached))), "sizes": torch.tensor(sizes)}
 
     def spend(self, clock: float, moved: int) -> State | None:
         """Account for a step that ended at `clock` and moved `moved` bytes.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -15,6 +14,7 @@ from torch import Tensor
 
 from kuiper._base.roles import ATTACK_COUNTS, MISSED_UPLOADS, WORKER
 from kuiper._base.score.names import SERVER_NUMBERS
+from kuiper._base.score.undefined import warn_once
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
@@ -26,11 +26,9 @@ from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.learner.user_code.messages import NodeMessages, packed_message
+from kuiper.learner.user_code.results import read_result
 from kuiper.link import Channel, Gathered, Link
 from kuiper.link.answer_sizes import AnswerSizes
-from kuiper.tasks.calling import is_number
-
-log = logging.getLogger(__name__)
 
 
 class OwnServer:
@@ -67,7 +65,6 @@ class OwnServer:
         self._scales_weights, self._optimizer_has_state = scales_weights, cache(optimizer_has_state)
         self.first_bytes = sum(self.typical_bytes())
         self._uploads: dict[int, dict[Any, Any]] = {}
-        self._reported: set[str] = set()
 
     @property
     def stateful_parts(self) -> dict[str, Any]:
@@ -136,15 +133,10 @@ class OwnServer:
     def _report_unused(self, nodes: np.ndarray, uploads: Sequence[dict[Any, Any]]) -> None:
         """Warn of uploads that nothing reads, and of uploaded tensors that the attack does not reach."""
         if any(uploads) and self.code.update_function is None:
-            self._warn_once(
-                "unread", "local_update: its `upload` only adds bytes, because the job has no server_update"
+            warn_once(
+                self, "unread", "local_update: its `upload` only adds bytes, because the job has no server_update"
             )
         self._attack.report_spared(nodes, uploads, self._scales_weights)
-
-    def _warn_once(self, subject: str, text: str) -> None:
-        if subject not in self._reported:
-            self._reported.add(subject)
-            log.warning("%s", text)
 
     def update(self, step: int, before: Tensor, theta: Tensor, updates: Gathered) -> tuple[Tensor, dict[str, Any]]:
         """Apply `server_update` after the algorithm has moved the model from `before` to theta, both (d,).
@@ -170,26 +162,13 @@ class OwnServer:
 
     def _recorded(self, result: Any, clients: list[Client]) -> dict[str, Any]:
         """Return the values for the record from what `server_update` has returned."""
-        ids = [client.id for client in clients]
-        names = result.keys() & clients[0].weights.keys() if isinstance(result, Mapping) else ()
-        has_weights = any(isinstance(result[name], Tensor) and result[name].numel() > 1 for name in names)
-        if has_weights or not isinstance(result, Mapping | None):
-            raise JobFailed(
-                f"it returns {'weights' if has_weights else f'a {type(result).__name__}'}",
-                "change the model in place, and return nothing or a dict of numbers",
-                key="server_update",
-            )
         recorded: dict[str, Any] = {}
-        for name, value in (result or {}).items():
-            if name == "rejected":
-                recorded |= self._rejected(value, ids)
-            elif is_number(value):
-                recorded[f"{SERVER_NUMBERS}{name}"] = float(value.detach() if isinstance(value, Tensor) else value)
-            elif value is not None:
-                self._warn_once(
-                    f"number {name}", f"server_update: {name} is not recorded, because it is not one number"
-                )
-        return recorded
+        if isinstance(result, Mapping) and "rejected" in result:
+            result = dict(result)
+            recorded = self._rejected(result.pop("rejected"), [client.id for client in clients])
+        with torch.no_grad():
+            numbers = read_result("server_update", result, self.code.module)
+            return recorded | {f"{SERVER_NUMBERS}{name}": float(value) for name, value in numbers.items()}
 
     def _rejected(self, value: Any, ids: list[int]) -> dict[str, Any]:
         """Return the rejected ids and, in a job with attackers, the detection rates."""
@@ -202,7 +181,8 @@ class OwnServer:
                 key="server_update",
             )
         if self._optimizer_has_state():
-            self._warn_once(
+            warn_once(
+                self,
                 "rejected",
                 "server_optimizer: its state includes the updates of clients that server_update rejects afterwards; "
                 "write `server_optimizer: average`, and keep momentum in `state`",

@@ -19,7 +19,6 @@ import torch
 from kuiper._base.node_sets import among
 from kuiper._base.roles import OBSERVER, WORKER
 from kuiper._base.score import REJECTED
-from kuiper._base.score.undefined import warn_once
 from kuiper.algorithms.attachments import attached, opened
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.rejection import mean_rejection
@@ -143,13 +142,13 @@ class PeerAlgorithm(Algorithm):
             if self.observes(step):
                 with job.recorder.phase("wait"):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
+                attachments = models.gathered.columns.get(ATTACHED, ())
                 if self.evaluates(step):
                     peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
-                    attachments = models.gathered.columns.get(ATTACHED, ())
                     scores = [unpack(each, torch.device("cpu")).get("scores", {}) for each in attachments]
                     self._evaluator.evaluate_models(clock, step, models.gathered.rows, peers=peers, reported=scores)
                 if self._holds(step):
-                    self.budgets.hold(models.gathered.rows, models.gathered.nodes)
+                    self.budgets.hold(models.gathered.rows, models.gathered.nodes, attachments)
                 del models
             await self._close_step("serve", link, step, spent, reports.nodes)
 
@@ -166,7 +165,13 @@ class PeerAlgorithm(Algorithm):
         self._evaluator.evaluate(link.now(), step, theta, peers)
 
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
-        self._evaluator.evaluate_models(clock, step, held["models"], owners=held.get("nodes"))
+        models, nodes, scores = held["models"], held.get("nodes"), []
+        if (code := self.job.peer_code) is not None and "attached" in held:
+            scorer, parts = self._evaluator.scorer_of_peers(nodes), held["attached"].cpu().split(held["sizes"].tolist())
+            with self.job.recorder.phase("evaluate"):
+                for packed, node, theta in zip(parts, held["nodes"].tolist(), models, strict=True):
+                    scores.append(code.scores_with(packed.numpy(), scorer, node, theta))
+        self._evaluator.evaluate_models(clock, step, models, owners=nodes, reported=scores)
 
     def each(self, models: Gathered, reports: Gathered) -> dict[str, list[float]]:
         """Return the ids of the evaluated peers, and of each the training loss and the clock of this step."""
@@ -206,15 +211,13 @@ class PeerAlgorithm(Algorithm):
             await link.send(self.snapshot, step, link.nodes[seen], rows, self.snapshots(step), scores)
 
     def _own_scores(self, step: int, nodes: np.ndarray, thetas: torch.Tensor) -> np.ndarray:
-        """Return the column ATTACHED with the scores of peers (k,), if these need what only the peers have."""
+        """Return the column ATTACHED with the scores of peers (k,), or with the attributes that a later score needs."""
         code, scorer = self.job.peer_code, self._evaluator.scorer_of_peers(self.observed(step))
         assert code is not None
-        has_attributes = any(map(self.job.learner.model.node_calls.has_attributes, nodes.tolist()))
-        if has_attributes and self.budgets:
-            text = "eval_at_time and eval_at_bytes score models without the attributes that peers have set on them"
-            warn_once(code, "budgets", f"{text}; if `forward` reads these, use `eval_interval`")
+        calls = self.job.learner.model.node_calls
+        has_attributes = any(calls.model_attributes(node) != [] for node in nodes.tolist())
         if not (self.evaluates(step) and (code.scores_at_peers or has_attributes)):
-            return attached_column([pack({}, "evaluate")] * len(nodes))
+            return attached_column([code.packed_attributes(node) for node in nodes.tolist()])
         tasks = (
             Task(partial(code.scores, scorer, node, theta), [node])
             for node, theta in zip(nodes.tolist(), thetas, strict=True)

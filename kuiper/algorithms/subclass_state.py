@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -11,11 +10,10 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.attributes import Attributes
 from kuiper.boundary.state import decode, encode, flatten
 from kuiper.errors import JobFailed
-
-log = logging.getLogger(__name__)
 
 ATTRIBUTES = "attributes of the algorithm "
 """Their prefix in a checkpoint."""
@@ -70,7 +68,7 @@ class SubclassState:
         self._names.is_built = True
         for kind in type(algorithm).__mro__:  # A cached property stores its value without an assignment.
             self._names.by_kuiper.update(vars(kind) if kind.__module__.startswith("kuiper.") else ())
-        self._attributes, self._warned, self._replies = Attributes(self._own()), set[str](), 0
+        self._attributes, self._replies = Attributes(self._own()), 0
 
     @property
     def state(self) -> dict[str, torch.Tensor]:
@@ -119,6 +117,4 @@ class SubclassState:
         })  # fmt: skip
 
     def _warn_once(self, subject: str, text: str) -> None:
-        if subject not in self._warned:
-            self._warned.add(subject)
-            log.warning("algorithm: %s", text)
+        warn_once(self, subject, f"algorithm: {text}")

@@ -9,6 +9,7 @@ from argparse import Namespace
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import is_dataclass
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
@@ -23,14 +24,13 @@ from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import is_own
 from kuiper.boundary import places
 from kuiper.boundary.attributes import GENERATORS
-from kuiper.boundary.places import ABSENT, Entries, Items, Place
-from kuiper.boundary.watch import LIBRARIES
+from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
+from kuiper.boundary.watch import LIBRARIES, VALUES
 
 log = logging.getLogger(__name__)
 
 Keys = tuple[Any, ...]
 """The keys and indices that lead to an object, beginning with the name of a root."""
-_CONSTANTS = (int, float, complex, str, bytes, type(None), np.generic)
 _SEARCHED = (nn.Module, torch.optim.Optimizer, torch.optim.lr_scheduler.LRScheduler, Namespace, SimpleNamespace)
 """The classes of libraries whose attributes are included. Others, such as files and loggers, are left alone."""
 _TABLES = ("_modules", "_parameters", "_buffers")
@@ -83,9 +83,10 @@ class Objects:
         waiting: deque[tuple[Keys, Any]] = deque(((name,), each) for name, each in roots.items())
         while waiting:
             path, value = waiting.popleft()
-            if not (issubclass(type(value), _CONSTANTS) or id(value) in self.paths):
+            if not (issubclass(type(value), VALUES) or id(value) in self.paths):
                 self.by_path[path], self.paths[id(value)] = value, path
-                waiting.extend(((*path, key), each) for key, each in self._visit(path, value))
+                for key, each in self._visit(path, value):
+                    waiting.append(((*path, key), each))
         tables = {path: each.live for path, each in self.places.items() if type(each) in (Entries, Items)}
         self._others = {path: each for path, each in self.places.items() if path not in tables}
         self._tables = list(tables.values())
@@ -95,7 +96,7 @@ class Objects:
         """Note the contents of all containers in flat lists, which take microseconds to compare."""
         filled = [each for each in self._tables if each]
         self._empty = [each for each in self._tables if not each]
-        self._views = [each.values() if isinstance(each, Mapping) else each for each in filled]
+        self._views = [each.values() if hasattr(each, "values") else each for each in filled]
         self._lengths, self._items = list(map(len, filled)), list(chain.from_iterable(self._views))
 
     def changes(self, thorough: bool = True, undo: bool = False) -> list[Change]:
@@ -146,15 +147,17 @@ class Objects:
             if hasattr(value, "__dict__") and not issubclass(kind, torch.utils.data.Dataset):
                 return [*self._entries(path, vars(value)), ("__class__", kind)]
         elif self._with_code and issubclass(kind, Iterator) and not hasattr(kind, "write"):
-            self.places[path] = Place(value)
+            self.places[path] = Unrestorable(value)
         return ()
 
     def _entries(self, path: Keys, table: Any, owner: Any = None) -> Iterable[tuple[Any, Any]]:
         ignores = partial(_is_definition, owner is not None) if self._with_code else self._ignores.get(id(table))
         self.places[path] = Entries(table, ignores, owner if isinstance(owner, type) else None)
+        if not 0 < len(table) <= _LONGEST:
+            return ()
         return [
             (key if type(key) in (str, int) else (index,), each)
-            for index, (key, each) in enumerate(table.items() if len(table) <= _LONGEST else ())
+            for index, (key, each) in enumerate(table.items())
             if owner is None or not key.startswith("__")
         ]
 
@@ -165,7 +168,7 @@ class Objects:
         elif isinstance(value, np.memmap):
             return
         if value.nbytes > self._free:
-            self.places[path] = Place(value)
+            self.places[path] = Unrestorable(value)
         elif not isinstance(value, Tensor) or value.data_ptr():
             self._free -= value.nbytes
             self.places[path] = (places.TensorValues if isinstance(value, Tensor) else places.ArrayValues)(value)
@@ -187,8 +190,9 @@ class Objects:
 
 
 def _is_config(kind: type) -> bool:
-    """Return True for the configuration classes of OmegaConf and Hugging Face."""
-    return kind.__module__.startswith("omegaconf.") or hasattr(kind, "to_json_string")
+    """Return True for the dataclasses of libraries, and the configuration classes of OmegaConf and Hugging Face."""
+    package = kind.__module__.partition(".")[0]
+    return package == "omegaconf" or hasattr(kind, "to_json_string") or (is_dataclass(kind) and package != "kuiper")
 
 
 @cache
@@ -241,7 +245,7 @@ def restoring_globals(modules: Collection[str], model: nn.Module | None, reporte
     finally:
         changes = objects.restore()
     names += dict.fromkeys(each.name for each in changes)
-    if lasting := {each.name for each in changes if not objects.places[each.path].can_restore} - reported:
+    if lasting := {each.name for each in changes if type(objects.places[each.path]) is Unrestorable} - reported:
         reported |= lasting
         log.warning(
             "trial calls have changed the global variable %s, and kuiper cannot undo that; create it inside your "

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
-import torch
 from torch import Tensor
 
 from kuiper._base.tensors import same_values
@@ -22,19 +21,14 @@ _ALWAYS_COMPARED = 1 << 16  # bytes
 
 
 class Place:
-    """A snapshot of an object that cannot be restored, such as an iterator or a very large tensor."""
-
-    can_restore = False
+    """Base class of the snapshots."""
 
     def __init__(self, live: Any) -> None:
         self.live = live
         self.saved = self.read()
 
     def read(self) -> Any:
-        if not isinstance(self.live, Iterator):
-            return getattr(self.live, "_version", 0)
-        parts = [len(each) if type(each) is list else id(each) for each in gc.get_referents(self.live)]
-        return repr(self.live), operator.length_hint(self.live), getattr(self.live, "_num_yielded", 0), parts
+        raise NotImplementedError
 
     def changes(self, thorough: bool) -> dict[Any, Any]:
         """Return the new values by key. The key None stands for the whole object."""
@@ -47,10 +41,18 @@ class Place:
         self.write(None, self.saved)
 
 
+class Unrestorable(Place):
+    """An iterator or a very large tensor, whose changes can only be detected."""
+
+    def read(self) -> Any:
+        if not isinstance(self.live, Iterator):
+            return getattr(self.live, "_version", 0)
+        parts = [len(each) if type(each) is list else id(each) for each in gc.get_referents(self.live)]
+        return repr(self.live), operator.length_hint(self.live), getattr(self.live, "_num_yielded", 0), parts
+
+
 class GeneratorState(Place):
     """The state of a random number generator."""
-
-    can_restore = True
 
     def read(self) -> Any:
         return generator_state(self.live)
@@ -61,8 +63,6 @@ class GeneratorState(Place):
 
 class Items(Place):
     """The items of a list, set or deque."""
-
-    can_restore = True
 
     def read(self) -> Any:
         return list(self.live)
@@ -91,17 +91,14 @@ class Cell(Items):
 class Entries(Place):
     """The entries of a dict, which may hold the attributes of an object, or those of the class `owner`."""
 
-    can_restore = True
-
     def __init__(self, live: Any, ignores: Ignores | None = None, owner: type | None = None) -> None:
-        super().__init__(live)
+        self.live, self.saved = live, dict(live) if live else {}
         self._ignores, self._owner = ignores, owner
-
-    def read(self) -> Any:
-        return dict(self.live)
 
     def changes(self, thorough: bool) -> dict[Any, Any]:
         live, saved, ignores = self.live, self.saved, self._ignores
+        if not (live or saved):  # as most tables of hooks are
+            return {}
         found = {key: each for key, each in live.items() if saved.get(key, ABSENT) is not each}
         found |= {key: ABSENT for key in saved if key not in live}
         return {key: new for key, new in found.items() if not (ignores and ignores(key, saved.get(key, ABSENT), new))}
@@ -126,8 +123,6 @@ class Entries(Place):
 class ArrayValues(Place):
     """The values of a NumPy array. A large one is compared only in thorough checks, until it has changed once."""
 
-    can_restore = True
-
     def __init__(self, live: Any) -> None:
         super().__init__(live)
         self._is_compared = live.nbytes <= _ALWAYS_COMPARED
@@ -151,8 +146,6 @@ class TensorValues(Place):
     check finds the first such write.
     """
 
-    can_restore = True
-
     def __init__(self, live: Tensor) -> None:
         super().__init__(live)
         self._memory, self._mark = live.data, self._marked()
@@ -171,10 +164,8 @@ class TensorValues(Place):
             self.saved = values.clone(), None, requires_grad
         if not (thorough or self._is_compared or self._marked() != self._mark):
             return {}
-        is_same = live.requires_grad == requires_grad and live.dtype == values.dtype
-        return (
-            {} if is_same and (torch.equal(live, values) or same_values(live.detach(), values)) else {None: self.read()}
-        )
+        is_same = live.requires_grad == requires_grad and same_values(live.detach(), values)
+        return {} if is_same else {None: self.read()}
 
     def write(self, key: Any, value: Any) -> None:
         (values, gradient, requires_grad), memory = value, self._memory

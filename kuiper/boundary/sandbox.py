@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
-from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import is_dataclass
-from types import SimpleNamespace
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from kuiper._base.tensors import is_persistent, named_tensors, same_values
+from kuiper.boundary.objects import Objects
 from kuiper.boundary.seeding import seeded
 
 
@@ -31,42 +28,6 @@ class Flags:
         for parameter, requires_grad in self._parameters:
             if parameter.requires_grad != requires_grad:
                 parameter.requires_grad = requires_grad
-
-
-class _LayerAttributes:
-    """The attributes of a module's layers, such as `p` and `track_running_stats`, and their hooks and sublayers.
-
-    Of attributes that are containers, configurations or plain tensors, the direct contents are included.
-    """
-
-    def __init__(self, module: nn.Module) -> None:
-        self._classes = [(layer, type(layer)) for layer in module.modules()]
-        owners = [vars(layer) for layer in module.modules()]
-        values = [each for own in owners for each in own.values()]
-        tables = [each for each in values if type(each) in (dict, OrderedDict, defaultdict, list, set)]
-        tables += [vars(each) for each in values if _is_configuration(each)]
-        self._entries = [(each, each.copy()) for each in (*owners, *tables)]
-        self._tensors = []
-        for each in (each for each in values if type(each) is Tensor and each.layout is torch.strided):
-            with suppress(RuntimeError):  # An activation that was kept under `vmap` cannot be read.
-                if not each.requires_grad and each.data_ptr():
-                    self._tensors.append((each.data, each.clone()))
-
-    def restore(self) -> None:
-        for layer, kind in self._classes:
-            if type(layer) is not kind:  # A parametrization replaces the class.
-                layer.__class__ = kind
-        for table, entries in self._entries:
-            table.clear()
-            (table.extend if isinstance(table, list) else table.update)(entries)
-        for tensor, values in self._tensors:
-            if _differs(tensor, values):
-                tensor.copy_(values)
-
-
-def _is_configuration(value: Any) -> bool:
-    is_record = isinstance(value, Namespace | SimpleNamespace) or is_dataclass(type(value))
-    return (is_record or hasattr(type(value), "to_json_string")) and hasattr(value, "__dict__")  # as in transformers
 
 
 class Snapshot:
@@ -88,7 +49,9 @@ class Snapshot:
     ) -> None:
         self._module, self._device = module, device
         tensors = named_tensors(module)
-        self._caches = {name for name in tensors if not is_persistent(module, name)}
+        self.all_tensors = list(tensors.values())
+        buffers = (name for name, each in tensors.items() if not isinstance(each, nn.Parameter))
+        self._caches = {name for name in buffers if not is_persistent(module, name)}
         self.tensors = {name: each for name, each in tensors.items() if caches or name not in self._caches}
         self._memory = {name: each.data for name, each in self.tensors.items()}  # Writes to these raise no version.
         self._slots: list[tuple[Any, str, Any]] = [
@@ -140,8 +103,7 @@ _NONE = torch.empty(0)
 
 
 def _differs(tensor: Tensor, values: Tensor) -> bool:
-    tensor = tensor.detach().to(values.device)
-    return not ((tensor.layout is torch.strided and torch.equal(tensor, values)) or same_values(tensor, values))
+    return not same_values(tensor.detach().to(values.device), values)
 
 
 @contextmanager
@@ -149,38 +111,35 @@ def sandbox(
     module: nn.Module | None = None,
     draws: int | None = None,
     *,
-    state: dict[Any, Any] | None = None,
     spared: Collection[str] = (),
     caches: bool = False,
     device: str | None = None,
 ) -> Iterator[None]:
-    """Undo what a `with` block does to a module, to the global generators and to the entries of a dict.
+    """Undo what a `with` block does to a module and to the global generators.
 
     Args:
         module: its tensors, attributes, hooks, `requires_grad` and `.grad` are restored. The block begins without
             gradients.
         draws: a key of `kuiper.random.keys` that seeds the generators within the block; None leaves them alone.
-        state: gets its earlier entries back. They are not copied, so the block must replace them.
         spared: names of tensors that keep their new values.
         caches, device: see `Snapshot`.
     """
     with ExitStack() as stack:
         if draws is not None:
             stack.enter_context(seeded(draws, gpu=True))
-        if state is not None:
-            stack.callback(state.update, dict(state))
-            stack.callback(state.clear)
         if module is not None:
-            stack.callback(_set_gradients, [(each, each.grad) for each in module.parameters()])
+            stack.callback(_assign, "grad", gradients := [(each, each.grad) for each in module.parameters()])
             stack.callback(Flags(module).restore)
             snapshot = Snapshot(module, caches=caches, device=device)
             snapshot.values = {name: each for name, each in snapshot.values.items() if name not in spared}
             stack.callback(snapshot.restore)
-            stack.callback(_LayerAttributes(module).restore)
-            module.zero_grad()
+            stack.callback(Objects({"model": module}, skipped=snapshot.all_tensors).restore)
+            stack.callback(_assign, "__class__", [(each, type(each)) for each in module.modules()])  # parametrizations
+            _assign("grad", [(each, None) for each, _ in gradients])
         yield
 
 
-def _set_gradients(gradients: list[tuple[nn.Parameter, Tensor | None]]) -> None:
-    for parameter, gradient in gradients:
-        parameter.grad = gradient
+def _assign(name: str, values: list[tuple[Any, Any]]) -> None:
+    for owner, value in values:
+        if getattr(owner, name) is not value:
+            setattr(owner, name, value)

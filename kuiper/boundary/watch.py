@@ -34,8 +34,8 @@ from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
 from kuiper.boundary.attributes import GENERATORS, generator_state
 
-_VALUES = (int, float, complex, str, bytes, type(None), np.generic)
-_CONSTANT = (*_VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
+VALUES = (int, float, complex, str, bytes, type(None), np.generic)
+_CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
 _OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")

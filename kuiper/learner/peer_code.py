@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -15,7 +16,7 @@ from kuiper import random
 from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
-from kuiper.boundary.messages import unpack
+from kuiper.boundary.messages import EMPTY, pack, unpack
 from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
 from kuiper.data.silos import ClientData
@@ -23,8 +24,10 @@ from kuiper.errors import JobFailed
 from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.server_code import require_only
+from kuiper.learner.user_code.calls import ATTRIBUTES
 from kuiper.learner.user_code.results import read_result
 from kuiper.optim.layout import shaped_views
+from kuiper.tasks.notices import warn_once
 
 
 @dataclass(frozen=True)
@@ -122,7 +125,7 @@ class PeerCode:
         samples, if a scorer has chosen some.
         """
         learner, found = self._learner, dict[str, Any]()
-        if not (self.scores_at_peers or learner.model.node_calls.has_attributes(node)):
+        if not (self.scores_at_peers or learner.model.node_calls.model_attributes(node) != []):
             return found
         with learner.model.messages.scoring(node), learner.model.scoring_at(node):
             if not isinstance(learner.data, ClientData):
@@ -130,3 +133,21 @@ class PeerCode:
             if scorer is not None and node in scorer.nodes:
                 found["own"] = scorer.of_own(theta, node)
         return found
+
+    def packed_attributes(self, node: int) -> np.ndarray:
+        """Return the attributes that a peer has set on the module, as a message for `scores_with`."""
+        model = self._learner.model
+        if (tree := model.node_calls.model_attributes(node)) is not None:
+            with suppress(JobFailed):  # A message holds fewer types than a checkpoint.
+                return pack({ATTRIBUTES: dict(enumerate(tree))}, "model")
+        text = "eval_at_time and eval_at_bytes score models without the peers' attributes, as some cannot be sent"
+        warn_once(model.module, f"{text}; if `forward` reads these, use `eval_interval`")
+        return EMPTY
+
+    def scores_with(self, packed: np.ndarray, scorer: NodeScorer | None, node: int, theta: Tensor) -> dict[str, Any]:
+        """Return `scores` at the observer, with the attributes that a peer has sent."""
+        calls = self._learner.model.node_calls
+        with calls.discarding():
+            tree = list(unpack(packed, theta.device).get(ATTRIBUTES, {}).values())
+            calls.states.put(node, {ATTRIBUTES: (tree, [])}, theta.device)
+            return self.scores(scorer, node, theta)

@@ -133,7 +133,7 @@ class ServerCode:
         assert self.message_function is not None
         before = _fingerprint(self.values)
         for client in clients:
-            yield self.message_function(self._load(self._module, theta), client=client, step=step, state=self.values)
+            yield self.message_function(self._load(self.module, theta), client=client, step=step, state=self.values)
         if _fingerprint(self.values) != before:
             raise JobFailed("it changed `state`, and it is also called for evaluations", _ONLY_READ, key=SERVER_MESSAGE)
 
@@ -178,7 +178,7 @@ class ServerCode:
         return self._read_back(theta), _kept_tensors(values, function)
 
     def _call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **more: Any) -> Any:
-        function, module, earlier = self.update_function, self._load(self._module, theta), None
+        function, module, earlier = self.update_function, self._load(self.module, theta), None
         assert function is not None
         if "global_model" in function.function.takes:
             earlier = self._load(self._global_model, before, trains=False)
@@ -202,7 +202,7 @@ class ServerCode:
                 return
 
     @cached_property
-    def _module(self) -> nn.Module:
+    def module(self) -> nn.Module:
         return self._copy()
 
     @cached_property
@@ -221,7 +221,7 @@ class ServerCode:
 
     @cached_property
     def _guard(self) -> FrozenGuard:
-        return FrozenGuard(self._module, {name: self._model.frozen[name] for name in self._frozen}, by_value=True)
+        return FrozenGuard(self.module, {name: self._model.frozen[name] for name in self._frozen}, by_value=True)
 
     @contextmanager
     def _guarding_frozen_parameters(self) -> Iterator[None]:
@@ -252,13 +252,10 @@ class ServerCode:
 
     def _read_back(self, theta: Tensor) -> Tensor:
         """Return the shared values (d,) of the module, into which theta was loaded."""
-        tensors, theta = named_tensors(self._module), theta.clone()
+        tensors, theta = named_tensors(self.module), theta.clone()
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
-            unchanged = (_is_dense(initial) and torch.equal(tensors[name], initial)) or same_values(
-                tensors[name], initial
-            )
-            if kind and not unchanged and is_persistent(self._module, name):
+            if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
                 raise JobFailed(
                     f"it changed {name}, a {kind} tensor that no client receives", _KEEP_IT, key="server_update"
                 )

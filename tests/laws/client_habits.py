@@ -229,6 +229,29 @@ def narrowing_once(model, batches, step):
     train(model, batches)
 
 
+def narrowing_early(model, batches, step):
+    if step <= 2:
+        model.width = 2
+    train(model, batches)
+
+
+class Scorer:
+    def __init__(self):
+        self.meter = Meter()
+
+    def __call__(self, model, batches):
+        self.meter.losses += [F.cross_entropy(model(x), y, reduction="sum").item() for x, y in batches]
+        return {"loss": np.array([sum(self.meter.losses) / len(batches.dataset)]), "matrix": np.eye(3)}
+
+
+PUBLISHED = {}
+
+
+def peeking_mix(model, neighbours, node):
+    PUBLISHED[node] = model.last.bias.detach().clone()
+    model.last.bias.data += PUBLISHED.get(node + 1, 0)
+
+
 def tracked(model, batches):
     return {"tracked": model[0].num_batches_tracked}
 

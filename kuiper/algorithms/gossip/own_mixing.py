@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -13,7 +13,6 @@ import torch
 
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.roles import WORKER
-from kuiper._base.tensors import same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.algorithms.gossip.block import Block
 from kuiper.algorithms.non_finite import UPLOAD
@@ -133,27 +132,27 @@ class OwnMixing:
 
         waiting = tasks()
         if code.checks_itself and block.step == _REPEATED_EXCHANGE * self._period and indices:
-            self._check_repeats(first := next(waiting))
-            waiting = chain([first], waiting)
+            self._check_repeats(first := list(islice(waiting, 2)))
+            waiting = chain(first, waiting)
         results = self._job.learner.model.pool.map("updates of peers", waiting)
         for index, (row, numbers) in zip(indices, results, strict=True):
             after[index], self.numbers[int(block.nodes[index])] = row, numbers
         return after
 
-    def _check_repeats(self, task: Task) -> None:
-        """Give the run a caveat if two calls on equal inputs differ. Both are undone."""
+    def _check_repeats(self, tasks: list[Task]) -> None:
+        """Give the run a caveat if a peer's call differs when it is repeated, at once or after another peer's call."""
         model, calls = self._job.learner.model, self._job.learner.model.node_calls
-        if not all(map(calls.can_copy, task.nodes)):
+        if not (tasks := [task for task in tasks if all(map(calls.can_copy, task.nodes))]):
             return
 
-        def mixed() -> Any:
+        def mixed(task: Task) -> Any:
             with calls.discarding(task.nodes), trial_calls(), exact_kernels(model.theta.device):
                 return task.call()[0]
 
         with self._job.recorder.train_clock.paused(), calls.restoring_globals(model.module) as changed:
-            first, second = mixed(), mixed()
+            first, second, _, third = (mixed(tasks[index]) for index in (0, 0, -1, 0))
         may_be_noise = not (first.is_cpu or changed)  # Some GPU kernels have no deterministic form.
-        if not (may_be_noise or same_values(first, second) or torch.allclose(first, second, atol=1e-6)):
+        if not (may_be_noise or all(first.allclose(each, atol=1e-6, equal_nan=True) for each in (second, third))):
             text = (
                 "peer_update gives another result when it is called again on the same inputs, so the peers of a "
                 f"process share {', '.join(changed[:3]) or 'hidden state'}; keep in `state` all that must last"

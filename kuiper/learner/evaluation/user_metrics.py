@@ -15,11 +15,13 @@ from torch.utils._pytree import tree_map
 
 from kuiper._base.score.names import is_from, name_fault
 from kuiper._base.score.undefined import warn_once
+from kuiper.boundary.functions import EVALUATE
 from kuiper.data.loader_like import LoaderLike
 from kuiper.data.source import Batch, cloned, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
+from kuiper.learner.user_code.results import read_result
 from kuiper.tasks import Binary
 
 _CERTAIN = 1e4  # a logit beyond those of any model
@@ -162,10 +164,7 @@ class UserMetrics:
         """Call `evaluate`. It may change the module, so the caller provides a sandbox."""
         if self.evaluate is None:
             return {}
-        result = self.evaluate(module, batches)
-        if not isinstance(result, Mapping) or not result:
-            raise SpecError(f"returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}", key="evaluate")
-        return _numbers("evaluate", result)
+        return _numbers(EVALUATE, read_result(EVALUATE, self.evaluate(module, batches), module))
 
 
 def _numbers(key: str, result: Mapping[Any, Any]) -> dict[str, float]:

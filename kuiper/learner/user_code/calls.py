@@ -15,7 +15,7 @@ from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.objects import Change, Objects, restoring_globals
-from kuiper.boundary.places import Entries
+from kuiper.boundary.places import Entries, Unrestorable
 from kuiper.boundary.stored_changes import from_tree, to_tree
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
@@ -59,7 +59,7 @@ class NodeCalls:
         mixes: bool = False,
         wants_checkpoints: bool = False,
     ) -> None:
-        self.messages, self._modules, self.mixes = messages or NodeMessages(), modules, mixes
+        self.messages, self.modules, self.mixes = messages or NodeMessages(), modules, mixes
         self.functions: dict[str, UserFunction] = {}
         self.states, self.last_step = NodeStates(), 1
         self.batches: Batches | None = None
@@ -73,6 +73,7 @@ class NodeCalls:
         self._count, self._is_entered, self._is_forked = 0, False, False
         self._reported: set[str] = set()
         self._owner: int | None = None
+        self._equal_counts: Tensor | None = None
 
     def bind(self, module: nn.Module, classes: int) -> None:
         """Attach the module."""
@@ -102,7 +103,7 @@ class NodeCalls:
         if "received" in takes:
             found["received"] = messages.received(node)
         if "label_counts" in takes and batches is not None:
-            found["label_counts"] = local_data.label_counts(batches, node).to(self.device)
+            found["label_counts"] = local_data.label_counts(batches, node).to(batches.device)
         if "local_data" in takes:
             found["local_data"] = messages.stand_in() if batches is None else local_data.of_node(batches, node, step)
         return found
@@ -161,7 +162,7 @@ class NodeCalls:
             roots[key] = each.function.keywords if isinstance(each.function, partial) else each.function
         layers = module.modules() if hasattr(module, "training_step") else ()  # `lightning` resets its metrics itself.
         metrics = [each for each in layers if type(each).__module__.startswith("torchmetrics.")]
-        return Objects(roots, module, self._modules, skipped=metrics)
+        return Objects(roots, module, self.modules, skipped=metrics)
 
     def _earlier_changes(self, node: int, objects: Objects, tree: list[Any], lacking: list[str]) -> list[Change]:
         self._require_storable(lacking)
@@ -175,14 +176,14 @@ class NodeCalls:
         for change in changes:
             if change.path[0] == MODEL and change.path[-1] in ("_parameters", "_modules"):
                 self._check_addition(change)
-            if not objects.places[change.path].can_restore:
+            if isinstance(objects.places[change.path], Unrestorable):
                 raise JobFailed(f"{change.name} is too large to copy for each node", "keep what changes in `state`")
             if not (self.is_checkpointed or change.name in self.temporary):
                 text = "stays with each node, but would be lost with its process or on resume"
                 warn_once(self._module, f"{change.name} {text}; to checkpoint it, let your function take `state`")
-                if self.unsaved_file is not None:
-                    write_json(self.unsaved_file, {"name": change.name})
-                    self.unsaved_file = None
+            if not self.is_checkpointed and self.unsaved_file is not None:  # Trials cannot prove that it is temporary.
+                write_json(self.unsaved_file, {"name": change.name})
+                self.unsaved_file = None
         tree, lacking = to_tree(changes, objects)
         self._require_storable(lacking)
         if lacking:
@@ -202,9 +203,11 @@ class NodeCalls:
         if lacking and self._is_forked:
             raise NeedsOneProcess(f"{lacking[0]} cannot be copied to another process")
 
-    def has_attributes(self, node: int) -> bool:
-        """Return True if a node has changed an attribute of the module."""
-        return any(each.path[0] == MODEL for each in self.stored_changes(node))
+    def model_attributes(self, node: int) -> list[Any] | None:
+        """Return a node's changes to the module as a tree; None if one of them cannot be stored."""
+        tree, lacking = self.states.get(node, self.device).get(ATTRIBUTES, ([], []))
+        own = [each for each in tree if Change(*each).path[0] == MODEL]
+        return None if any(Change(*each).name in lacking for each in own) else own
 
     def stored_changes(self, node: int) -> list[Change]:
         """Return a node's changes, with their values as `to_tree` gives them."""
@@ -240,7 +243,7 @@ class NodeCalls:
 
     def restoring_globals(self, module: nn.Module | None = None) -> AbstractContextManager[list[str]]:
         """Return a context for trial calls, which undoes their changes to the user's global variables."""
-        return restoring_globals(self._modules, module, self._reported)
+        return restoring_globals(self.modules, module, self._reported)
 
     def borrow(self, states: BorrowedStates) -> None:
         """In a worker of the pool, continue from the result of `states.lend`."""

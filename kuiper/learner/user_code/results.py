@@ -1,9 +1,10 @@
-"""Reads what a `train_step`, a `local_update` or a `peer_update` returns."""
+"""Reads what the user's functions return."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -13,7 +14,7 @@ from torch.nn.parameter import is_lazy
 
 from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import same_values
-from kuiper.boundary.functions import LOCAL_UPDATE, PEER_UPDATE, TRAIN_STEP
+from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, STEPS, TRAIN_STEP
 from kuiper.boundary.state import leaves_by_path
 from kuiper.errors import JobFailed, SpecError
 from kuiper.tasks.calling import is_number
@@ -49,10 +50,12 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
 
     Raises:
         SpecError: a step has no loss that is one number, or returns weights that are not the module's.
-        JobFailed: a `peer_update` returns something else than a dict of numbers.
+        JobFailed: a `peer_update` or a `server_update` returns something else than a dict of numbers.
     """
-    has_weights = isinstance(result, Mapping) and key != TRAIN_STEP and _names_weights(result, module)
-    if key == PEER_UPDATE and (has_weights or not isinstance(result, Mapping | None)):
+    if key == EVALUATE and not (isinstance(result, Mapping) and result):
+        raise SpecError(f"returns {result!r:.80}", "return a dict of numbers, such as {'f1': 0.9}", key=key)
+    has_weights = isinstance(result, Mapping) and key not in (TRAIN_STEP, EVALUATE) and _names_weights(result, module)
+    if key not in STEPS and (has_weights or not isinstance(result, Mapping | None)):
         found = "weights" if has_weights else f"a {type(result).__name__}"
         remedy = "change the model in place, and return nothing or a dict of numbers"
         raise JobFailed(f"it returns {found}", remedy, key=key)
@@ -63,10 +66,13 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         weights = {name: items.pop(name) for name in module.state_dict() if name in items}
         if name := _foreign_tensor(weights, module, before or {}):
             warn_once(module, f"{key}: it returns {name}, which is not the model's and is not sent; {_LOAD}")
-    if key != PEER_UPDATE:
+    if key in STEPS:
         items = {_without_prefix(name, items): value for name, value in items.items()}
+    for name, value in items.items() if key == EVALUATE else ():
+        with suppress(TypeError, ValueError, RuntimeError):  # A score may also be an array of one value, or a text.
+            items[name] = float(value.item() if hasattr(value, "item") else value)
     loss = items.get("loss")
-    if not (is_number(loss) or key == PEER_UPDATE or (loss is None and key == LOCAL_UPDATE)):
+    if not (is_number(loss) or key not in STEPS or (loss is None and key == LOCAL_UPDATE)):
         remedy = "return one number for the loss, or a dict with `loss` and other numbers"
         raise SpecError(f"it returns {_described(loss)} as the loss", remedy, key=key)
     numbers = {name: value for name, value in items.items() if is_number(value)}
@@ -87,7 +93,7 @@ def _described(value: Any) -> str:
 
 
 def _names_weights(result: Mapping[Any, Any], module: nn.Module) -> bool:
-    names = {name for name, each in result.items() if getattr(each, "ndim", 0)}
+    names = {name for name, each in result.items() if getattr(each, "ndim", 0) and not is_number(each)}
     return bool(names) and not names.isdisjoint(module.state_dict())
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -41,8 +40,6 @@ from kuiper.learner.user_code.work import WorkMeter
 from kuiper.results.notes import first_few
 from kuiper.tasks._own_step import NoTestLoss
 from kuiper.tasks.notices import announce_once, warn_once
-
-log = logging.getLogger(__name__)
 
 _REPEATS_FIRST_BATCH = (
     "it starts many passes over `batches` and takes only the first batch, which is the same each time; call "
@@ -90,7 +87,7 @@ class UserStep(Step):
         self._kept, self._keeps_unstorable = _Kept(), False
         self._may_return_weights = function.key == LOCAL_UPDATE
         self._arguments: dict[str, Any] = {}
-        self._reported = {"backward"} if discards_quietly else set()
+        self._discards_quietly = discards_quietly
 
     @property
     def states(self) -> NodeStates | None:
@@ -127,9 +124,12 @@ class UserStep(Step):
 
     @contextmanager
     def without_state(self, is_trial: bool = True) -> Iterator[None]:
-        with sandbox(state=vars(self._kept)), self.calls.discarding():
-            vars(self._kept).update(vars(_Kept(is_trial)))
-            yield
+        before, self._kept = self._kept, _Kept(is_trial)
+        try:
+            with self.calls.discarding():
+                yield
+        finally:
+            self._kept = before
 
     def user_objects(self) -> dict[str, Any]:
         return {self.facts.key: self.function, "global_model": self._global_model and self._global_model.module}
@@ -237,10 +237,8 @@ class UserStep(Step):
                 with self.at_node(0, step):
                     losses.append(call())
                     keeps = next((f"self.{name}" for name in self.function.changed_attributes()), "")
-            numbers, returns_loss = (
-                tuple(sorted(self._kept.numbers.get(0, ()))),
-                any(each is not None for each in losses),
-            )
+            numbers = tuple(sorted(self._kept.numbers.get(0, ())))
+            returns_loss = any(each is not None for each in losses)
             work, self._keeps_unstorable = self._kept.work.get(0), not self.calls.can_copy(0)
         facts = replace(self.facts, numbers=numbers, returns_loss=returns_loss, keeps=keeps, work=work)
         return self._known(losses[-1]), facts
@@ -259,9 +257,9 @@ class UserStep(Step):
             loss = self._train(batch)
             assert loss is not None
             inner = self._take_gradients() if loss.requires_grad else ()
-            if inner and "backward" not in self._reported and any(each.is_sparse or each.any() for _, each in inner):
+            if inner and not self._discards_quietly and any(each.is_sparse or each.any() for _, each in inner):
+                self._discards_quietly = True
                 self._warn_once(
-                    "backward",
                     "it calls backward() and returns a loss that is not detached, so the gradients of that call are "
                     "discarded, as by zero_grad() in a loop. To keep them, call backward() on the loss too and "
                     "return loss.detach(); to confirm that they are not wanted, call model.zero_grad()",
@@ -312,10 +310,8 @@ class UserStep(Step):
     def _known(self, loss: Tensor | None) -> Tensor:
         return torch.zeros((), device=self._device) if loss is None else loss.detach().float()
 
-    def _warn_once(self, subject: str, text: str) -> None:
-        if subject not in self._reported:
-            self._reported.add(subject)
-            log.warning("%s: %s", self.facts.key, text)
+    def _warn_once(self, text: str) -> None:
+        warn_once(self._module, f"{self.facts.key}: {text}")
 
     def test_loss(self, module: nn.Module, batch: Any) -> Tensor:
         """Return the loss on a test batch. The function is called as for a new node 0 in the last step."""
@@ -352,7 +348,7 @@ class UserStep(Step):
                 names.append(name)
             else:
                 text = "is not recorded, because the trial steps did not return it; return it in every call"
-                self._warn_once(name, f"{name.removeprefix(NUMBERS)} {text}")
+                self._warn_once(f"{name.removeprefix(NUMBERS)} {text}")
         sums = {name: [each.get(name, (np.nan, 1)) for each in found] for name in names}
         return {name: np.array([float(total) / count for total, count in each]) for name, each in sums.items()}
 
@@ -402,7 +398,7 @@ class UserUpdate(UserStep):
         """Train the module on a node's batches, and return the loss; 0 if the function returns none."""
         loss = self._update(batches, optimizer)
         if batches.repeats_first_batch:
-            self._warn_once("first batch", _REPEATS_FIRST_BATCH)
+            self._warn_once(_REPEATS_FIRST_BATCH)
         return self._known(loss)
 
     def _update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None) -> Tensor | None:

@@ -90,12 +90,15 @@ class DataBuilder:
 
     def seeded_factory(self, group: str) -> partial[Any]:
         """Return `factory(group)` once the generators are seeded. A `manual_seed` at import does not replace that."""
+        self.import_targets(group)
+        return self.factory(group)
+
+    def import_targets(self, group: str) -> None:
         choice = self.conf[group]
         for target in mentioned(choice) if choice.get("_inline_") else [choice["_target_"]]:
             if target.rpartition(".")[0] not in sys.modules:
                 with undoing_reseeds():
                     factory({"_target_": target}, self._allow)
-        return self.factory(group)
 
     def byzantine(self) -> np.ndarray:
         """Return the node ids of the Byzantine workers in ascending order."""

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import torch
@@ -16,6 +16,7 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import BUILT_IN, is_from, is_minimized, label_of, named_metric, task_primary
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import sandbox
 from kuiper.boundary.state import version_of
 from kuiper.config.instantiate import factory, offer
@@ -26,8 +27,7 @@ from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMe
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
-
-log = logging.getLogger(__name__)
+from kuiper.tasks.notices import warn_once
 
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
@@ -73,15 +73,20 @@ class OwnEvaluate:
 
     def __init__(self, function: UserFunction, calls: NodeCalls) -> None:
         self._function, self._calls, self.takes = function, calls, function.takes
-        self._has_warned = False
+        is_instance = not isinstance(function.function, partial)
+        self._objects = Objects({"self": function.function} if is_instance else {}, modules=calls.modules)
 
     def __call__(self, module: nn.Module, batches: Any) -> Any:
         offered = self._calls.scoring_arguments(self._function)
         before = version_of(offered["state"])
-        result = self._function(module, batches, **offered)
-        if not self._has_warned and version_of(offered["state"]) != before:
-            self._has_warned = True
-            log.warning("evaluate: its changes to `state` are dropped; make them in train_step or local_update")
+        result = self._function.call(module, batches, **offered)
+        if version_of(offered["state"]) != before:
+            warn_once(module, "evaluate: its changes to `state` are dropped; make them in train_step or local_update")
+        if self._objects.changes(thorough=False) and (names := self._function.changed_attributes()):
+            self._objects.restore()
+            text = f"its change to self.{names[0]} is undone after each call, as it scores many models and sets"
+            warn_once(module, f"evaluate: {text}; use a local variable, and take a best value from the record")
+        self._function.require_unchanged()
         return result
 
 

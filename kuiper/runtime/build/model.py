@@ -217,9 +217,11 @@ class ModelBuilder(DataBuilder):
 
     def module(self, shape: tuple[int, ...], classes: int, offered: Mapping[str, Any]) -> torch.nn.Module:
         """Build the model with its initial weights, which are random or loaded from `init_from`."""
-        seed_globals(int(random.keys(self.seed, "initial weights")))
-        random.seed_torch(self.seed, "initial weights")
-        module = call(self.conf["model"], self.seeded_factory("model"), {"shape": shape, "classes": classes}, **offered)
+        for _ in range(2):  # The first pass may import the user's file. Its draws must not shift only the first model.
+            seed_globals(int(random.keys(self.seed, "initial weights")))
+            random.seed_torch(self.seed, "initial weights")
+            self.import_targets("model")
+        module = call(self.conf["model"], self.factory("model"), {"shape": shape, "classes": classes}, **offered)
         if not isinstance(module, torch.nn.Module):
             raise SpecError(f"the function returns {type(module).__name__}", "return a torch.nn.Module", key="model")
         if weights := self.config["job"].get("weights"):

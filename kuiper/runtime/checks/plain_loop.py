@@ -28,7 +28,6 @@ from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
 from kuiper.learner.step import Step
-from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.steps import autocast
@@ -86,6 +85,7 @@ def plain_loop(
             parameter.detach().mul_(1 + nudge * _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))
         layers = [module.get_submodule(name) for name in like.reestimated]
         loop.unkept = [(each, each.clone()) for layer in layers for each in layer.buffers()]
+        counts = {name: each.clone() for name, each in module.named_buffers() if name.endswith("num_batches_tracked")}
         objects = step.calls.snapshot(module) if (step := builder.user_step) else None
         for number in range(1, calls + 1):
             loop.step(number, numbers_of(number, batches_per_call))
@@ -93,6 +93,8 @@ def plain_loop(
                 objects.restore()  # The server scores a module of its own.
         tensors = named_tensors(module)
         trained = {name: tensors[name].detach().to("cpu", torch.float32, copy=True) for name in like.weights}
+        for name, initial in counts.items():  # No node sends them.
+            tensors[name].copy_(initial)
         return trained, plainly(builder, module, like) if like.scores else {}
 
 
@@ -112,7 +114,7 @@ class _Loop:
         self._optimizers: list[torch.optim.Optimizer] = []
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
-        self._arguments: dict[str, Any] = {"node": node, "state": {}, "byzantine": node in batches.adversary.byzantine}
+        self._arguments: dict[str, Any] = {}
 
     def step(self, number: int, numbers: range) -> None:
         self._module.zero_grad()
@@ -151,17 +153,12 @@ class _Loop:
                 innermost(self._optimizers[0]).register_step_pre_hook(lambda *_: self._clip())
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
-        self._arguments |= {"step": step, "upload": {}, "received": self._builder._messages.received(self._node)}
+        if own:
+            self._arguments |= own.calls.arguments(own.function, self._node, step, self._arguments, self._batches)
         if own and own.first_round_only:
             self._arguments |= {"step": 1, "state": {}}
         if own and "global_model" in own.facts.takes:
             self._arguments["global_model"] = frozen_copy(self._module)
-        if own and "label_counts" in own.facts.takes:
-            self._arguments["label_counts"] = local_data.label_counts(self._batches, self._node).to(
-                self._batches.device
-            )
-        if own and "local_data" in own.facts.takes:
-            self._arguments["local_data"] = local_data.of_node(self._batches, self._node, step)
         key = int(random.keys(self._batches.seed, "dropout", self._node, first_batch))
         seed_with_gpu(key)
 

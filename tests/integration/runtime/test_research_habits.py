@@ -170,7 +170,7 @@ def drawn(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("key, line", [
-    ("model", "torch.manual_seed(0)"), ("dataset", "torch.manual_seed(0)"), ("dataset", "random.seed(0)"), ("partition", "np.random.seed(0); draw()"),
+    ("model", "torch.manual_seed(0)"), ("model", "draw()"), ("dataset", "torch.manual_seed(0)"), ("dataset", "random.seed(0)"), ("partition", "np.random.seed(0); draw()"),
 ])
 def test_a_seed_at_import_does_not_replace_that_of_the_job(drawn, key, line):
     assert drawn(key, line, 1) == drawn(key, "", 1)
@@ -178,6 +178,5 @@ def test_a_seed_at_import_does_not_replace_that_of_the_job(drawn, key, line):
 
 
 def test_draws_at_import_continue_from_the_seed_of_the_job(drawn):
-    drawn("model", "", 1)
-    after_1000 = [draw() for _ in range(1000)][-1]
-    assert drawn("model", "[draw() for _ in range(1000)]", 1)[1:] == after_1000[1:]  # Net() has drawn from torch.
+    expected = drawn("dataset", "once = draw; draw = lambda: [once() for _ in range(1001)][-1]", 1)
+    assert drawn("dataset", "[draw() for _ in range(1000)]", 1) == expected

@@ -19,7 +19,7 @@ from kuiper.config.load import load
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.user_code.local_data import of_node
 from kuiper.random import keys, seed_torch
-from kuiper.results.caveats import ATTRIBUTES_LOST, caveats_in
+from kuiper.results.caveats import ATTRIBUTES_LOST, UNCHECKED, caveats_in
 from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import client_habits as mine
@@ -122,7 +122,7 @@ def test_a_simulation_resumes_with_attributes_that_no_trial_loss_depends_on(conf
     assert not warnings_in(caplog)
 
 
-@pytest.mark.parametrize(("conf", "caveats"), [(PAUSING, []), (NARROWING, [ATTRIBUTES_LOST])])
+@pytest.mark.parametrize(("conf", "caveats"), [(PAUSING, []), (NARROWING, [ATTRIBUTES_LOST]), ({"local_update": own("narrowing_early")}, [ATTRIBUTES_LOST])])
 def test_processes_resume_exactly_or_with_a_caveat(conf, caveats, tmp_path):
     job = forked.Forked(spec(tmp_path, conf, 1))
     whole = last_loss(job.succeeded())
@@ -277,3 +277,26 @@ def test_gossip_with_local_training_counts_in_rounds_or_steps(local, conf, tmp_p
     (other := tmp_path / "other").mkdir()
     assert last_loss(run(tmp_path, conf)) == last_loss(run(other, conf | {"rounds": 4, "steps": None}))
     assert not warnings_in(caplog)
+
+
+def test_evaluate_may_change_self_and_return_more_than_numbers(tmp_path, caplog):
+    assert last_loss(run(tmp_path, {"local_update": own("width"), "evaluate": own("Scorer")})) == plain_loop("width")
+    undone, unrecorded = warnings_in(caplog)
+    assert "self.meter" in undone and "matrix" in unrecorded
+
+
+def test_a_peer_update_that_reads_what_another_peer_has_left_gets_a_caveat(tmp_path):
+    assert "PUBLISHED" in caveats_in(run(tmp_path, PEERS | {"peer_update": own("peeking_mix")}))[UNCHECKED]
+
+
+@pytest.mark.parametrize("processes", [0, 2])
+def test_a_score_at_a_budget_uses_the_attributes_of_that_step(processes, tmp_path, caplog):
+    conf = PEERS | {"local_update": own("shrinking"), "steps": 6, "eval_interval": 6, "clock": "virtual"}
+    (other := tmp_path / "other").mkdir()
+    conf["eval_at_time"] = [float(np.mean([each["clock"] for each in events(run(other, conf), "step")[3:5]]))]
+    run_dir = forked.follow(spec(tmp_path, conf, processes)) if processes else run(tmp_path, conf)
+    assert events(run_dir, "evaluation")[1]["loss"] == plain_loop("shrinking", peers=True)
+    if not processes:
+        forget_last_checkpoint(run_dir)
+        run_config(configure(tmp_path, conf), run_dir, resume=True)
+        assert events(run_dir, "evaluation")[1]["loss"] == plain_loop("shrinking", peers=True) and not warnings_in(caplog)
