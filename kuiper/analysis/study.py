@@ -377,7 +377,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
     if any(run.epsilons for run in whole):
         notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
-    chosen._search, chosen._tuned_per = search, search.search.methods
+    chosen._search, chosen._tuned_per = search, () if search.search.for_attacker else search.search.methods
     return chosen.in_grid_of(whole)
 
 

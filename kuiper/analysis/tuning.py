@@ -23,7 +23,9 @@ from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, cr
 from kuiper.cluster.study.search.state import LEARNED, edge_warning
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
-from kuiper.results.notes import as_note
+from kuiper.results.notes import Note, as_note
+from kuiper.results.seeds import Outcome, over_seeds
+from kuiper.spec.attack_search import is_attack_key, is_for_attacker, weakest_attack_warnings
 
 
 @dataclass(frozen=True)
@@ -39,6 +41,7 @@ class Choice:
         tried: that score at every value, over the seeds.
         ignored: the values of `worst_over` that did not count, because the method fails there at every value.
         decided: False if no value has a complete seed, so that `chosen` is merely one of them.
+        for_attacker: True if an attack was tuned for the worst score, so that divergence wins.
     """
 
     method: dict[str, str]
@@ -49,6 +52,7 @@ class Choice:
     tried: dict[str, Entry]
     ignored: tuple[str, ...] = ()
     decided: bool = True
+    for_attacker: bool = False
 
     def __str__(self) -> str:
         tried = ", ".join(f"{value}: {self._text(entry)}" for value, entry in self.tried.items())
@@ -65,6 +69,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     The best mean over the seeds wins; with `worst_over`, of the worst run of each seed along that axis. Of equal means
     the first value wins. A value with a run that failed or diverged wins only where every value has one. An attack
     under which a method learns at no value does not count. If `stop_at` sets a target, the fewest steps to it win.
+    If an attack is tuned for the worst score, the value with the most diverged seeds wins.
 
     Args:
         tune: {over, by, worst_over}: the axis to choose on, the score that decides, and the axis along which the
@@ -85,6 +90,9 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         runs.check_axis(axis)
     name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score.name, None)
     score = score_named(name, runs.score)
+    direction = score.lower_is_better if score.lower_is_better or has_direction(name, runs.score) else None
+    for_attacker = is_for_attacker([over], lower, direction)
+    worst_over = None if for_attacker and is_attack_key(worst_over) else worst_over
     score = score if lower is None else replace(score, lower_is_better=lower)
     others = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
 
@@ -95,21 +103,19 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         return {axis: value for axis, value in cell.items() if axis != over}
 
     per = [axis for axis in others if len(runs.axes[axis]) > 1]
-    choices, kept, gaps, notes = [], set(), list[Cell](), []
-    if lower is None and not (score.lower_is_better or has_direction(name, runs.score)):
+    choices, kept, gaps, notes = [], set(), list[Cell](), list[str]()
+    notes += [Note("weak attack", line) for line in weakest_attack_warnings([over], name, lower, direction)]
+    if lower is None and direction is None:
         notes.append(f"The direction of {name} is not known, so the highest was chosen; see `by: {{{name}: min}}`.")
     for one in dict.fromkeys(map(method, [*map(runs.cell, runs), *runs.gaps])):
         own = runs.having(
             [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]
         )
-        by, target = _criterion(own, score, runs.score)
+        by, target = (score, None) if for_attacker else _criterion(own, score, runs.score)
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
-        notes += (
-            [choice_note(runs.display_names, over, criterion(by), per, on_validation)]
-            if len(own) and runs.axes[over][1:]
-            else []
-        )
-        ignored = _hopeless(own, over, worst_over, score) if worst_over else ()
+        if len(own) and runs.axes[over][1:]:
+            notes.append(choice_note(runs.display_names, over, criterion(by, for_attacker), per, on_validation))
+        ignored = _hopeless(own, over, worst_over, score) if worst_over and not for_attacker else ()
         judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own
         scores = entries(judged, itemgetter(over), score, worst_over)
         tried = entries(judged, itemgetter(over), by, worst_over, target)
@@ -117,9 +123,10 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         ranked = (tried, by) if any(entry.count for entry in tried.values()) else (scores, score)
         chosen = min(tried, key={value: _rank(entry, ranked[1]) for value, entry in ranked[0].items()}.__getitem__)
         decided = bool(ranked[0][chosen].count)
-        choices.append(
-            Choice(dict(zip(others, one, strict=True)), over, chosen, by, worst_over, tried, ignored, decided)
-        )
+        if for_attacker:
+            chosen, decided = _strongest(own, over, worst_over, score)
+        values = dict(zip(others, one, strict=True))
+        choices.append(Choice(values, over, chosen, by, worst_over, tried, ignored, decided, for_attacker))
         best = own.where({over: chosen})
         unchosen = [] if decided else [run for run in best if is_counted(run)]  # their scores are of an arbitrary value
         kept |= {run.folder for run in best} - {run.folder for run in unchosen}
@@ -135,8 +142,20 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     cells = [without(runs.cell(run)) for run in left]
     notes = [as_note(note, "tuning") for note in dict.fromkeys(notes)]
     found = Runs(left, cells, None, gaps, [*selection_notes(runs), *notes], runs.axes)
-    found._tuned_per = per
+    found._tuned_per = () if for_attacker else per
     return found.in_grid_of(runs), choices
+
+
+def _strongest(runs: Runs, over: str, worst_over: str | None, score: Score) -> tuple[str, bool]:
+    """Return the attacker's best value for one method, and whether it has a seed that is complete or diverged."""
+    outcomes: dict[str, dict[Any, list[Outcome]]] = {value: {} for value in runs.axes[over]}
+    by_run = entries(runs, lambda cell: (cell[over], cell.get(SEED), cell.get(worst_over or SEED)), score)
+    for (value, seed, _), entry in by_run.items():
+        lacking = entry._result.lacking
+        outcomes[value].setdefault(seed, []).extend([*entry.values.values(), *filter(lacking.get, lacking)])
+    results = {value: over_seeds(seeds, score.lower_is_better, True) for value, seeds in outcomes.items()}
+    chosen = min(results, key=lambda value: results[value].rank(score.lower_is_better))
+    return chosen, bool(results[chosen].values or results[chosen].won)
 
 
 def _criterion(runs: Runs, score: Score, primary: Score) -> tuple[Score, Target | None]:
@@ -203,6 +222,8 @@ def _rank(entry: Entry, by: Score) -> tuple[float, ...]:
 def _remarks(choice: Choice, score: Score, names: DisplayNames) -> list[str]:
     """Return the reasons to doubt a choice. `score` decides if no value reaches the target."""
     said, over = [], names.key(choice.over)
+    if choice.for_attacker and choice.tried[choice.chosen].diverged:
+        return []
     if choice.ignored and (axis := choice.worst_over):
         failing = " or ".join(names.value(axis, each) for each in choice.ignored)
         said.append(f"no {over} learns under {names.key(axis)} {failing}, which did not count for the choice.")

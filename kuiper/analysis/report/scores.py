@@ -11,7 +11,7 @@ from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
-from kuiper.analysis.study import Runs
+from kuiper.analysis.study import Runs, criterion
 from kuiper.analysis.tables import Table, as_grid, table, target_of, with_worst, worst_case_axis
 from kuiper.analysis.tuning import Choice
 from kuiper.results.notes import ADVICE, as_note
@@ -85,10 +85,10 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
             ]
         )
     worst = f", the worst over {names.words(first.worst_over)}" if first.worst_over else ""
-    by = " or ".join(dict.fromkeys(choice.by.label for choice in choices))
+    by = " or ".join(dict.fromkeys(criterion(choice.by, choice.for_attacker) for choice in choices))
     counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
     caption = (
-        f"{names.words(first.over)} with the best {by}{worst}, mean over {counts[-1]} "
+        f"{names.words(first.over)} with {by}{worst}, mean over {counts[-1]} "
         f"seed{'s' if counts[-1] != 1 else ''}; and what the other values gave. Bold: chosen."
     )
     header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]
