@@ -23,7 +23,7 @@ def seed_globals(key: int) -> None:
     random.seed(key)
 
 
-def global_states() -> tuple[object, ...]:
+def global_states() -> tuple[Any, ...]:
     """Return the states of the three global generators, for comparison."""
     _, words, *position = np.random.get_state()
     return torch.get_rng_state().numpy().tobytes(), np.asarray(words).tobytes(), position, random.getstate()
@@ -82,7 +82,7 @@ class SampleSeeds:
 
     def _states(self) -> tuple[object, ...]:
         """Return `global_states`. NumPy's slow `get_state` is skipped while its generator's memory is unchanged."""
-        generator = np.random.get_bit_generator()
+        generator = np.random.get_bit_generator()  # type: ignore[attr-defined]
         twister = ctypes.string_at(generator.ctypes.state_address, 4 * 625 * isinstance(generator, np.random.MT19937))
         if self._seeded > 1 or not twister or twister != self._twister:
             self._of_numpy = global_states()[1:3]
