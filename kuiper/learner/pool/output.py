@@ -12,9 +12,12 @@ Output = list[tuple[int, bytes | str]]
 
 
 def configured_loggers() -> list[logging.Logger]:
-    loggers = [each for each in list(logging.root.manager.loggerDict.values()) if isinstance(each, logging.Logger)]
-    changed = [each for each in loggers if each.level or each.handlers or each.filters or not each.propagate]
-    return [logging.root, *changed]
+    return [
+        each
+        for each in (logging.root, *logging.root.manager.loggerDict.values())
+        if isinstance(each, logging.Logger)
+        and (each.level or each.handlers or each.filters or each.disabled or not each.propagate)
+    ]
 
 
 def logging_settings() -> list[Any]:
