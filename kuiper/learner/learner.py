@@ -24,7 +24,7 @@ from kuiper.learner.engines.stacked import Stacked, chunk_size_of
 from kuiper.learner.engines.training import Columns, LocalTraining
 from kuiper.learner.engines.user import StepEngine, UpdateEngine, plain_steps
 from kuiper.learner.evaluation.client_scores import mean_over_clients, scored_set
-from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, put, trusted_batches
+from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, is_put, put, trusted_batches
 from kuiper.learner.evaluation.local_samples import local_samples
 from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.flat import FlatModel
@@ -277,7 +277,8 @@ class Learner:
     def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> dict[str, torch.Tensor]:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""
         self.model.guard.check_all_values()
-        put(self.model, theta, self.data, self.trusted)
+        if not is_put(self.model, theta, self.data, self.trusted):
+            put(self.model, theta, self.data, self.trusted)
         state = {
             name: each.detach().cpu().clone(memory_format=torch.contiguous_format) if is_dense(each) else each
             for name, each in self.model.module.state_dict().items()

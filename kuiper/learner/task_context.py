@@ -115,20 +115,21 @@ class TaskContext:
         keyed = 0 if model.seeds == seeds else len(before) if model.seeds_all else 1
         if after[keyed:] != before[keyed:]:
             raise NeedsOneProcess("a step draws random numbers that depend on earlier batches")
-        if tensors and not all(map(same_values, [model.theta, *model.statistics.values()], tensors)):
+        if tensors and not all(map(_is_same, [model.theta, *model.statistics.values()], tensors)):
             raise NeedsOneProcess("the model changes while it is evaluated")
-        generators = pickle.dumps(after[:keyed])  # The pool's pickler would look at each of their 625 numbers.
+        generators = pickle.dumps(after[:keyed]) if keyed else b""  # Only those of a call's last task are loaded.
         kept = states.written, model.step.give_back(), model.messages.give_back()
         return result, (*kept, generators, self._adversary.has_changed)
 
-    def commit(self, changes: tuple[Any, ...]) -> None:
-        states, step, uploads, generators, attack_has_changed = changes
-        self._model.node_calls.states.take_back(states)
-        self._model.step.take_back(step)
-        self._model.messages.take_back(uploads)
-        set_global_states(pickle.loads(generators))  # The user's optimizer or algorithm may draw from them next.
-        if attack_has_changed is not None:
-            self._adversary.has_changed = self._adversary.has_changed or attack_has_changed
+    def commit(self, changes: Sequence[Any]) -> None:
+        for states, step, uploads, _, attack_has_changed in changes:
+            self._model.node_calls.states.take_back(states)
+            self._model.step.take_back(step)
+            self._model.messages.take_back(uploads)
+            if attack_has_changed is not None:
+                self._adversary.has_changed = self._adversary.has_changed or attack_has_changed
+        if seeded := [generators for *_, generators, _ in changes if generators]:
+            set_global_states(pickle.loads(seeded[-1]))  # The user's optimizer or algorithm may draw from them next.
 
     @torch.no_grad()
     def _load(self, tensors: list[Tensor]) -> None:
@@ -138,6 +139,10 @@ class TaskContext:
         for statistic, values in zip(model.statistics.values(), tensors[1:], strict=True):
             statistic.copy_(values)
         model.module.eval()
+
+
+def _is_same(first: Tensor, second: Tensor) -> bool:
+    return torch.equal(first, second) or same_values(first, second)
 
 
 def _process_settings() -> list[Any]:

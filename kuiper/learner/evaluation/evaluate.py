@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import math
+import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import numpy as np
 import torch
@@ -42,6 +44,7 @@ _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estim
 _BATCH = 250  # of them a forward pass
 EVALUATION_KEY = int(random.keys(0, "evaluation"))
 _STATISTICS = "BatchNorm statistics"
+_LAST_PUT: WeakKeyDictionary[FlatModel, tuple[Any, ...]] = WeakKeyDictionary()
 _NO_METRICS = UserMetrics(None, {})
 
 
@@ -119,6 +122,21 @@ def put(model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torc
             statistic.clamp_(min=0)  # a mix that extrapolates, or an attack, can make it negative
     _estimate_batchnorm(model, data.train, trusted)
     model.module.eval()
+    if model.reestimated:
+        _LAST_PUT[model] = data, trusted, model.messages.scored, _buffers(model)
+
+
+def is_put(model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor]) -> bool:
+    """Return True if the module still has the re-estimated statistics of a `put` with these arguments."""
+    if model not in _LAST_PUT or not all(map(operator.is_, _LAST_PUT[model], (data, trusted, model.messages.scored))):
+        return False
+    return torch.equal(_LAST_PUT[model][-1], _buffers(model)) and torch.equal(theta.to(model.theta), model.theta)
+
+
+def _buffers(model: FlatModel) -> torch.Tensor:
+    """Return the running buffers and BatchNorm's counts, which change whenever the model is loaded or trained."""
+    counts: list[Any] = [layer.num_batches_tracked for layer in model.reestimated]
+    return torch.cat([each.flatten().to(model.theta) for each in (*model.statistics.values(), *counts)])
 
 
 @torch.no_grad()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Iterable
+import sys
+from collections.abc import Callable, Iterable
 from functools import cache
+from operator import attrgetter
 from typing import Any
 
 import torch
@@ -15,17 +17,19 @@ from kuiper._base.memory.pieces import ALIGNMENT
 from kuiper.learner.pool.memory import SharedMemory
 
 _INLINE_BYTES = 1 << 12
-_PLAIN = frozenset({int, float, bool, str, bytes, tuple, list, dict, type(None)})
 _COPIED = frozenset({"builtins", "collections", "functools", "kuiper", "numpy", "pickle", "torch"})
 """The packages whose objects may be copied. A copy of the user's object would hide changes to it."""
 
 
 class _Pickler(pickle.Pickler):
-    """Python 3.13.0 lets only an instance of a subclass be given its `persistent_id`."""
+    """Gets a `reducer_override`. Unlike `persistent_id`, that is not called for numbers, strings and containers."""
 
 
 class _Unpickler(pickle.Unpickler):
-    """The same holds for `persistent_load`."""
+    resolve: Callable[[Any], Any]
+
+    def find_class(self, module: str, name: str) -> Any:
+        return self.resolve if module == __name__ else attrgetter(name)(sys.modules[module])
 
 
 class Codec:
@@ -55,28 +59,29 @@ class Codec:
         Raises:
             Exception: the value cannot be pickled.
         """
+        described: dict[Any, Any] = {} if shared is None else shared
 
         def reference(each: Any) -> Any:
-            if type(each) in _PLAIN:
-                return None
             if isinstance(each, self._types):
                 self.inherited[id(each)] = each
             if id(each) in self.inherited:
-                return id(each)
+                return Codec._resolved, (id(each),)
             if type(each) is Tensor:
-                return self._described(each, shared)
+                if id(each) not in described:
+                    described[id(each)] = self._described(each, shared), each
+                return Codec._resolved, described[id(each)][:1]
             if not _is_copied(type(each)):  # type: ignore[arg-type]
                 raise TypeError(f"a {type(each).__name__} cannot be copied to another process")
-            return None
+            return NotImplemented
 
         pickler = _Pickler(stream := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
-        pickler.persistent_id = reference  # type: ignore[method-assign]
+        pickler.reducer_override = reference  # type: ignore[method-assign]
         pickler.dump(value)
         return stream.getvalue()
 
     def loads(self, data: bytes) -> Any:
         unpickler = _Unpickler(io.BytesIO(data))
-        unpickler.persistent_load = self._resolved  # type: ignore[method-assign]
+        unpickler.resolve = self._resolved
         return unpickler.load()
 
     def _described(self, tensor: Tensor, shared: dict[Any, Tensor] | None) -> tuple[Any, ...]:

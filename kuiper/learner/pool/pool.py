@@ -51,8 +51,8 @@ class Context(Protocol):
     def run(self, task: Task, packed: Any) -> tuple[Any, Any]:
         """In a worker, compute a task with these values. Return its result, and the values that it has changed."""
 
-    def commit(self, changes: Any) -> None:
-        """In the parent, take over such changes."""
+    def commit(self, changes: Sequence[Any]) -> None:
+        """In the parent, take over the changes of a call's tasks, in order."""
 
 
 class Pool(Runner):
@@ -201,16 +201,13 @@ class Pool(Runner):
                 log.warning("pool: a process was killed, perhaps for lack of memory; continuing with %d", self._most)
         if any(answer.printed and tasks[index].is_silent for index, answer in answers.items()):
             raise NeedsOneProcess("the model would print for each of them")
-        results = []
-        for _, answer in sorted(answers.items()):
-            result, changes = self._codec.loads(answer.result)
-            self._context.commit(changes)
-            results.append(result)
-            write(answer.printed)
+        results, changes = zip(*(self._codec.loads(answers[index].result) for index in sorted(order)), strict=True)
+        self._context.commit(changes)
+        write([each for index in sorted(order) for each in answers[index].printed])
         size, computing = sum(task.size for task in tasks), sum(answer.seconds for answer in answers.values())
         pace.note_pooled(size, perf_counter() - began, computing, self._is_forced)
         self._say("", f"up to {max(2, self.width())} processes compute; `pool: null` uses one")
-        return results
+        return list(results)
 
     def _run_in_stages(self, pace: Pace, tasks: list[bytes]) -> list[Answer]:
         """Give a new kind of task to a few workers first. Their memory decides how many more can follow."""
