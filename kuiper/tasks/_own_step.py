@@ -66,14 +66,17 @@ class StepTask(Task):
         test_loss: returns the step's loss; None if the user's `evaluate` replaces it.
         scored_as: a task that adds its metrics, such as accuracy.
         outputs: returns the model's outputs where `forward` needs the targets too; None calls it on the inputs.
+        context: see `SharedForward`.
     """
 
-    def __init__(self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None) -> None:
+    def __init__(
+        self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None, context: Any = None
+    ) -> None:
         self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
         self.scores_nothing = test_loss is None and scored_as is None
         self._shifts = False
         self._ignored: set[int] = set()
-        self._shared = SharedForward()
+        self._shared = SharedForward(context)
         self.leading = Custom.leading if scored_as is None else scored_as.leading
 
     @property

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 import torch
@@ -21,12 +22,15 @@ class SharedForward:
 
     The step must call it once, on the batch's inputs as they are, with its tensors, attributes and hooks unchanged.
 
+    Args:
+        context: the step's own. Entered before the hooks are added, it need not take a new snapshot for each batch.
+
     Attributes:
         is_possible: False from the first batch on which the step has done otherwise.
     """
 
-    def __init__(self) -> None:
-        self.is_possible, self._batches = True, 0
+    def __init__(self, context: Callable[[], Any] | None = None) -> None:
+        self.is_possible, self._batches, self._context = True, 0, context
 
     def run(
         self, module: nn.Module, inputs: Tensor, step: Callable[[], Tensor], predictions: Callable[[Any], Tensor]
@@ -46,7 +50,8 @@ class SharedForward:
                 outputs.append(predictions(output).clone())  # the step may overwrite them
 
         own = None
-        with module.register_forward_pre_hook(before, with_kwargs=True), module.register_forward_hook(after):
+        context = self._context() if self._context and self._batches not in _COMPARED else nullcontext()
+        with context, module.register_forward_pre_hook(before, with_kwargs=True), module.register_forward_hook(after):
             state, snapshot = _state(module, inputs), Snapshot(module)
             if self._batches in _COMPARED:
                 generators = global_states()

@@ -183,13 +183,20 @@ class Pool(Runner):
         began, lost, shared = perf_counter(), self._workers.lost, dict[Any, Tensor]()
         order = sorted(range(len(tasks)), key=lambda index: -tasks[index].size)
         packed = [(tasks[index], self._context.pack(tasks[index])) for index in order]
+
+        def encoded() -> Iterator[bytes]:
+            try:
+                yield from (self._codec.dumps(each, shared) for each in packed)
+            except Exception as error:
+                raise NeedsOneProcess(str(error)) from error
+            if self._workers and (self._watch.changed() or self._inherited != len(self._codec.inherited)):
+                self._workers.close()
+
         try:
-            encoded = [self._codec.dumps(each, shared) for each in packed]
-        except Exception as error:
-            raise NeedsOneProcess(str(error)) from error
-        try:
-            self._end_outdated_workers()
-            answers = dict(zip(order, self._run_in_stages(pace, encoded), strict=True))
+            is_ready = min(len(tasks), self.width()) <= min(len(self._workers), pace.stage)
+            early = self._workers.run(encoded(), self.width) if is_ready else []
+            answers = dict(zip(order, early or self._run_in_stages(pace, list(encoded())), strict=True))
+            self._workers.close(keep=self.width())
         except BaseException as error:
             self._workers.close()
             if isinstance(error, OSError):
@@ -211,6 +218,7 @@ class Pool(Runner):
 
     def _run_in_stages(self, pace: Pace, tasks: list[bytes]) -> list[Answer]:
         """Give a new kind of task to a few workers first. Their memory decides how many more can follow."""
+        self._prepare_fork()
         answers: list[Answer] = []
         while left := tasks[len(answers) :]:
             count = min(len(left), self.width())
@@ -222,10 +230,9 @@ class Pool(Runner):
             pace.stage = max(pace.stage, _GROWTH * count)
         return answers
 
-    def _end_outdated_workers(self) -> None:
-        """Make sure that all workers will have the objects that this process has now."""
-        if not self._workers or self._watch.changed() or self._inherited != len(self._codec.inherited):
-            self._workers.close()
+    def _prepare_fork(self) -> None:
+        """Take a snapshot of the objects that the first workers will inherit."""
+        if not self._workers:
             self._watch, self._inherited = self._context.watch(), len(self._codec.inherited)
             for address, name in self._watch.addresses.items():
                 if self._memory.offset_of(address) is not None:  # A worker's change to it could not be discarded.

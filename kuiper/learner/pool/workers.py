@@ -8,7 +8,7 @@ import pickle
 import signal
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
@@ -78,23 +78,35 @@ class Workers:
                     self._serve(there, parent, threaded)
             self._pids[here], self.inherited_bytes[pid] = pid, sys.maxsize
 
-    def run(self, tasks: Sequence[bytes], at_once: Callable[[], int]) -> list[Answer]:
+    def run(self, coming: Iterable[bytes], at_once: Callable[[], int]) -> list[Answer]:
         """Give each task to the next free worker. The task of a worker that dies goes to another.
 
         Args:
+            coming: the first tasks begin while the others are taken from it. If it ends the workers, the result is [].
             at_once: returns how many workers may be busy now.
 
         Raises:
             NeedsOneProcess: a worker has refused a task, or none is left.
         """
-        waiting, answers, busy = deque(range(len(tasks))), dict[int, Answer](), dict[Connection, int]()
-        used = None
+        tasks, answers, busy = list[bytes](), dict[int, Answer](), dict[Connection, int]()
+
+        def send(link: Connection, index: int) -> None:
+            busy[link] = index
+            with suppress(OSError):  # Its death is noticed below.
+                link.send_bytes(tasks[index])
+
+        idle = list(self._pids)[: at_once()]
+        for index, task in enumerate(coming):
+            tasks.append(task)
+            if index < len(idle):
+                send(idle[index], index)
+        if not self._pids:
+            return []
+        waiting, used = deque(range(len(busy), len(tasks))), None
         while waiting or busy:
             idle = [link for link in self._pids if link not in busy]
             for link in idle[: min(len(waiting), max(0, at_once() - len(busy)))]:
-                busy[link] = waiting.popleft()
-                with suppress(OSError):  # Its death is noticed below.
-                    link.send_bytes(tasks[busy[link]])
+                send(link, waiting.popleft())
             if not busy:
                 raise NeedsOneProcess("the other processes have died")
             ready = wait(list(busy), STALL_SECONDS)

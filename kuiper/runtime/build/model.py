@@ -127,7 +127,8 @@ class ModelBuilder(DataBuilder):
             return self._task_with_loss()
         scored = self._task_with_loss() if values.loss else None
         test_loss = own.test_loss if own.facts.key == TRAIN_STEP and not values.evaluate else None
-        return StepTask(test_loss, scored, ready_steps.model_outputs if values.train_step == "model_loss" else None)
+        outputs = ready_steps.model_outputs if values.train_step == "model_loss" else None
+        return StepTask(test_loss, scored, outputs, lambda: own.calls.at(None))
 
     def _task_with_loss(self) -> Task:
         if "task" not in self.conf:  # runs of 0.1.0 have no task
