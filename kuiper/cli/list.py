@@ -34,10 +34,9 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
 
     from kuiper.display.fitted_table import FittedTable
 
-    table = FittedTable(box=None, pad_edge=False)
     has_others = seen[-1].run_dir in elsewhere
-    for column in ("job", "run id", "state", "submitted", "mode", "score", *(["project"] if has_others else [])):
-        table.add_column(column, overflow="fold", no_wrap=column not in ("job", "project"))
+    columns = "job", "run id", "state", "submitted", "mode", "score", *(["project"] if has_others else [])
+    table = FittedTable(*columns, box=None, pad_edge=False)
     for job, status in zip(seen, statuses, strict=True):
         state = Text(status.state.value, COLOURS.get(status.state.value, ""))
         score = score_text(status.evaluation or {})

@@ -64,10 +64,9 @@ def phases_table(times: Sequence[ProcessTimes], several: bool) -> Table:
     """Return a table with a row for each process that has times: mean of each phase in a step, and its share."""
     from kuiper.display.fitted_table import FittedTable
 
-    table = FittedTable(box=None, pad_edge=False)
-    table.add_column("process", overflow="fold")
+    table = FittedTable("process", box=None, pad_edge=False)
     for column in ("steps", "per step", *ORDER):
-        table.add_column(column, justify="right", no_wrap=True)
+        table.add_column(column, justify="right")
     for one in times:
         if mean := one.step_time:
             name = f"{one.job.job_name} {one.process.name}" if several else one.process.name

@@ -139,9 +139,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
 
     counts = Counter(job["need"] for job in jobs)
     print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))
-    table = FittedTable(box=None, pad_edge=False)
-    for column in ("job", "", "because of"):
-        table.add_column(column, overflow="fold")
+    table = FittedTable("job", "", "because of", box=None, pad_edge=False)
     for job in jobs:
         table.add_row(job["job_name"].partition("/")[2], job["need"], job["because"])
     console().print(table)

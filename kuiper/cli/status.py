@@ -179,9 +179,8 @@ def _view(job: Job, seen: JobStatus) -> Group:
         f"\n{unit} {first.step}: {_clients(first.clients)}" if first and first.clients else "",
         *(f"\n{line}" for line in device_lines(seen)),
     )  # fmt: skip
-    table = FittedTable(box=None, pad_edge=False)
-    for column in ("process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"):
-        table.add_column(column, overflow="fold")
+    columns = "process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"
+    table = FittedTable(*columns, box=None, pad_edge=False)
     for process in seen.processes:
         is_restarting = process.step is not None and not process.has_stepped and process.state in RESTART_STATES
         rate = "restarting" if is_restarting else number(process.rate, "{:.3g}", f" {unit}s/s")

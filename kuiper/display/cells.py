@@ -142,9 +142,7 @@ def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> T
     from kuiper.agent.protocol import NO_GPU
     from kuiper.display.fitted_table import FittedTable
 
-    table = FittedTable(box=None, pad_edge=False)
-    for column in ("job", *([] if narrow else ["run id"]), "state", unit, "score", ""):
-        table.add_column(column, overflow="fold", no_wrap=column != "")
+    table = FittedTable("job", *([] if narrow else ["run id"]), "state", unit, "score", "", box=None, pad_edge=False)
     for job, status in shown:
         step = next((process.step for process in status.processes), None)
         if step is None and status.evaluation:
