@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat.formats import read_json
 from kuiper.compat.keys import comparable
@@ -19,15 +20,13 @@ OF_ITS_OWN = ("job.run_id", "job.spec_folder", "job.code", "job.git", "code", "h
 """What may differ between runs of the same experiment."""
 
 
-def overview(
-    folder: Path, job: Mapping[str, Any], config: Mapping[str, Any], status: Mapping[str, Any]
-) -> dict[str, Any]:
+def overview(folder: Path, job: Mapping[str, Any], config: Mapping[str, Any], status: JobStatus) -> dict[str, Any]:
     """Return a run as plain data, from its run directory, to which `collect` brings what is on hosts.
 
     Args:
         job: job_name, run_id, retry_of, smoke, spec_hash.
         config: its config.yaml.
-        status: state, reason, evaluation (the last one, or None), seconds (that rank 0 ran, or None), diverged.
+        status: with its processes, for the seconds that rank 0 ran.
 
     Returns:
         What `job` has; run_dir; config (its keys dotted), code (digest and files, None when not on record),
@@ -92,20 +91,21 @@ def _dotted(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     return found
 
 
-def _result(perf: Path, status: Mapping[str, Any], inherited: int) -> dict[str, Any]:
+def _result(perf: Path, status: JobStatus, inherited: int) -> dict[str, Any]:
     content = load_perf(perf) if perf.exists() and not incomplete_copy(perf.parents[1]) else None
     evaluations = None if content is None else list(scores_by_name(content).values())
-    last = status["evaluation"] or {}
-    score = Score.of(content or last)
-    end = math.inf if status["diverged"] is None else status["diverged"]
+    last = status.evaluation or {}
+    score, first = Score.of(content or last), status.processes[0]
+    seconds = first.ended - first.started if first.ended is not None and first.started is not None else None
+    end = math.inf if status.diverged is None else status.diverged
     best = score.best(each[score.name] for each in evaluations or () if inherited < each["round"] < end)
     return {
-        "state": status["state"], "reason": status["reason"],
+        "state": status.state.value, "reason": status.reason,
         "evaluations": None if evaluations is None else len(evaluations),
         "step": last.get("step"), score.name: last.get(score.name),
         f"best_{score.name}": None if math.isnan(best) else best,
-        "loss": last.get("loss"), "clock": last.get("clock"), "seconds": status["seconds"],
-        "diverged": status["diverged"], "degraded": status.get("degraded", []), "early_end": status.get("early_end"),
-        "caveats": status.get("caveats", {}), "non_finite": last.get("non_finite", {}),
+        "loss": last.get("loss"), "clock": last.get("clock"), "seconds": seconds,
+        "diverged": status.diverged, "degraded": status.degraded, "early_end": status.early_end,
+        "caveats": status.caveats, "non_finite": last.get("non_finite", {}),
         "train_clock": last.get("train_clock"), "disturbances": (content or {}).get("disturbances", []),
     }  # fmt: skip

@@ -18,7 +18,6 @@ from kuiper.results.early_end import early_end_text
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.runs.states import JobStatus
 
 FILES_SHOWN = 20
 
@@ -56,7 +55,7 @@ def show(
     statuses = observe(found, detailed=True)
     tell_old_copies(update_copies(list(zip(found, statuses, strict=True))))
     overviews = [
-        overview(one.run_dir, _about(one, config := config_of(one)), config, _status(status))
+        overview(one.run_dir, _about(one, config := config_of(one)), config, status)
         for one, status in zip(found, statuses, strict=True)
     ]
     for each, one in zip(found, overviews, strict=True):
@@ -87,21 +86,6 @@ def _about(job: Job, config: Mapping[str, Any]) -> dict[str, Any]:
         "retry_of": job.retry_of,
         "smoke": job.smoke,
         "spec_hash": job.spec_hash,
-    }
-
-
-def _status(status: JobStatus) -> dict[str, Any]:
-    first = status.processes[0]
-    seconds = first.ended - first.started if first.ended is not None and first.started is not None else None
-    return {
-        "state": status.state.value,
-        "reason": status.reason,
-        "evaluation": status.evaluation,
-        "seconds": seconds,
-        "diverged": status.diverged,
-        "degraded": status.degraded,
-        "early_end": status.early_end,
-        "caveats": status.caveats,
     }
 
 

@@ -13,7 +13,7 @@ from kuiper.analysis.curves import load_curves
 from kuiper.analysis.overview import overview
 from kuiper.analysis.summary import compare
 from kuiper.cli.status import _clients
-from kuiper.cluster.runs.states import ProcessStatus, process_status
+from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, process_status
 from kuiper.display.output import evaluation_text
 from kuiper.record import Recorder
 from tests.support.run_dirs import HEADER, config, run_dir
@@ -86,7 +86,8 @@ def test_the_result_of_a_run(tmp_path: Path) -> None:
     """Of 10, 80 and 70 % after 0, 2 and 4 s: best 80, last 70; the process ran from 30 to 90 s."""
     folder = run_dir(tmp_path / "r1", [10.0, 80.0, 70.0], config())
     last = {"step": 20, "top_1": 70.0, "loss": 0.1, "clock": 4.0}
-    status = {"state": "SUCCEEDED", "reason": "", "evaluation": last, "seconds": 60.0, "diverged": 20}
+    server = ProcessStatus("ps", "localhost", State.SUCCEEDED, started=30.0, ended=90.0)
+    status = JobStatus(State.SUCCEEDED, "", (server,), last, diverged=20)
     config_of = {**config(), "processes": [{"name": "ps", "host": "localhost", "device": "cpu"}]}
     result = overview(folder, {}, config_of, status)["result"]
     assert result == {"state": "SUCCEEDED", "reason": "", "caveats": {}, "evaluations": 3, "step": 20, "top_1": 70.0,
