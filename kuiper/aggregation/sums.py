@@ -20,41 +20,33 @@ _GRID = 2.0**-40  # below the resolution of float32 at 1e-5
 _TO_GRID = 1.5 * 2.0**52 * _GRID  # a float64 near it is a multiple of the grid, so adding it rounds to the grid
 
 
-def ordered_sum(
-    rows_md: Rows,
-    weights: Sequence[float] | None = None,
-    chosen: Sequence[int] | None = None,
-    start: torch.Tensor | None = None,
-) -> torch.Tensor:
-    """Return the weighted sum over rows, one row after the other in float64: (m, d) -> (d,) float64.
+def ordered_sum(rows_md: Rows, chosen: Sequence[int] | None = None, start: torch.Tensor | None = None) -> torch.Tensor:
+    """Return the sum over rows, one row after the other in float64: (m, d) -> (d,) float64.
 
     torch.sum regroups its terms by shape; this never does, so that a part of the columns
     gives the same bits as the whole.
 
     Args:
-        weights: of all rows; None for 1 each.
         chosen: indices of the rows to add, in this order; None for all.
         start: (d,) float64, the sum of earlier rows; it is not changed.
     """
     total = _empty_row(rows_md, torch.float64).zero_() if start is None else start.clone()
     for span in spans(len(total), total, _SHARING):
-        add_rows(total[span], _columns(rows_md, span), weights, chosen)
+        add_rows(total[span], _columns(rows_md, span), chosen)
     return total
 
 
-def add_rows(
-    total: torch.Tensor, rows_md: Rows, weights: Sequence[float] | None = None, chosen: Sequence[int] | None = None
-) -> torch.Tensor:
+def add_rows(total: torch.Tensor, rows_md: Rows, chosen: Sequence[int] | None = None) -> torch.Tensor:
     """Continue an `ordered_sum` in place, on a piece (d,) that fits the cache."""
     order = range(len(rows_md)) if chosen is None else chosen
-    if total.is_cpu and weights is None and all(rows_md[index].dtype == torch.float32 for index in order):
+    if total.is_cpu and all(rows_md[index].dtype == torch.float32 for index in order):
         with np.errstate(invalid="ignore"):  # NumPy widens the values on the fly, without a temporary
             for index in order:
                 np.add(sums := total.numpy(), rows_md[index].numpy(force=True), out=sums)
         return total
     term = torch.empty_like(total)
     for index in order:
-        total.add_(term.copy_(rows_md[index]), alpha=1.0 if weights is None else weights[index])
+        total.add_(term.copy_(rows_md[index]))
     return total
 
 

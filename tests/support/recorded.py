@@ -13,7 +13,6 @@ import torch
 from torch import Tensor
 
 from kuiper.aggregation import make as make_rule
-from kuiper.aggregation.sums import ordered_sum
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
@@ -53,7 +52,10 @@ class Toy:
         return SAMPLES[nodes]
 
     def weighted_sum(self, rows: Tensor, weights: np.ndarray) -> Tensor:
-        return ordered_sum(rows, weights.tolist())
+        total = torch.zeros(rows.shape[1], dtype=torch.float64)
+        for row, weight in zip(rows.double(), weights.tolist(), strict=True):
+            total.add_(row, alpha=weight)
+        return total
 
     def evaluate_all(self, models: list[Tensor]) -> list[dict[str, float]]:
         return list(map(self.evaluate, models))
