@@ -52,13 +52,18 @@ def byzantine(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) 
         report(
             "byzantine", f"names node {outside[0]}, and nodes are 0 to {n - 1} (num_workers {n})", "name worker nodes"
         )
+    check_node_list("byzantine", nodes, count, report)
+
+
+def check_node_list(key: str, nodes: list[int], count: int, report: Report) -> None:
+    """Check that `byzantine` or `byzantine_servers` names `count` different nodes."""
     if len(set(nodes)) < len(nodes):
-        report("byzantine", f"is {shown(nodes)}, which names a node twice", "name each once")
+        report(key, f"is {shown(nodes)}, which names a node twice", "name each once")
     if len(nodes) != count:
         report(
-            "byzantine",
-            f"names {len(nodes)} nodes, and num_byzantine is {count}",
-            f"write `num_byzantine: {len(nodes)}`, or leave byzantine out to have them drawn by seed",
+            key,
+            f"names {len(nodes)} nodes, and num_{key} is {count}",
+            f"write `num_{key}: {len(nodes)}`, or leave {key} out to have them drawn by seed",
         )
 
 

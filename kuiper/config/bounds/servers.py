@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from kuiper import registry
+from kuiper.config.bounds.attackers import check_node_list
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
-from kuiper.spec.schema import shown
 
 ATTACKS = ("rows", "gather", "neighbours", "nothing_sent")
 """Values of `_acts_on_` of the attacks that servers can make."""
@@ -29,14 +29,7 @@ def byzantine(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) 
     last = n + registry.servers(conf) - 1
     if outside := [node for node in nodes if not n <= node <= last]:
         report("byzantine_servers", f"names node {outside[0]}, and servers are nodes {n} to {last}", "name servers")
-    if len(set(nodes)) < len(nodes):
-        report("byzantine_servers", f"is {shown(nodes)}, which names a node twice", "name each once")
-    if len(nodes) != count:
-        report(
-            "byzantine_servers",
-            f"names {len(nodes)} nodes, and num_byzantine_servers is {count}",
-            f"write `num_byzantine_servers: {len(nodes)}`, or leave byzantine_servers out to have them drawn by seed",
-        )
+    check_node_list("byzantine_servers", nodes, count, report)
 
 
 def attack(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
