@@ -36,6 +36,7 @@ class Toy:
     size = parameters = 2
     batch_size = 1
     chunk_size = 100
+    batches = SimpleNamespace(adversary=SimpleNamespace(acts_on="none", note_models=lambda nodes, models: None))
     model = SimpleNamespace(task=Classification(), statistics=(), step=Step(), messages=NodeMessages())
 
     def __init__(self, rows: Tensor) -> None:
