@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Checkpoints, JobOrSpec, Quiet, Verbose
+from kuiper.display.output import fail, note, print_json, short
+from kuiper.errors import KuiperError, PartlyDone, UsageError
+from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.artifact.archive import Artifact
@@ -43,10 +46,7 @@ def collect(
     from kuiper.cluster.watch.fetch_checkpoints import fetch_checkpoints
     from kuiper.display.cells import is_study
     from kuiper.display.dashboards import sync_lines
-    from kuiper.display.output import fail, note, print_json, short
-    from kuiper.errors import KuiperError, PartlyDone, UsageError
     from kuiper.record.perf import load_perf
-    from kuiper.results.early_end import is_held
 
     if artifact:
         from kuiper.artifact.archive import require_writable, write_artifact
@@ -124,8 +124,6 @@ def collect(
 
 
 def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) -> None:
-    from kuiper.display.output import note, print_json
-
     for line in written.warnings:
         note(f"warning: {line}")
     if written.findings:

@@ -12,8 +12,10 @@ import typer
 
 from kuiper._base.score import REJECTED, Score
 from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
+from kuiper.display.output import console, fail, note, print_json
 from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
 from kuiper.results.caveats import counted_labels
+from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
 
 if TYPE_CHECKING:
@@ -128,8 +130,6 @@ def plot(
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.search.state import without_pruned
     from kuiper.display.fitted_table import scores_text
-    from kuiper.display.output import fail, note, print_json
-    from kuiper.results.degraded import degraded_text
 
     if output is not None:
         check_output(output)
@@ -225,8 +225,6 @@ def _with_evaluation(
     found: Sequence[Sequence[Job]], seen: Mapping[Path, JobStatus], old: Mapping[Path, str]
 ) -> tuple[list[Path], list[KuiperError]]:
     """Run directories with an evaluation, each once; and of each key that has none, why."""
-    from kuiper.display.output import note
-
     run_dirs: dict[Path, None] = {}
     missing = []
     for same in found:
@@ -272,7 +270,6 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
         final_only: omit the best value and the time to the target, for a number that training does not improve.
     """
     from kuiper.display.fitted_table import FittedTable
-    from kuiper.display.output import console
 
     table = FittedTable(box=None, pad_edge=False)
     score = Score.of(rows[0])

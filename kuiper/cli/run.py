@@ -15,6 +15,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kuiper.cli.options import Allow, Arguments, AsJson, Override, QuietRun, Verbose
+from kuiper.display.output import exit_code_of, job_json, note, print_json
+from kuiper.errors import JobFailed, JobStopped, KuiperError, UsageError
+from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
@@ -55,10 +58,8 @@ def run(
     from kuiper.cluster.runs.watch import observe
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
-    from kuiper.display.output import exit_code_of, job_json, note, print_json
     from kuiper.display.progress import progress
     from kuiper.display.summary import job_summary
-    from kuiper.errors import UsageError
 
     gc.set_threshold(PYTHON_GC_THRESHOLD)  # the command line collects too rarely for a training loop
     if from_step is not None:
@@ -94,8 +95,6 @@ def _replay(
     from bdb import BdbQuit
 
     from kuiper.api.in_process.replay import jobs_of, replay
-    from kuiper.display.output import note, print_json
-    from kuiper.errors import JobFailed, JobStopped, KuiperError
 
     jobs = jobs_of(run)
     try:
@@ -123,9 +122,6 @@ def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequ
     from kuiper.api.in_process.replay import WALL_CLOCK, refuse_untrusted, replay
     from kuiper.cluster.runs.ledger import config_of
     from kuiper.cluster.runs.run_state import RunState
-    from kuiper.display.output import print_json
-    from kuiper.errors import JobFailed
-    from kuiper.results.early_end import is_held
 
     for job in (job for job in jobs if job.is_from_artifact):  # before any run has taken its time
         refuse_untrusted(config_of(job)["conf"], allow, is_artifact=True)
@@ -165,7 +161,6 @@ def _own_output(as_json: bool) -> AbstractContextManager[object]:
 def _examine(error: BaseException, pdb: bool, verbose: bool) -> None:
     """Print the traceback of an exception in a job, and open the debugger if that was asked for."""
     from kuiper.api.in_process.post_mortem import debug, users_error
-    from kuiper.errors import KuiperError
 
     origin = users_error(error) or error
     if verbose or pdb or not isinstance(origin, KuiperError):
