@@ -83,7 +83,7 @@ def test_a_search_shows_only_its_winners(tmp_path: Path) -> None:
     rows = answer("plot", "s", "-o", str(tmp_path / "plot.svg"))["configurations"]
     assert sorted(row["top_1"] for row in rows if not row["mark"]) == sorted(won.values())
     answer("report", "s", "-o", str(tmp_path / "report.md"))
-    assert "| average | not tuned | diverged | diverged |" in (tmp_path / "report.md").read_text()
+    assert "| average | not tuned | diverged | diverged under nan |" in (tmp_path / "report.md").read_text()
 
 
 def test_a_fork_has_its_own_numbers(tmp_path: Path) -> None:
