@@ -53,7 +53,7 @@ def test_a_job_ends_with_state_result_files_and_next_command(
     assert lines[-2].endswith("job/id-job/ps/training_perf") and f" {then} id-job" in lines[-1]
 
 
-@pytest.mark.parametrize(("failed", "then"), [(0, "report"), (20, "resume")])
+@pytest.mark.parametrize(("failed", "then"), [(0, "report grid"), (20, "--errors")])
 def test_a_study_ends_with_at_most_ten_lines(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], failed: int, then: str
 ) -> None:
@@ -62,7 +62,7 @@ def test_a_study_ends_with_at_most_ten_lines(
     lines = followed(jobs, capsys)
     assert len(lines) <= 10 and f"{27 - failed} SUCCEEDED" in lines[0]
     assert lines[1] == f"  accuracy from {failed}.00% to 26.00%"
-    assert lines[-2].endswith("logs/grid") and lines[-1].endswith(f" {then} grid")
+    assert lines[-2].endswith("logs/grid") and lines[-1].endswith(f" {then}")
 
 
 @pytest.mark.parametrize("text", ["[red]a", "[/red]", ":smile:", "[link=x]y[/link]", "a\\[b]"])
