@@ -19,7 +19,7 @@ from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
 from kuiper.analysis.study import Runs, selection_notes
 from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
-from kuiper.analysis.tables import Entry, Table, combinations, table
+from kuiper.analysis.tables import Entry, Table, combinations, table, target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.spec.study import without_attack
@@ -63,8 +63,10 @@ class Breakdown:
         runs.check_axis(self.panels or x)
         self.runs, self.x, self.rows, self.view, self.names = runs, x, rows, view, runs.display_names
         options = {"worst_over": worst_over, "std": view.band == "std", **options}
+        of_primary = view.target is not None and {*metrics[:1]} <= {runs.score.name, *COSTS}
+        target = target_of(runs, view.target) if of_primary else None
         self.tables = [
-            table(runs, ",".join(rows), x, metric, target=view.target if metric in COSTS else None, **options)
+            table(runs, ",".join(rows), x, metric, target=target if metric in COSTS else None, **options)
             for metric in metrics or [None]
         ]
         self.is_share = x == ATTACKERS and worst_over != "num_workers"
@@ -84,6 +86,9 @@ class Breakdown:
         said = [f"Mean of {seeds} seeds{f'; bars: {bars}' if bars else ''}." if seeds > 1 else "One seed."]
         if any(entry.diverged for _, entry in entries):
             said.append("Crossed marker on the edge: a run diverged.")
+        for axis, values in self.runs.axes.items():
+            if values[1:] and axis not in (*self.rows, self.x, self.tables[0].worst_over, SEED):
+                said.append(f"The points also differ in {self.names.words(axis)}.")
         if self.runs.skipped:
             said.append("Points beyond an aggregator's bound are skipped.")
         marked: dict[str, list[str]] = {}
@@ -147,6 +152,7 @@ class Breakdown:
             if self.view.target is not None and made is self.tables[0] and made.value not in COSTS:
                 axes.axhline(self.view.target, color=GREY, linewidth=0.5 * size.line, linestyle=(0, (4, 2)))
             ticks = sorted({at for points in lines.values() for at, _ in points if math.isfinite(at)})
+            axes.update_datalim([(at, 0) for at in ticks], updatey=False)  # also where no line has a score
             is_log = bool(ticks) and 0 < LOG_RATIO * ticks[0] <= ticks[-1]
             axes.set(xscale="log" if is_log else "linear", xlabel=capitalised(self.x_label))
             axes.set_title(textwrap.fill(title, LABEL), fontsize=size.font, color=INK, loc="left")
@@ -176,7 +182,7 @@ class Breakdown:
                 axes.plot([at, at] * len(low), [*low, *high], "_-", markersize=size.marker, zorder=1.9, **thin)
                 if entry.remark:
                     axes.plot(at, entry.mean, **style | {"markersize": 1.5 * size.marker}, markerfacecolor="white")
-            if entry.diverged:  # The crosses of several lines stand side by side.
+            if entry.diverged and self.view.shows(at):  # The crosses of several lines stand side by side.
                 inches = 2 * size.marker / 72 * sum(line.get_label() == f"diverged {at}" for line in axes.lines)
                 shift = axes.get_xaxis_transform() + ScaledTranslation(inches, 0, axes.figure.dpi_scale_trans)
                 mark = partial(

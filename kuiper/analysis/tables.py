@@ -258,6 +258,8 @@ def table(
     if runs.has_merged_cells and (rows, columns, worst_over, baseline or None) == (None,) * 4:
         worst_over = worst_case_axis(runs) if runs.axes[ATTACKERS][1:] else None
     free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis not in (SEED, worst_over, *asked)]
+    if runs.has_merged_cells:  # An axis that advances together with the attackers, such as f, needs no rows.
+        free = [axis for axis in free if axis == ATTACKERS or not runs.is_bound(axis, [ATTACKERS])]
     if columns is None:
         others = free if rows else free[1:]  # a single axis is that of the rows
         # An axis that the rows determine would give a diagonal table, in which no two rows are compared.
@@ -307,7 +309,7 @@ def table(
     names, nodes = made._names, {run.config["conf"].get("num_workers") for run in runs}
     if worst_over and columns == ATTACKERS and len(nodes) == 1 and (n := nodes.pop()):
         shares = {(columns, each): f"{each} ({100 * int(each) / n:.3g}%)" for each in column_parts if each.isdecimal()}
-        made._names = replace(names, spelled={**names.spelled, **shares})
+        made._names = DisplayNames({columns: "attackers", **names.labels}, {**names.spelled, **shares})
     tried = {each for entry in found.values() for each in entry.worst_of}
     for entry in found.values():
         entry.untried = len(tried) - len(entry.worst_of) if entry.worst_of else 0

@@ -37,7 +37,9 @@ def identical_results(runs: Iterable[tuple[Mapping[str, str], Mapping[str, Any] 
     equal: dict[tuple[str, _Settings, object], list[str]] = defaultdict(list)
     for settings, results in by_seed.items():
         for axis, value in settings:
-            if all(results.values()) and not _is_exempt(axis):
+            # With f = 0, many aggregators are the mean.
+            is_expected = axis in ("aggregator", "pre_aggregator") and ("num_byzantine", "0") in settings
+            if all(results.values()) and not (is_expected or _is_exempt(axis)):
                 others = tuple(setting for setting in settings if setting[0] != axis)
                 equal[axis, others, frozenset(results.items())].append(value)
     found = [_describe(axis, values, others) for (axis, others, _), values in equal.items() if len(values) > 1]

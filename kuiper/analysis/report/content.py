@@ -30,6 +30,7 @@ from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs, notes_on, selection_notes
 from kuiper.analysis.tables import target_of, worst_case_axis
 from kuiper.analysis.tuning import Choice, choose
+from kuiper.errors import UsageError
 from kuiper.results.notes import REMARK
 
 
@@ -123,7 +124,10 @@ def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid
     if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS or options.get("baseline"):
         return []
     worst_over, view = worst_case_axis(runs), View(band="std" if options.get("std") else None)
-    made = Breakdown(runs, ATTACKERS, [value], worst_over, view=view, **options)
+    try:
+        made = Breakdown(runs, ATTACKERS, [value], worst_over, view=view, **options)
+    except UsageError:  # Another setting changes with the attack, so there is no worst case.
+        return []
     picture = Picture("breakdown", made.caption, made.draw)
     return [grid_of(made.tables[0], {}), picture] if worst_over else [picture]
 

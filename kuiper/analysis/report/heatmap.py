@@ -32,8 +32,10 @@ def heat_map(made: Table, width: Width) -> Figure:
     down, across = (capitalised(", ".join(map(made._names.words, axis_names(of)))) for of in (made.rows, made.columns))
     left = min(_inches([*row_texts, down], size.font) + GAP, 0.4 * size.width)
     cell = min((size.width - left - GAP) / len(columns), WIDEST)
-    turned = _inches(column_texts, size.font) > cell - GAP / 2
-    above = (min(_inches(column_texts, size.font), 1.5) if turned else size.font / 72) + 4 * GAP
+    column_lines = [_cut(text.replace(" (", "\n(", 1).split("\n", 1), 1.5, size.font) for text in column_texts]
+    widest = max(_inches(lines, size.font) for lines in column_lines)
+    turned = widest > cell - GAP / 2
+    above = (widest if turned else 1.2 * size.font / 72 * max(map(len, column_lines))) + 4 * GAP
     height = above + TALL * len(rows) + GAP / 2
     figure = Figure(figsize=(size.width, height), facecolor="white")
     axes = figure.add_axes(
@@ -53,10 +55,10 @@ def heat_map(made: Table, width: Width) -> Figure:
             )  # fmt: skip
     axes.set(xlim=(0, len(columns)), ylim=(len(rows), 0))
     axes.set_yticks([y + 0.5 for y in range(len(rows))], _cut(row_texts, left - GAP, size.font), color=INK)
-    axes.set_xticks([x + 0.5 for x in range(len(columns))], _cut(column_texts, 1.5, size.font), color=INK)
+    axes.set_xticks([x + 0.5 for x in range(len(columns))], [*map("\n".join, column_lines)], color=INK)
     axes.tick_params(
-        length=0, labeltop=True, labelbottom=False, pad=3, labelsize=size.font, labelrotation=90 if turned else 0,
-        axis="x",
+        length=0, labeltop=True, labelbottom=False, pad=3, labelrotation=90 if turned else 0,
+        labelsize=min(size.font, 62 * cell / max(map(len, column_lines))), axis="x",
     )  # fmt: skip
     axes.tick_params(length=0, pad=3, labelsize=size.font, axis="y")
     axes.xaxis.set_label_position("top")

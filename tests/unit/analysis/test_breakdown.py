@@ -90,6 +90,13 @@ def test_incomplete_worst_cases_are_marked(tmp_path: Path) -> None:
     assert np.isnan(drawn(axes, "s")[0][:, 1]).tolist() == [False, False, True, False]
 
 
+def test_an_axis_that_advances_with_the_attackers_splits_no_line(tmp_path: Path) -> None:
+    block = {"grid": {"aggregator": ["average", "median"], "attack": ["ipm"]}, "together": [{"num_byzantine": [0, 1], "f": [1, 2]}]}
+    runs = study(tmp_path, block)
+    made = Breakdown(runs, "num_byzantine", worst_over="attack")
+    assert made.tables[0].rows == kuiper.table(runs).rows == "aggregator" and "differ in f" in made.caption
+
+
 def test_the_report_leads_with_the_breakdown_and_skipped_rows_have_dashes(tuned: Runs) -> None:
     grid, picture = compose(tuned, "s").sections[0].parts
     assert grid.rows == tables.as_grid(kuiper.table(tuned)).rows and picture.name == "breakdown"
