@@ -229,8 +229,10 @@ def memory_sizes(path: str) -> Counter[str]:
 def allocated_cores() -> int | None:
     """Return the cores per host in an allocation of Slurm, PBS, Torque, Grid Engine or LSF; None outside of one."""
     get = os.environ.get
-    counts = [get(name, "") for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "NCPUS", "PBS_NUM_PPN")]
-    if get("NSLOTS", "").isdigit() and get("NHOSTS", "1").isdigit():
+    counts = [get(name, "") for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "PBS_NUM_PPN")]
+    if get("PBS_JOBID"):  # Users also export NCPUS and NSLOTS for other purposes.
+        counts.append(get("NCPUS", ""))
+    if get("JOB_ID") and get("NSLOTS", "").isdigit() and get("NHOSTS", "1").isdigit():
         counts.append(str(int(get("NSLOTS", "")) // max(1, int(get("NHOSTS", "1")))))
     counts += [*get("LSB_MCPU_HOSTS", "").split()[1:2], get("LSB_DJOB_NUMPROC", "")]  # A script runs on the first host.
     return next((int(count) for count in counts if count.isdigit()), None)

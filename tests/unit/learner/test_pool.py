@@ -158,7 +158,7 @@ def eight_cores(monkeypatch, tmp_path):
     monkeypatch.setattr(cores, "_cpu_seconds_of_others", lambda workers: 0)
     monkeypatch.setattr(cores, "LOOK_SECONDS", 0)
     monkeypatch.setenv("SLURM_JOB_ID", str(tmp_path))
-    for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "NCPUS", "PBS_NUM_PPN", "NSLOTS", "NHOSTS", "LSB_MCPU_HOSTS", "LSB_DJOB_NUMPROC"):
+    for name in ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE", "PBS_JOBID", "PBS_NUM_PPN", "JOB_ID", "NHOSTS", "LSB_MCPU_HOSTS", "LSB_DJOB_NUMPROC"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -198,8 +198,8 @@ def test_a_pool_follows_the_load_of_other_programs(eight_cores, monkeypatch):
 
 
 @pytest.mark.parametrize("variables", [
-    {"SLURM_CPUS_PER_TASK": "3", "SLURM_CPUS_ON_NODE": "6"}, {"NCPUS": "3"}, {"PBS_NUM_PPN": "3"}, {"NSLOTS": "3", "NCPUS": "all"},
-    {"NSLOTS": "6", "NHOSTS": "2"}, {"LSB_DJOB_NUMPROC": "3"}, {"LSB_DJOB_NUMPROC": "7", "LSB_MCPU_HOSTS": "a 3 b 4 "},
+    {"SLURM_CPUS_PER_TASK": "3", "SLURM_CPUS_ON_NODE": "6"}, {"NCPUS": "3", "PBS_JOBID": "7.a"}, {"PBS_NUM_PPN": "3"}, {"NSLOTS": "3", "JOB_ID": "7", "NCPUS": "5"},
+    {"NSLOTS": "6", "NHOSTS": "2", "JOB_ID": "7"}, {"LSB_DJOB_NUMPROC": "3", "NSLOTS": "5"}, {"LSB_DJOB_NUMPROC": "7", "LSB_MCPU_HOSTS": "a 3 b 4 "},
 ])
 def test_an_allocation_limits_the_processes(eight_cores, variables, monkeypatch):
     for name, value in variables.items():
