@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 SHORTEST_CALL = 0.01
 """Seconds. Handing out less work costs about as much as it saves."""
-SHORTEST_TASK = 0.005
+SHORTEST_TASK = 0.15
+"""Seconds, unless a process would get no task. Each task costs about 3 ms for copies and checks."""
 _GAIN = 0.9
 _LOSSES, _LONG_REST = 3, 32
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any, NamedTuple, NoReturn
 
 from kuiper.agent.survey import memory_sizes
@@ -23,7 +23,7 @@ STALL_SECONDS = 30.0
 """Workers that use no CPU for so long are taken to wait for a thread or a lock that the fork has left behind."""
 _OMP_PAUSE_HARD = 2
 _MEASURING = 0.01
-"""The fraction of its time in which a worker measures its memory."""
+"""The fraction of its CPU time in which a worker measures its memory."""
 
 
 class NeedsOneProcess(Exception):
@@ -156,10 +156,10 @@ class Workers:
             measure_at = 0.0
             while True:
                 task, began = link.recv_bytes(), perf_counter()
-                result = self._compute(task)
-                if (ended := perf_counter()) >= measure_at:
+                result, ended = self._compute(task), perf_counter()
+                if (used := process_time()) >= measure_at:
                     memory = _memory()
-                    measure_at = ended + (perf_counter() - ended) / _MEASURING
+                    measure_at = used + (process_time() - used) / _MEASURING
                 link.send_bytes(pickle.dumps(Answer(result, isolation.printed(), ended - began, memory)))
         except NeedsOneProcess as reason:
             refuse(str(reason))

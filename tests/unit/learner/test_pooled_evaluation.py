@@ -14,7 +14,7 @@ from kuiper.learner.evaluation.batch_pass import VERIFIED
 from kuiper.learner.pool.pool import Pool
 from kuiper.learner.task_context import TaskContext
 from kuiper.optim import SGD
-from tests.support.learners import learner, points
+from tests.support.learners import NODES, learner, points
 
 DATA = synthetic(1, samples=1203, test_samples=297, features=16, classes=4)
 STATISTICS, SLICES = "BatchNorm statistics", "slices of a test batch"
@@ -63,8 +63,7 @@ class RecordingPool(Pool):
 
 
 @contextmanager
-def pooled(module, processes, monkeypatch, **how):
-    monkeypatch.setattr("kuiper.learner.pool.pool.SHORTEST_TASK", 1e-9)
+def pooled(module, processes, **how):
     ours = learner(module, DATA, **how)
     pool = ours.model.pool = RecordingPool(TaskContext(ours, SGD(), (), set(sys.modules), None), lambda *_: processes, True, lambda _: None)
     pool.shared = set()
@@ -79,7 +78,7 @@ def test_scores_statistics_and_output_are_those_of_one_process(name, monkeypatch
     middle, shared = MODELS[name]
     alone = learner(Net(middle), DATA)
     monkeypatch.setattr(sys, "stdout", sys.__stdout__)
-    with pooled(Net(middle), 2, monkeypatch) as ours:
+    with pooled(Net(middle), 2) as ours:
         for theta in points(ours.size, 3):
             results = [(each.evaluate(theta), sys.stdout.flush(), capfd.readouterr().out) for each in (ours, alone)]
             assert results[0] == results[1]
@@ -90,8 +89,8 @@ def test_scores_statistics_and_output_are_those_of_one_process(name, monkeypatch
 
 @pytest.mark.parametrize("processes, size", [(3, None), (4, 250)])
 @torch.no_grad()
-def test_statistics_and_scores_are_those_of_a_plain_loop(processes, size, monkeypatch):
-    with pooled(Net(MODELS["a layer called twice"][0]), processes, monkeypatch, eval_batch_size=size) as ours:
+def test_statistics_and_scores_are_those_of_a_plain_loop(processes, size):
+    with pooled(Net(MODELS["a layer called twice"][0]), processes, eval_batch_size=size) as ours:
         scores = [ours.evaluate(theta) for theta in points(ours.size, 3)][-1]
         assert ours.model.pool.shared == {STATISTICS, SLICES} and all(VERIFIED[ours.model].values())
     plain = copy.deepcopy(ours.model.module)
@@ -100,11 +99,24 @@ def test_statistics_and_scores_are_those_of_a_plain_loop(processes, size, monkey
     assert scores["loss"] == pytest.approx(float(F.cross_entropy(plain(DATA.test_x), DATA.test_y)), rel=1e-6)
 
 
-def test_a_model_that_begins_to_depend_on_the_batch_gets_whole_batches_again(monkeypatch):
+def test_a_model_that_begins_to_depend_on_the_batch_gets_whole_batches_again():
     alone = learner(Net(lambda net, x: x.softmax(0)), DATA)
-    with pooled(Net(lambda net, x: x.softmax(1)), 2, monkeypatch) as ours:
+    with pooled(Net(lambda net, x: x.softmax(1)), 2) as ours:
         for theta in points(ours.size, 2):
             ours.evaluate(theta)
         assert any(VERIFIED[ours.model].values())
         ours.model.module.middle = alone.model.module.middle
         assert ours.evaluate(theta) == alone.evaluate(theta)
+
+
+def test_saving_reuses_the_statistics_only_of_the_model_that_was_just_evaluated():
+    ours, fresh, calls = *(learner(Net(lambda net, x: x), DATA) for _ in range(2)), []
+    theta, other = points(ours.size, 2)
+    expected = fresh.state(theta)
+    ours.model.module.register_forward_hook(lambda *_: calls.append(1))
+    for evaluated, then, passes in [(theta, lambda: None, 0), (other, lambda: None, 5), (other, lambda: ours.model.load(theta), 5),
+                                    (theta, lambda: ours.gradients(theta, NODES, 1), 5)]:
+        ours.evaluate(evaluated)
+        then()
+        calls.clear()
+        assert all(map(torch.equal, ours.state(theta).values(), expected.values())) and len(calls) == passes
