@@ -34,6 +34,7 @@ from kuiper.config.sizes import shape
 from kuiper.data import Dataset
 from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
+from kuiper.identity.gpus import MASK
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.module.tensors import batch_norm_layers
 from kuiper.record import Recorder
@@ -83,7 +84,8 @@ def trial(
         with capturing_wandb(config), tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
             tried = _Trial(config, Path(folder))
             tried.has_data = steps or tried.builder._keep_to_this_machine()
-            (tried.run_model if only_model else tried.run_shards if only_shards else tried.run)()
+            whole = tried.count_steps if steps and _takes_gpu(config) else tried.run
+            (tried.run_model if only_model else tried.run_shards if only_shards else whole)()
             if costs and tried.algorithm and not tried.problems:
                 tried.built["ms_per_sample"] += tried.attempt("optimizer", partial(optimizer_ms, tried.algorithm)) or 0
                 tried.built["compression_cost"] = tried.attempt("compressor", partial(coding_ns, tried.algorithm))
@@ -96,6 +98,10 @@ def trial(
     if lines or "sizes" in tried.built:
         tried.built["inferred"] = lines
     return {"problems": tried.problems, "warnings": kept.lines, "job": tried.built if not tried.problems else {}}
+
+
+def _takes_gpu(config: Mapping[str, Any]) -> bool:
+    return config["processes"][0]["device"] != "cpu" and torch.cuda.is_available()
 
 
 class _Kept(logging.Handler):
@@ -173,6 +179,11 @@ class _Trial:
         if builder.message_sizes and has_all_data and not self.problems:
             self.built["sizes"] |= self.attempt("algorithm", partial(first_round, self.config)) or {}
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
+
+    def count_steps(self) -> None:
+        """Find the length of a job that is timed on a GPU. Its code sees that GPU, so nothing is tried on the CPU."""
+        builder = self.builder
+        self.steps = self.attempt("model", lambda: builder.steps(builder.learner(builder.adversary(), "cuda")))
 
     def run_model(self) -> None:
         """Try the model with the weights that it starts from; read the data set only where its yaml has no shape."""
@@ -359,10 +370,11 @@ def main() -> None:
     if sys.argv[-1].startswith("progress="):
         terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
         logging.getLogger("kuiper.data.progress").addHandler(logging.StreamHandler(terminal))
+    config = json.load(sys.stdin)
+    if not (STEPS in sys.argv[1:] and _takes_gpu(config)):
+        os.environ[MASK] = ""  # Set here, because `setup_commands` may export it.
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report
-        report = trial(
-            json.load(sys.stdin), *(part in sys.argv[1:] for part in (ONLY_MODEL, STEPS, COSTS, ONLY_SHARDS))
-        )
+        report = trial(config, *(part in sys.argv[1:] for part in (ONLY_MODEL, STEPS, COSTS, ONLY_SHARDS)))
     json.dump(report, out)
     out.flush()
     os._exit(0)  # threads of the user's own must not hold up the end
