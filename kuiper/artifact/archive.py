@@ -90,7 +90,7 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
     _write(path, "artifact" if parts[1:] else published[0], files)
     found = findings(files, clues_of(runs, aliases))
     own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
-    size, warnings = path.stat().st_size, [*sources.warnings, *_outdated(runs, sources, published)]
+    size, warnings = path.stat().st_size, [*sorted(sources.warnings), *_outdated(runs, sources, published)]
     return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
 
@@ -42,10 +43,6 @@ Datasets are not included. A replay compares the digests of the samples that it 
 
 {data}
 """
-_TABLES = """\
-    kuiper report {0}            # report.html
-    kuiper report {0} --table    # table.tex
-    kuiper plot {0}"""
 _ON_CPU = """\
 Results are bitwise identical with the same versions on the same kind of processor. Elsewhere the replay reports how far
 the scores differ."""
@@ -60,7 +57,9 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
     modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
     allow = allow_options(modules)
-    requirements = dict.fromkeys(each for part in parts for each in part.requirements)
+    specs = [(read_json(part.runs[0].job.paths.setup) or {}).get("spec", {}) for part in parts]
+    required = {each for spec in specs for each in spec.get("requirements") or ()}
+    requirements = sorted(each for each in required if not re.search(r"[/@:]|\.txt$", each))  # no URLs or paths
     environments = sorted(set(filter(None, map(_environment, runs))))
     environments += [f"- further packages: {', '.join(requirements)}"] * bool(requirements)
     if count := sources.with_older_code:
@@ -69,7 +68,7 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
     text = _TEXT.format(
         name=", ".join(part.name for part in parts),
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
-        tables="\n\n".join(_TABLES.format(part.name) for part in parts),
+        tables="\n".join(f"    kuiper {command}" for part in parts for command in _reports(part)),
         commands="\n".join(f"    kuiper {command}{allow}" for part in parts for command in _commands(part)),
         promise=_ON_GPU if any(map(_used_gpu, runs)) else _ON_CPU,
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),
@@ -77,6 +76,13 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
         data="\n".join(sorted(set(filter(None, map(_dataset, runs))))),
     )
     return text + "\n".join(["", "A replay needs these files or folders here:", "", *missing, ""]) * bool(missing)
+
+
+def _reports(part: Specs) -> list[str]:
+    axes = [key for key, values in part.study.axes.items() if values[1:]] if part.study else []
+    worst = " --worst-over attack" if "attack" in axes else ""
+    figure = f" --x num_byzantine{worst}" if "num_byzantine" in axes else ""
+    return [f"report {part.name}", f"report {part.name} --table{worst}", f"plot {part.name}{figure}"]
 
 
 def _commands(part: Specs) -> list[str]:

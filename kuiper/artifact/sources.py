@@ -45,7 +45,7 @@ class Sources:
     def __init__(self, runs: Sequence[RunRecords], aliases: Aliases, checkpoints: bool) -> None:
         self.files: Files = {}
         self.absent: dict[str, str] = {}
-        self.warnings: dict[str, None] = {}
+        self.warnings: set[str] = set()
         self.aliases, self._checkpoints, self._compared = aliases, checkpoints, set[tuple[Path, str]]()
         self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
         self._of_kuiper = self._differing_in_kuiper()
@@ -56,9 +56,6 @@ class Sources:
         """Add the code and inputs of a run. Return its records, by their names in its folder."""
         self._add_inputs(run)
         return self._add_code(run, run.files(self._checkpoints))
-
-    def warn(self, text: str) -> None:
-        self.warnings.setdefault(text)
 
     def add_groups(self, run: RunRecords, spec: Mapping[str, Any]) -> None:
         """Add the files of the user's choices that the spec names. Processes never read these."""
@@ -72,7 +69,7 @@ class Sources:
                 path = current if _choice_in(current) == _choice_in(left[name]) else left[name]
                 kept = self.files.setdefault(name.as_posix(), path)
                 if isinstance(kept, Path) and _choice_in(kept) != _choice_in(path):
-                    self.warn(f"the runs used several versions of {name}, so only a replay repeats them all")
+                    self.warnings.add(f"the runs used several versions of {name}, so only a replay repeats them all")
                 self.older |= {name.as_posix()} if kept != current else set()
                 named += left.pop(name).read_text(errors="replace")  # Its `defaults` may name further files.
 
@@ -99,7 +96,7 @@ class Sources:
                 continue
             digests[f"{SPEC}/{name}"] = digest if content is None else file_digest(content)
             if content is None:
-                self.warn(f"{name} is left out, because the version that the runs used is gone")
+                self.warnings.add(f"{name} is left out, because the version that the runs used is gone")
             else:
                 self.files[f"{copy}/{name}"] = content
                 is_newest &= self.files.setdefault(name, content) == content
@@ -148,13 +145,13 @@ class Sources:
     def _compare_graph(self, name: str, graph: Mapping[str, Any]) -> None:
         now = {**graph, "edges": None}
         if read_edges(now, self.aliases.project, lambda *problem: None) and now["edges"] not in (None, graph["edges"]):
-            self.warn(f"{name} has changed since some runs read it, so only a replay repeats them")
+            self.warnings.add(f"{name} has changed since some runs read it, so only a replay repeats them")
 
     def _compare(self, name: str, given: Mapping[str, Any], digest: str) -> None:
         if digest != inputs.UNKNOWN and (given["path"], digest) not in self._compared:
             self._compared.add((given["path"], digest))
             if inputs.fingerprint(given, "")["digest"] != digest:
-                self.warn(f"{name} has changed since some runs read it, so their replays will differ")
+                self.warnings.add(f"{name} has changed since some runs read it, so their replays will differ")
 
 
 def _snapshot(run: RunRecords) -> Path:

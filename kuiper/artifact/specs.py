@@ -35,20 +35,17 @@ class Specs:
 
     Attributes:
         name: that of the job or study.
-        requirements: the packages that the spec requires, without those that it names by URL or path.
         specs: the content of each spec, by its name.
         sweep: the arguments that the spec needs, such as `+experiment=a,b`.
     """
 
     def __init__(self, runs: Sequence[RunRecords], study: StudyRecord | None, sources: Sources) -> None:
         self.name, self.runs = study.name if study else runs[0].name, runs
-        self._newest, self._study = runs[0], study
+        self._newest, self.study = runs[0], study
         self._sources, self._aliases = sources, sources.aliases
         self._stem = (recorded_spec(runs[0].job.paths) or Path("conf")).stem
         while f"{self._stem}.yml" in sources.files:  # Another study was submitted from the same file.
             self._stem += f"-{folder_name(self.name)}"
-        required = (read_json(runs[0].job.paths.setup) or {}).get("spec", {}).get("requirements") or ()
-        self.requirements = [each for each in required if not re.search(r"[/@:]|\.txt$", each)]
         self.specs: dict[str, dict[str, Any]] = {}
         self._cells = {run: cell_of(run, study) for run in runs}
         folders = {key: texts for key, texts in (study.axes if study else {}).items() if _is_folder_axis(key, runs[0])}
@@ -60,7 +57,7 @@ class Specs:
         """Return the spec files whose settings were edited after the last submit, which may have reused all runs."""
         job = self._newest.job
         times = [path.stat().st_mtime for path in (job.paths.log_path / self.name).glob(display_names.FILE)]
-        submitted = max(job.created, self._study.submitted if self._study else 0, *times)
+        submitted = max(job.created, self.study.submitted if self.study else 0, *times)
         return [name for name in edited_files(job) if (job.project.folder / name).stat().st_mtime > submitted]
 
     def of_run(self, run: RunRecords) -> Files:
@@ -111,21 +108,20 @@ class Specs:
 
     def _add_settings(self, name: str, settings: Mapping[str, Any], header: str = "") -> None:
         text = (header + source.dump(settings)).encode()
-        if self._sources.files.setdefault(name, text) != text and header:
+        if self._sources.files.setdefault(name, text) != text:
             raise ConflictError(f"these studies used different versions of {name}", "write an archive for each")
-        self._sources.files[name] = text
         lost = [path for path, alias in self._aliases.paths.items() if str(path).count("${") > alias.count("${")]
         if lost or ENVIRONMENT in str(settings):
             what = lost[0] if lost else "oc.env"
-            self._sources.warn(f"{name} lacks the values that {what} had in each run, so only a replay repeats them")
+            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so only a replay repeats them")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""
         study, defaults = deepcopy(spec.get("study", {})), list[dict[str, str]]()
-        known = axis_values(self.runs, self._study)
+        known = axis_values(self.runs, self.study)
         for axis in (study.get("grid", {}), *study.get("together", ())):
             for key in (key for key in axis if key in RESERVED_KEYS):
-                texts = self._study.axes.get(key, []) if self._study else some(self._newest.job.cell, [key]).values()
+                texts = self.study.axes.get(key, []) if self.study else some(self._newest.job.cell, [key]).values()
                 values = {text: self._written(self._newest, known.get((key, text), text)) for text in texts}
                 names = [next((text for text in values if values[text] == value), "?") for value in axis[key]]
                 if names != short_values(axis[key]) and all(re.fullmatch(r"\w[\w.+=-]*", name) for name in names):
@@ -140,13 +136,13 @@ class Specs:
         run = runs[0]
         setup, text = read_json(run.job.paths.setup) or {}, read_kept(run.job.paths.spec).decode(errors="replace")
         if "experiment" in setup:
-            data = setup["spec"] | experiment_of(runs, self._study)
-            data |= {"job_name": self._study.name, "labels": {}} if self._study else {}
+            data = setup["spec"] | experiment_of(runs, self.study)
+            data |= {"job_name": self.study.name, "labels": {}} if self.study else {}
             data |= read_json(run.job.paths.log_path / data.get("job_name", "") / display_names.FILE) or {}
         else:
             data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
-                self._sources.warn(f"{name} lacks its overrides, which runs before 0.7.0 did not record")
+                self._sources.warnings.add(f"{name} lacks its overrides, which runs before 0.7.0 did not record")
         spec = some(data, _KEYS) | {"mode": run.job.mode}
         if isinstance(spec["job_conf"], dict):  # In the format of Oort's scripts it is a list.
             spec["job_conf"] = _without_site(spec["job_conf"]) | _trackers(run)

@@ -289,6 +289,24 @@ def test_a_search_and_reused_runs_give_the_same_table(author, tmp_path, monkeypa
         says("report", name)
 
 
+def test_a_reviewer_rebuilds_the_breakdown_of_a_searched_study(author, tmp_path, monkeypatch):
+    grid = {"aggregator": ["centered_clipping", "krum"], "attack": ["sign_flip", {"alie": {"z": 1.5}}], "num_byzantine": [0, 1, 2]}
+    search = {"space": {"aggregator.tau": [0.01, 10]}, "worst_over": "attack", "tune_on": {"num_byzantine": [1]}}
+    submitted("paper", {"validation": 0.2, "num_workers": 5, "steps": 2, "batch_size": 8}, study={"grid": grid, "search": search})
+    assert written("paper", tmp_path / "paper.zip")["warnings"] == [] and not traces(tmp_path / "paper.zip", ["marker"])
+    text = contents(tmp_path / "paper.zip")["README.md"].decode()
+    table, figure = (line.split()[1:] for line in text.splitlines() if "--worst-over attack" in line)
+
+    def rebuilt():
+        says(*table, "-o", "table.md")
+        says(*figure, "-o", "figure.png")
+        return Path("table.md").read_text(), Path("figure.png").read_bytes(), [job["job"]["job_name"] for job in kuiper.check("paper.yml")]
+
+    expected = rebuilt()
+    (unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch) / "kuiper-artifact.json").unlink()  # for `check`
+    assert rebuilt() == expected
+
+
 def archived(name, *keys):
     """Return the values of some keys in each job that the spec of an artifact describes."""
     written(name, "archive.zip")
