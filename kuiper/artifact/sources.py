@@ -144,7 +144,7 @@ class Sources:
 
     def _compare_graph(self, name: str, graph: Mapping[str, Any]) -> None:
         now = {**graph, "edges": None}
-        if read_edges(now, self.aliases.project, lambda *problem: None) and now["edges"] not in (None, graph["edges"]):
+        if read_edges(now, self.aliases.project, lambda *_, **__: None) and now["edges"] not in (None, graph["edges"]):
             self.warnings.add(f"{name} has changed since some runs read it, so only a replay repeats them")
 
     def _compare(self, name: str, given: Mapping[str, Any], digest: str) -> None:
