@@ -9,7 +9,6 @@ from statistics import stdev
 from typing import Any, TypeVar
 
 from kuiper._base.score import REJECTED, Score
-from kuiper._base.score.names import as_recorded
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
 from kuiper.analysis.clocks import TIMES, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width, seed_of
@@ -178,8 +177,7 @@ def entries(
     Raises:
         UsageError: no run has that score, or a group has several runs of one seed that differ in another axis.
     """
-    is_known = target or any(as_recorded(score.name, row) in row for row in runs.rows())
-    if not is_known and any(run.evaluations for run in runs):
+    if not target and any(run.evaluations for run in runs) and not any(score.name in row for row in runs.rows()):
         known = dict.fromkeys(
             name for row in runs.rows() for name, value in row.items() if isinstance(value, int | float)
         )
@@ -223,7 +221,7 @@ def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
     absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
     for run, row in zip(runs, runs.rows(), strict=True):
-        found = target.cost(run, x) if target else outcome(run, row.get(as_recorded(score.name, row), absent))
+        found = target.cost(run, x) if target else outcome(run, row.get(score.name, absent))
         yield runs.cell(run), seed_of(run), found
 
 

@@ -16,7 +16,6 @@ from kuiper._base.score.names import (
     TRAINING,
     TRAINING_LOSS,
     VALIDATION,
-    as_recorded,
     label_of,
     lower_is_better,
     name_fault,
@@ -87,8 +86,7 @@ def series(
     Raises:
         UsageError: the run has no such number.
     """
-    known = [name] if name in names(evaluations, ()) else names(evaluations, events)
-    if (name := as_recorded(name, known)) not in known:
+    if name not in names(evaluations, ()) and name not in (known := names(evaluations, events)):
         near = difflib.get_close_matches(name, known, 1)
         raise UsageError(
             f"no {name!r} is on record", f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"

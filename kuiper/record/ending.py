@@ -9,7 +9,7 @@ from numbers import Real
 from typing import Any, Protocol
 
 from kuiper._base.score import ACCURACY, Score
-from kuiper._base.score.names import NUMBERS, TRAINING_LOSS, VALIDATION, as_recorded, lower_is_better, read_target
+from kuiper._base.score.names import TRAINING_LOSS, VALIDATION, lower_is_better, read_target
 from kuiper.errors import SpecError
 
 
@@ -104,8 +104,6 @@ class Ending:
         self.first = max(self.first, step - 1)  # a restarted worker learns only now that a pause has passed
         if self.stop_at:
             self._of_step = _numbers({TRAINING_LOSS if name == "loss" else name: values[name] for name in values})
-            spelled = {name: as_recorded(name, self._of_step) for name in self.stop_at if name.startswith(2 * NUMBERS)}
-            self._of_step |= {name: self._of_step[each] for name, each in spelled.items() if each in self._of_step}
             self._recorded |= self._of_step.keys()
 
     def judge(self, step: int, scores: Mapping[str, Any]) -> None:

@@ -152,7 +152,6 @@ RESULTS = {
     "other weights": lambda model, old: (old.state_dict(), 0.25),
     "statistic": lambda model, old: ({"per_class": torch.ones(3), "confusion": np.eye(3), "loss": 0.25}, 6),
     "with prototypes": lambda model, old: (torch.ones(3, 8), 0.25),
-    "prefixed": lambda model, old: {"train_loss": 0.25},
     "other list": lambda model, old: (list(old.parameters()), 0.25),
     "other bias": lambda model, old: ({"last.bias": old.last.bias}, 0.25),
     "other module": lambda model, old: old,
@@ -194,10 +193,10 @@ def ticketed(model, batches):
     train(model, batches)
 
 
-def prefixed(model, batches, optimizer, step):
+def like_a_loader(model, batches, optimizer, step):
     batches.sampler.set_epoch(step)
     assert list(batches.dataset.targets) == [y for _, y in batches.dataset]
-    return {"train_loss": train(model, batches, optimizer), "train_step": step, "train_x": 1, "x": 2}
+    return train(model, batches, optimizer)
 
 
 def with_targets(kind):

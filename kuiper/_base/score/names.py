@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from kuiper._base.score import CLIENT_MEANS, REJECTED, Score
@@ -139,10 +139,3 @@ def is_from(name: str, entry: str) -> bool:
 def label_of(name: str) -> str:
     """Return a metric's name as it is shown on an axis: `macro F1` for `macro_f1`."""
     return " ".join(word.upper() if word in ("f1", "auc", "fid") else word for word in name.split("_"))
-
-
-def as_recorded(name: str, known: Container[str]) -> str:
-    """Return the spelling of a name in a record. Up to 0.7.0, a returned `train_x` was recorded as `train_train_x`."""
-    short = name.replace(2 * NUMBERS, NUMBERS, 1)
-    spellings = name, NUMBERS + name, TRAINING_LOSS if short == f"{NUMBERS}loss" else short
-    return next((each for each in spellings if each in known), name) if name.startswith(NUMBERS) else name

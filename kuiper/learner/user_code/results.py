@@ -12,7 +12,6 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
-from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import same_values
 from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, STEPS, TRAIN_STEP
 from kuiper.boundary.state import leaves_by_path
@@ -66,8 +65,6 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         weights = {name: items.pop(name) for name in module.state_dict() if name in items}
         if name := _foreign_tensor(weights, module, before or {}):
             warn_once(module, f"{key}: it returns {name}, which is not the model's and is not sent; {_LOAD}")
-    if key in STEPS:
-        items = {_without_prefix(name, items): value for name, value in items.items()}
     for name, value in items.items() if key == EVALUATE else ():
         with suppress(TypeError, ValueError, RuntimeError):  # A score may also be an array of one value, or a text.
             items[name] = float(value.item() if hasattr(value, "item") else value)
@@ -80,12 +77,6 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         text = f"it returns {_described(items[name])} as {name}, which is neither recorded nor sent"
         warn_once(module, f"{key}: {text}; return one number per name")
     return numbers
-
-
-def _without_prefix(name: Any, items: Mapping[Any, Any]) -> Any:
-    """Return `loss` for a number named `train_loss`, unless both were returned. The record adds the prefix again."""
-    short = str(name).removeprefix(NUMBERS)
-    return short if short not in ("", "clock", *items) and is_number(items[name]) else name
 
 
 def _described(value: Any) -> str:
@@ -123,7 +114,7 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
             )
         warn_once(module, f"local_update: {text}, which is not sent with the model; to send it, put it in `upload`")
     is_one_float = len(unnamed) == 1 and is_number(unnamed[0]) and torch.as_tensor(unnamed[0]).is_floating_point()
-    if is_one_float and named.keys().isdisjoint(("loss", f"{NUMBERS}loss")):
+    if is_one_float and "loss" not in named:
         announce_once(module, f"local_update: the number in its result is taken as the loss; otherwise {_NAME_THEM}")
         return named | {"loss": unnamed[0]}
     if unnamed:

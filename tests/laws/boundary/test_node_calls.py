@@ -11,8 +11,6 @@ import torch
 from torch.nn import functional as F
 from torch.utils.data import DataLoader, Subset
 
-from kuiper._base.score import ACCURACY
-from kuiper.analysis.measures import series
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -264,13 +262,7 @@ def test_targets_are_poisoned_like_the_samples(tmp_path):
     assert list(data.targets) == [y for _, y in data] != list(local_data(tmp_path, "", **conf).targets)
 
 
-def test_the_prefix_of_a_number_is_not_doubled_and_its_released_name_still_works(tmp_path):
-    steps = events(run(tmp_path, {"local_update": own("prefixed"), "stop_at": {"train_train_step": {"at_least": 2}}}), "step")
-    assert [steps[-1][name] for name in ("train_step", "train_train_x", "train_x")] == [2, 1, 2]
-    assert series("train_train_loss", ACCURACY, [], steps).values == tuple(each["loss"] for each in steps)
-
-
-@pytest.mark.parametrize("conf", [{}, {"local_update": own("prefixed")}])
+@pytest.mark.parametrize("conf", [{}, {"local_update": own("like_a_loader")}])
 @pytest.mark.parametrize("local", ["local_steps", "local_epochs"])
 def test_gossip_with_local_training_counts_in_rounds_or_steps(local, conf, tmp_path, caplog):
     conf = PEERS | conf | {"algorithm": {"d_psgd": {local: 2}}, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}}
