@@ -1,4 +1,5 @@
 # Three aggregators under three attacks, with three seeds each: 27 jobs, a few seconds each.
+# These attacks are too weak to rank the aggregators; `init --from defence` writes a study that can.
 job_name: rules
 mode: simulate
 study:

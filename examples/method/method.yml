@@ -10,7 +10,7 @@ study:
     - local_update: [null, {_target_: method.client}]
       aggregator: [average, {_target_: method.clipped_mean}]
   grid:
-    attack: [none, {gaussian: {scale: 3}}]
+    attack: [none, {gaussian: {scale: 3}}]    # a weak attack; to claim robustness, use those of `init --from defence`
     seed: [1, 2]
   search:
     space: {optimizer.lr: {log: [0.1, 3]}}

@@ -74,7 +74,7 @@ def init(
     source: Annotated[
         str | None,
         typer.Option(
-            "--from", metavar="NAME", help="simulation, study, method, or the name of any example or shipped spec."
+            "--from", metavar="NAME", help="simulation, study, method, defence, or any example or shipped spec."
         ),
     ] = None,
 ) -> None:
@@ -83,8 +83,9 @@ def init(
     The spec is for a cluster, or with --local N for this machine. The job is named after the file.
 
     With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
-    client's step and an aggregator, and its spec compares them with FedAvg. Other names copy an example, such as moon,
-    or a shipped spec, such as d_psgd. No file is overwritten.
+    client's step and an aggregator, and its spec compares them with FedAvg. `defence` writes an aggregator and a study
+    of it under strong attacks. Other names copy an example, such as moon, or a shipped spec, such as d_psgd.
+    No file is overwritten.
 
     `logs/` is added to .gitignore.
     """

@@ -394,6 +394,18 @@ def test_method(tmp_path):
     job.assert_saved(server.state_dict())
 
 
+DEFENCE = ["~study", "num_byzantine=6", "attack={ipm: {eps: 10}}", "aggregator={_target_: defence.clip_to_median, tau: 0.1}"]
+
+
+def test_defence(tmp_path):
+    job = Job("defence", tmp_path / "mine", DEFENCE)
+    updates = torch.tensor([[0.0, 0.0], [3.0, 4.0], [-0.3, -0.4]])
+    assert job.code.clip_to_median(updates + 1, 1, tau=1).tolist() == pytest.approx([1 + 0.3 / 3, 1 + 0.4 / 3])
+    assert job.code.clip_to_median(torch.cat([updates, torch.tensor([[torch.nan, torch.inf]])]), 1).isfinite().all()
+    untuned = Job("defence", tmp_path / "untuned", [*DEFENCE[:-1], "aggregator={centered_clipping: {tau: 10}}"])
+    assert untuned.scores["top_1"] < 20 and job.scores["top_1"] > 50
+
+
 def test_gan(tmp_path):
     job = Job("gan", tmp_path, FEDERATED)
     server = initial(job.code.GAN, shape=DIGITS["shape"])
@@ -531,7 +543,7 @@ def shipped(name, folder):
     if name == "README":  # It inherits the model and the length.
         written |= yaml.safe_load((folder / "conf.yml").read_text())
     overrides = [f"allow={[*written['allow'], 'tests.laws']}", *BATCH_NORM] if written["job_conf"]["model"] == "mlp" else []
-    return spec, overrides + {"method": TEMPLATE, "README": ["optimizer.lr=0.1"]}.get(name, []), "rounds" if "rounds" in written["job_conf"] else "steps"
+    return spec, overrides + {"method": TEMPLATE, "defence": DEFENCE, "README": ["optimizer.lr=0.1"]}.get(name, []), "rounds" if "rounds" in written["job_conf"] else "steps"
 
 
 @pytest.mark.parametrize("name", ["README", "method"])

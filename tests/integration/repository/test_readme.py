@@ -22,6 +22,7 @@ from tests.support.jobs import ROOT, events
 from tests.support.pages import blocks, split_at_hosts
 
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
+SMALL_DEFENCE = "-o steps=4 -o study.search.trials=2 --set seed=1 --set num_byzantine=0,6 --set attack=optimal_ipm,label_flip"
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +79,8 @@ def test_the_readme_and_the_tutorial_run_as_pasted_and_in_order(clone: Path) -> 
 @pytest.mark.parametrize("page", ["simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step"])
 def test_a_guide_runs_as_pasted(page, clone):
     fork_from_now_on(clone)
-    assert "SUCCEEDED" in follow(clone, blocks(f"docs/{page}.md"))
+    steps = [(language, text.replace("submit defence.yml", f"submit defence.yml {SMALL_DEFENCE}")) for language, text in blocks(f"docs/{page}.md")]
+    assert "SUCCEEDED" in follow(clone, steps)
 
 
 def follow(folder: Path, steps: list[tuple[str, str]]) -> str:

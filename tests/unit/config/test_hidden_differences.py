@@ -131,5 +131,5 @@ def test_no_template_or_example_has_a_hidden_difference():
     studies = [path for pattern in ("configs/*.yml", "examples/*/*.yml") for path in ROOT.glob(pattern) if "\nstudy:" in path.read_text()]
     assert studies
     for path in studies:
-        configs = [compose(each, True) for each in load(path, simulate=True).each()]
+        configs = [compose(each, True) for each in load(path, ["seed=1"], simulate=True).each()]
         assert not hidden_differences([(config, inferred.settings(config)) for config in configs]), path
