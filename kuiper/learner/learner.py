@@ -252,9 +252,14 @@ class Learner:
     def evaluate_all(self, models: Iterable[torch.Tensor]) -> list[dict[str, Any]]:
         """Return `evaluate` of each of some models (d,)."""
         if isinstance(self.data, ClientData) and not self.data.has_test_set:  # Its tasks are those of the clients.
-            return [self.evaluate(theta) for theta in models]
-        tasks = [Task(partial(self.evaluate, theta), [0]) for theta in models]
-        return list(scoring_pool(self.model).map("scores of models", tasks))
+            return self._evaluate_each(models)
+        pool, kind, thetas = scoring_pool(self.model), "scores of models", list(models)
+        groups = [thetas[part] for part in pool.split(kind, len(thetas))]
+        tasks = [Task(partial(self._evaluate_each, group), [0], len(group)) for group in groups]
+        return [scores for group in pool.map(kind, tasks) for scores in group]
+
+    def _evaluate_each(self, models: Iterable[torch.Tensor]) -> list[dict[str, Any]]:
+        return [self.evaluate(theta) for theta in models]
 
     def evaluate_client(self, theta: torch.Tensor, client: int) -> dict[str, Any]:
         """Return the scores of a whole model on the `client_dataset` of a client that this process hosts."""
