@@ -104,6 +104,16 @@ def check_tune_on(spec: Spec) -> None:
         return
     labels = {cell.name: cell.labels for cell in study.cells}
     for method in planned_methods(study).values():
+        attackers = {labels[cell].get("num_byzantine") for cell in method.tuning_cells()}
+        if (
+            study.unattacked
+            and "0" in study.search.tune_on.get("num_byzantine", ())
+            and attackers
+            and "0" not in attackers
+        ):
+            message = "names zero attackers, and each attack is tuned apart from the jobs without one"
+            remedy = "write `worst_over: attack` to choose one value for all attacks"
+            raise InvalidSpec([Problem(spec.location(*AT, "tune_on"), "study.search.tune_on", message, remedy)])
         untried = study.search.space.keys() - {key for cell in method.tuning_cells() for key in labels[cell]}
         for cell in method.cells[min(method.cells)]:
             if keys := untried & labels[cell].keys():

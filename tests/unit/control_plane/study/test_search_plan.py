@@ -93,6 +93,14 @@ def test_runs_are_counted_without_skipped_and_repeated_cells(search, runs):
     assert planned_runs(spec(grid, TAU | RATE, worst_over="attack", **search).study) == runs
 
 
+def test_tuning_on_zero_attackers_never_tunes_under_attack():
+    grid, tune_on = {"attack": ["alie", "ipm"], "num_byzantine": [0, 3]}, {"num_byzantine": [0]}
+    with pytest.raises(SpecError, match="worst_over: attack"):
+        spec(grid, RATE, tune_on=tune_on)
+    [method] = planned_methods(spec(grid, RATE, tune_on=tune_on, worst_over="attack").study).values()
+    assert ["num_byzantine=0" in cell for cell in method.tuning_cells()] == [True, True]
+
+
 def test_an_option_takes_its_key_out_of_tune_on():
     assert not spec({"seed": [1, 2]}, RATE, options=["seed=2"], tune_on={"seed": [1]}).study.search.tune_on
 
