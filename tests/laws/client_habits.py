@@ -269,3 +269,14 @@ class Noisy(Dataset):
 
 def noisy(kind):
     return Noisy(kind), Noisy(kind)
+
+
+def edits_dataset(model, batches, step, way):
+    data = getattr(copy, way, lambda same: same)(batches.dataset)
+    if step == 3 and way == "in place":
+        data.targets[:] = 2 - data.targets
+    elif step == 3 and way == "transform":
+        data.transform = torch.neg
+    elif step == 3:
+        data.targets = [y if way == "cache" else 2 - y for _, y in data]
+    train(model, batches, None)

@@ -145,6 +145,8 @@ class NodeCalls:
         finally:
             self._is_entered, self._owner = False, None
             changes = objects.changes(thorough=self._count <= SAMPLE_EVERY, undo=True)
+            edited = local_data.take_edits()
+        local_data.refuse_edits(edited)
         for function in self.functions.values():
             function.require_unchanged()
         if node is not None and stores:

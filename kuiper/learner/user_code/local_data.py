@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
@@ -29,6 +30,8 @@ from kuiper.learner.batches import Augmentation, Batches
 
 _FETCHERS = "torch.utils.data._utils.fetch"
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
+_LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
+_MAYBE_EDITED: set[LocalData] = set()
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
@@ -54,7 +57,21 @@ class LocalData(torch.utils.data.Dataset[Any]):
         """The class of each sample, on the CPU."""
         if self._labels is None:
             raise AttributeError("`targets` needs one class per sample; read the targets from the samples instead")
+        _MAYBE_EDITED.add(self)
         return self._labels()
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in _LABELS + _TRANSFORMS:
+            _MAYBE_EDITED.add(self)
+        super().__setattr__(name, value)
+
+    def _edited(self) -> list[str]:
+        own = {name: value for name, value in vars(self).items() if value is not None}
+        edited = [name for name in _TRANSFORMS if name in own]
+        for name in own.keys() & _LABELS:
+            if self._labels and torch.as_tensor(own[name]).tolist() != torch.as_tensor(self._labels()).tolist():
+                edited.append(name)
+        return edited
 
     def __len__(self) -> int:
         return self._length
@@ -88,7 +105,7 @@ class LocalData(torch.utils.data.Dataset[Any]):
         """
         self._require_cpu()
         with suppress(pickle.PicklingError, AttributeError, TypeError):
-            return _unpickled, (pickle.dumps(self._read), self._length)
+            return _unpickled, (pickle.dumps((self._read, self._labels() if self._labels else None)), self._length)
         return pickle.loads, (pickle.dumps(cloned(self._read(range(self._length)))),)
 
     def _require_cpu(self) -> None:
@@ -96,8 +113,22 @@ class LocalData(torch.utils.data.Dataset[Any]):
             raise RuntimeError(f"a node's samples are on the GPU, which workers cannot use; {_ON_GPU}")
 
 
-def _unpickled(reader: bytes, length: int) -> LocalData:
-    return LocalData(pickle.loads(reader), length, "cpu")
+def _unpickled(pickled: bytes, length: int) -> LocalData:
+    reader, labels = pickle.loads(pickled)
+    return LocalData(reader, length, "cpu", None if labels is None else partial(deepcopy, labels))
+
+
+def take_edits() -> list[str]:
+    """Return the labels and transforms that the user's code has changed since the last call. Samples ignore them."""
+    touched = list(_MAYBE_EDITED)
+    _MAYBE_EDITED.clear()
+    return [name for data in touched for name in data._edited()]
+
+
+def refuse_edits(names: Sequence[str]) -> None:
+    if names:
+        remedy = "change each batch instead, or wrap the dataset in one of your own"
+        raise JobFailed(f"a call changes `{names[0]}` of a node's dataset, which its samples ignore", remedy)
 
 
 @dataclass

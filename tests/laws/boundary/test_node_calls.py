@@ -256,6 +256,16 @@ def test_targets_are_attacked_and_have_the_type_of_the_users_own(kind, tmp_path)
     assert type(data.targets).__name__ == kind and list(data.targets) == [2, 1, 0, 2, 1, 0]
 
 
+@pytest.mark.parametrize("way", ["in place", "copy", "deepcopy", "transform"])
+def test_an_edit_of_the_dataset_that_samples_would_ignore_stops_the_job(way, tmp_path):
+    with pytest.raises(JobFailed, match="`transform`" if way == "transform" else "`targets`"):
+        run(tmp_path, {"local_update": own("edits_dataset", way=way)})
+
+
+def test_code_may_store_the_true_labels_as_targets(tmp_path):
+    assert last_loss(run(tmp_path, {"local_update": own("edits_dataset", way="cache")})) == plain_loop("train")
+
+
 def test_targets_are_poisoned_like_the_samples(tmp_path):
     conf = {"dataset": "digits", "partition": "iid"}
     data = local_data(tmp_path, "", **conf, attack="backdoor", num_byzantine=1, byzantine=[1], f=0)
