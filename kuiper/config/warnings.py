@@ -19,6 +19,12 @@ def warnings(conf: Conf) -> list[str]:
             f"dataset.client is {dataset['client']}, but partition {partition['_name_']} mixes the rows of all "
             "clients; write `partition: natural` to give each node one client"
         )
+    algorithm, momentum = conf["algorithm"], conf["optimizer"].get("momentum")
+    if algorithm["_target_"] == "kuiper.algorithms.gossip.QuasiGlobal" and algorithm.get("beta") and momentum:
+        found.append(
+            f"optimizer.momentum is {momentum}, and acts on top of algorithm.beta, so momentum is applied twice; "
+            "for the paper's QG-DSGDm, use an optimizer without momentum"
+        )
     shard, size = smallest_shard(conf), conf["batch_size"]
     if shard is not None and size > shard:
         found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")
