@@ -280,3 +280,13 @@ def edits_dataset(model, batches, step, way):
     elif step == 3:
         data.targets = [y if way == "cache" else 2 - y for _, y in data]
     train(model, batches, None)
+
+
+class KeptLoader:
+    def __init__(self, keeps=True):
+        self.keeps, self.loader = keeps, None
+
+    def __call__(self, model, batches):
+        if self.loader is None or not self.keeps:
+            self.loader = batches
+        train(model, self.loader)

@@ -74,7 +74,8 @@ def read_result(key: str, result: Any, module: nn.Module, before: Mapping[str, T
         raise SpecError(f"it returns {_described(loss)} as the loss", remedy, key=key)
     numbers = {name: value for name, value in items.items() if is_number(value)}
     for name in (name for name, value in items.items() if name not in numbers and value is not None):
-        text = f"it returns {_described(items[name])} as {name}, which is neither recorded nor sent"
+        what = _described(items[name]) if isinstance(items[name], Tensor) else f"a {type(items[name]).__name__}"
+        text = f"it returns {what} as {name}, which is neither recorded nor sent"
         warn_once(module, f"{key}: {text}; return one number per name")
     return numbers
 

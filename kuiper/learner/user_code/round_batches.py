@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableMapping
 from functools import cached_property, partial
 from itertools import starmap
 from typing import Any
@@ -41,6 +41,12 @@ class RoundBatches(LoaderLike):
             return starmap(whole_batch, next(batches.walks(np.array([node]), numbers)))
 
         return cls(read, len(numbers), batches.batch_size, partial(local_data.of_node, batches, node, step))
+
+    def in_loader_of(self, node: int, loaders: MutableMapping[int, RoundBatches]) -> RoundBatches:
+        """Return the object that a node got in earlier calls, with these batches. A client may keep its loader."""
+        loader = loaders.setdefault(node, self)
+        loader.__dict__ = self.__dict__
+        return loader
 
     @cached_property
     def dataset(self) -> Any:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain, islice, repeat
 from typing import Any
+from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
@@ -377,6 +378,7 @@ class UserUpdate(UserStep):
         self.make_optimizer, self.max_norm, self.keeps_optimizer = make_optimizer, max_norm, False
         self._counts, self._batch_size = (1, 0), 1
         self._reads_dataset = False
+        self._loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
 
     def expect(self, batches: int, fine_tune_batches: int, batch_size: int) -> None:
         """Before the trial, take the number of batches in a round and in a call that fine-tunes, and their size."""
@@ -404,7 +406,7 @@ class UserUpdate(UserStep):
     def _update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None) -> Tensor | None:
         self._arguments["optimizer"] = optimizer
         try:
-            return self._train(batches)
+            return self._train(batches.in_loader_of(self._arguments["node"], self._loaders))
         finally:
             self._arguments["optimizer"] = None
             self._flags.restore()

@@ -30,7 +30,7 @@ def attack(key: str, job_conf: Conf, allow: Sequence[str]) -> Callable[..., Any]
     conf, seed = job_conf[key], job_conf["seed"]
     target = factory(conf, allow)
     if not is_users(conf):
-        if not inline.is_inline(trigger := target.keywords.get("trigger")):
+        if not inline.is_inline(trigger := target.keywords.get("trigger") or {}):
             return target
         make, remedy = factory({**trigger, "_inline_": True}, allow), "all attackers and the tests share one trigger"
         return partial(

@@ -115,13 +115,15 @@ class _Loop:
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
         self._arguments: dict[str, Any] = {}
+        self._loaders: dict[int, RoundBatches] = {}
 
     def step(self, number: int, numbers: range) -> None:
         self._module.zero_grad()
         DerivedWeights(self._module).recompute(with_grad=not self._updates)
         if self._updates:
             self._begin(number, numbers.start)
-            self._call(RoundBatches.of_node(self._batches, self._node, number, numbers))
+            batches = RoundBatches.of_node(self._batches, self._node, number, numbers)
+            self._call(batches.in_loader_of(self._node, self._loaders))
             return
         [batch], count = next(self._batches.walks(np.array([self._node]), numbers)), self._conf["grad_accumulation"]
         if number == 1 or not self._in_one_round:

@@ -262,6 +262,13 @@ def test_an_edit_of_the_dataset_that_samples_would_ignore_stops_the_job(way, tmp
         run(tmp_path, {"local_update": own("edits_dataset", way=way)})
 
 
+@pytest.mark.parametrize("pool", [None, 2])
+def test_a_loader_that_a_client_keeps_yields_new_batches_in_each_round(pool, tmp_path):
+    (other := tmp_path / "other").mkdir()
+    kept = run(tmp_path, {"batch_size": 2, "pool": pool, "local_update": own("KeptLoader")})
+    assert last_loss(kept) == last_loss(run(other, {"batch_size": 2, "local_update": own("KeptLoader", keeps=False)}))
+
+
 def test_code_may_store_the_true_labels_as_targets(tmp_path):
     assert last_loss(run(tmp_path, {"local_update": own("edits_dataset", way="cache")})) == plain_loop("train")
 
