@@ -210,11 +210,17 @@ class Adversary:
     ) -> torch.Tensor:
         """Rows of one peer's neighbours; the peer's own row (d,) comes first, and counts as an honest one.
 
-        Nothing is kept: which receivers share a process must not matter.
+        Nothing is kept: which receivers share a process must not matter. In an all-gather, the receiver is one of the
+        senders and counts once. An attack on `gather` then gets the same order at all receivers.
         """
-        own_and_rows = torch.cat([own[None], rows])
-        nodes, model = np.concatenate([[-1], senders]), self._models.get(receiver)
-        return self.replaced(nodes, own_and_rows, {}, None, step, receiver=receiver, model=model)[1:]
+        model, is_own = self._models.get(receiver), senders == receiver
+        attacked = partial(self.replaced, state={}, step=None, draw=step, receiver=receiver, model=model)
+        if is_own.any() and self.acts_on == "gather" and "across" not in self.takes:
+            return attacked(senders, rows.clone())
+        if is_own.any() and receiver not in self.byzantine:
+            order = np.argsort(~is_own, kind="stable")
+            return attacked(senders[order], rows[order.tolist()])[order.argsort().tolist()]
+        return attacked(np.concatenate([[-1], senders]), torch.cat([own[None], rows]))[1:]
 
     def replaced(
         self,

@@ -32,7 +32,7 @@ def forged(vector, model, step):
 
 
 def on_gather(honest, count, model, step):
-    return forged(honest.amax(0), model, step).expand(count, -1)
+    return forged(honest.mean(0), model, step).expand(count, -1)
 
 
 def on_rows(rows, model, step):

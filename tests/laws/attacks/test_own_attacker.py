@@ -62,7 +62,7 @@ def plain_loop(attack, scale=1, aggregate=lambda rows: rows.mean(0)):
             own.projected(local, [batch], torch.optim.SGD(local.parameters(), own.LR), poisons)
             rows.append((parameters_to_vector(local.parameters()).detach() - start) / scale)
         if attack in ATTACKS:
-            rows[0] = own.forged(rows[0] if attack == "rows" else torch.stack(rows[1:]).amax(0), start, step)
+            rows[0] = own.forged(rows[0] if attack == "rows" else torch.stack(rows[1:]).mean(0), start, step)
         elif attack == "ascent":
             rows[0] = -rows[0]
         vector_to_parameters(start + scale * aggregate(torch.stack(rows)), model.parameters())
@@ -74,6 +74,12 @@ def plain_loop(attack, scale=1, aggregate=lambda rows: rows.mean(0)):
 def test_an_attack_with_model_and_step_equals_a_plain_loop(name, kind, tmp_path):
     job, scale = JOBS[name]
     assert last_scores(tmp_path, job | {"attack": ATTACKS[kind]})["loss"] == pytest.approx(plain_loop(kind, scale)[0], rel=1e-5)
+
+
+def test_an_attack_on_neighbours_counts_the_receiver_of_an_all_gather_once(tmp_path):
+    job, scale = JOBS["collectives"]
+    scores = last_scores(tmp_path, job | {"attack": mine(own.on_gather, _acts_on_="neighbours")})
+    assert scores["loss"] == pytest.approx(plain_loop("gather", scale)[0], rel=1e-5)
 
 
 def test_the_attacks_rule_has_the_order_of_its_model(tmp_path):
