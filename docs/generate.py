@@ -101,7 +101,7 @@ def choices_table(group: str) -> str:
             own, parameters = [one for one in own if _parameter(one) not in of_fedavg], ["those of `fedavg`"]
         parameters += [f"`{one}`" if shared.get(one.name) == one.values else _parameter(one) for one in own]
         rows.append([name, "<br>".join([choice.about, *facts]), "<br>".join(parameters)])
-    common = [table(["Common parameter", "Values"], [[f"`{name}`", values] for name, values in shared.items()])]
+    common = ["Common parameters:", "\n".join(f"- `{name}`: {values}" for name, values in sorted(shared.items()))]
     return "\n\n".join([table(["Name", "Description", "Parameters"], rows), *(common if shared else [])])
 
 

@@ -97,6 +97,11 @@ class Entry:
     untried: int = 0
 
     @property
+    def met(self) -> tuple[str, ...]:
+        """`worst_of`, in which an entry without attackers has met the attack `none`."""
+        return self.worst_of or ("none",)
+
+    @property
     def like_best(self) -> bool:
         """True if the entry is not the best, and a test found no significant difference from the best."""
         return not self.best and self.p_value is not None and self.p_value >= LEVEL
@@ -249,8 +254,8 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     case that lacks a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by
     `stop_at`, because that entry might be the best.
     """
-    most = len({value for entry in column for value in entry.worst_of})
-    able = [entry for entry in column if entry.may_win and len(entry.worst_of) == most]
+    most = len({value for entry in column for value in entry.met})
+    able = [entry for entry in column if entry.may_win and len(entry.met) == most]
     if not able or len(column) == 1 or any(entry.unmeasured or entry._cut_at_target for entry in column):
         return
     able.sort(key=lambda entry: -entry.count)  # Of equal means, the one with most seeds allows most tests.

@@ -318,13 +318,13 @@ def table(
     for column in made.column_values:
         there = {row: found[row, column] for row in made.row_values if (row, column) in found}
         mark_best(list(there.values()), score)
-        most = len({value for entry in there.values() for value in entry.worst_of})
+        most = len({value for entry in there.values() for value in entry.met})
         notes += [
             f"{made.entry_name(row, column)} was run with {names.key(worst_over or '')} "
-            f"{' and '.join(names.value(worst_over or '', each) for each in entry.worst_of)} only, "
+            f"{' and '.join(names.value(worst_over or '', each) for each in entry.met)} only, "
             "and is not compared in that column."
             for row, entry in there.items()
-            if 0 < len(entry.worst_of) < most
+            if len(entry.met) < most
         ]
     return made
 

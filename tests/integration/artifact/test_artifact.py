@@ -470,3 +470,12 @@ def test_a_dataset_below_a_variable_is_asked_for_and_then_found(author, tmp_path
         shutil.copy(author.parent / path.name, path)
     submit_as_the_readme_says()
     assert results("paper") == expected
+
+
+def test_an_archived_study_with_skipped_cells_has_the_same_jobs(author):
+    grid = {"attack": ["sign_flip", "ipm"], "num_byzantine": [0, 1, 2]}
+    submitted("paper", {"num_workers": 4, "aggregator": "median"}, study={"grid": grid})
+    assert sorted(archived("paper", "num_byzantine")) == [(0,), (1,), (1,)]
+    said = says("plot", "paper", "--x", "num_byzantine", "--worst-over", "attack", "--json")
+    points = json.loads(said.stdout)["points"]
+    assert [(point["num_byzantine"], point["worst"] in grid["attack"]) for point in points] == [("0", False), ("1", True)]

@@ -43,8 +43,8 @@ JOBS = {
 ATTACKS = {"gather": mine(own.on_gather), "rows": mine(own.on_rows, _acts_on_="rows")}
 
 
-def backdoor(trigger=mine(own.blend), **keys):
-    return {"attack": {"backdoor": {"target": 2, "fraction": 1.0, "trigger": trigger, **keys}}}
+def backdoor(trigger=None, **keys):
+    return {"attack": {"backdoor": {"target": 2, "fraction": 1.0, "trigger": mine(own.blend) if trigger is None else trigger, **keys}}}
 
 
 def last_scores(folder, conf):

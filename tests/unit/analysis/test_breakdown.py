@@ -20,8 +20,7 @@ from kuiper.analysis.study import Runs, compared
 from kuiper.analysis.style import Width
 from kuiper.cluster.runs.studies import of_spec
 from kuiper.errors import UsageError
-from tests.unit.analysis.test_tables import write_run
-from tests.unit.spec.test_studies import spec
+from tests.support.small_studies import spec, write_run
 
 GRID = {"aggregator": ["bulyan", "median"], "attack": [{"alie": {"z": 1.5}}, "ipm"], "num_byzantine": [0, 1, 3]}
 ATTACKS = {"alie.1.5": {"_name_": "alie", "z": 1.5}, "ipm": {"_name_": "ipm"}, "none": {"_name_": "none"}}

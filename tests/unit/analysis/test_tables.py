@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import itertools
 import json
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +13,6 @@ from typing import Any
 import numpy as np
 import pytest
 import scipy.stats
-import yaml
 
 from kuiper.analysis import tables, tuning
 from kuiper.analysis.figure import plot
@@ -24,25 +22,11 @@ from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
 from kuiper.analysis.study import Runs, compared, load
 from kuiper.errors import UsageError
-from kuiper.record import Recorder
 from kuiper.results.display_names import DisplayNames
+from tests.support.small_studies import write_run
 
-HEADER = {"data_set": "digits", "model": "mlp", "sample_mode": "all", "gradient_policy": "average", "task": "cv"}
 NOISE = {1: 0.0, 2: 0.5, 3: -0.25, 4: 0.125}
 """By seed, the same for every method: pairs differ less than seeds."""
-
-
-def write_run(folder: Path, conf: Mapping[str, Any], state: str = "SUCCEEDED", diverged: bool = False, **scores: float) -> Path:
-    """A run directory with two evaluations, the first of 10 %."""
-    (folder / "ps").mkdir(parents=True)
-    with Recorder(folder / "ps", "ps", HEADER) as recorder:
-        recorder.step(1, bytes_in=10, bytes_out=5, loss=2.0)
-        recorder.evaluation(0, 0.0, 2.0, top_1=10.0)
-        recorder.evaluation(20, 4.0, math.nan if diverged else 0.5, **scores)
-    conf = {"algorithm": {"_name_": "parameter_server"}, **conf}
-    (folder / "config.yaml").write_text(yaml.safe_dump({"job": {"job_name": "job", "run_id": folder.name}, "conf": conf}))
-    (folder / "job.json").write_text(json.dumps({"final": {"state": state}}))
-    return folder
 
 
 def study(folder: Path, axes: Mapping[str, list[str]], about: Callable[[Mapping[str, str]], dict[str, Any]], **more: Any) -> Runs:

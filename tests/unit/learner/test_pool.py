@@ -227,7 +227,7 @@ def test_a_pool_grows_and_shrinks_by_the_peak_that_its_first_workers_reach(monke
     pool = Pool(context, lambda peak, _: 2 if peak > large else 4 if peak else 64, False, print)
     for size, count in [(1, 4), (large, 2)]:
         pids = set(pool.map(f"{size} bytes", [Task(partial(fill, size))] * (2 * count + 1)))
-        assert len(pids - {os.getpid()}) == len(pool._workers) == count
+        assert len(pids - {os.getpid()}) == len(pool._workers) == count, pool._obstacle
     pool.close()
 
 

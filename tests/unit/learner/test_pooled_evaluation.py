@@ -2,7 +2,7 @@
 
 import copy
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 
 import pytest
 import torch
@@ -74,11 +74,10 @@ def pooled(module, processes, **how):
 
 
 @pytest.mark.parametrize("name", MODELS)
-def test_scores_statistics_and_output_are_those_of_one_process(name, monkeypatch, capfd):
+def test_scores_statistics_and_output_are_those_of_one_process(name, capfd):
     middle, shared = MODELS[name]
     alone = learner(Net(middle), DATA)
-    monkeypatch.setattr(sys, "stdout", sys.__stdout__)
-    with pooled(Net(middle), 2) as ours:
+    with open(1, "w", closefd=False) as stdout, redirect_stdout(stdout), pooled(Net(middle), 2) as ours:
         for theta in points(ours.size, 3):
             results = [(each.evaluate(theta), sys.stdout.flush(), capfd.readouterr().out) for each in (ours, alone)]
             assert results[0] == results[1]

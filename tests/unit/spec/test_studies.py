@@ -5,29 +5,17 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
-import yaml
 
 from kuiper.analysis.study import _parsed
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.studies import StudyRecord
-from kuiper.config.load import load
 from kuiper.spec.job import Spec
 from kuiper.spec.schema import InvalidSpec
 from kuiper.spec.study import Axis, Study, folder_name, laid, short_values
-
-CONF = {"algorithm": "parameter_server", "num_workers": 10, "dataset": "iris", "model": "softmax", "steps": 5, "batch_size": 8,
-        "optimizer": {"sgd": {"lr": 0.5, "momentum": 0.9}}}
-
-
-def spec(folder: Path, study: Any, *options: str, axes: tuple[str, ...] = (), **conf: Any) -> Spec:
-    path = folder / "conf.yml"
-    path.write_text(yaml.safe_dump({"job_name": "s", "mode": "simulate", "log_path": str(folder), "study": study,
-                                    "job_conf": CONF | conf}, sort_keys=False))
-    return load(path, options, axes=axes)
+from tests.support.small_studies import spec
 
 
 def names(of: Spec) -> list[str]:

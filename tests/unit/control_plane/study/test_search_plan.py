@@ -28,17 +28,17 @@ class Plain:
 
 @pytest.fixture(autouse=True)
 def project(tmp_path, monkeypatch):
-    (tmp_path / "rules.py").write_text(OWN)
+    (tmp_path / "searched_rules.py").write_text(OWN)
     monkeypatch.chdir(tmp_path)
 
 
 def spec(grid, space, conf=CONF, options=(), **search):
     study = {"grid": grid, "search": {"space": space, **search}}
-    return load({"job_name": "s", "mode": "simulate", "allow": ["rules"], "study": study, "job_conf": conf}, options)
+    return load({"job_name": "s", "mode": "simulate", "allow": ["searched_rules"], "study": study, "job_conf": conf}, options)
 
 
 def own(name):
-    return {"_target_": f"rules.{name}"}
+    return {"_target_": f"searched_rules.{name}"}
 
 
 @pytest.mark.parametrize(("rows", "taus", "note"), [
