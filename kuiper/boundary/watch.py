@@ -364,6 +364,10 @@ def _maps_file(array: np.ndarray) -> bool:
 
 def _position(file: io.IOBase) -> int | None:
     with suppress(OSError, ValueError):
+        if file.fileno() in (1, 2):  # A worker's standard output is passed on, and has a position of its own.
+            file.flush()
+            return None
+    with suppress(OSError, ValueError):
         return file.tell()
     return None
 

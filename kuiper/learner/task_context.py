@@ -55,7 +55,9 @@ class TaskContext:
         self._model, self._adversary, data = learner.model, learner.batches.adversary, learner.data
         samples = data.train_x, data.train_y, data.test_x, data.test_y, data.validation_x, data.validation_y
         parts = self._model, optimizer, peer_code, data, learner.batches.poisoning, *samples
-        self.inherited: Sequence[Any] = [each for each in parts if each is not None]
+        whole = getattr(learner, "whole", learner)
+        early = learner, whole, whole.pooled.engine  # Each would otherwise cost another fork of all workers.
+        self.inherited: Sequence[Any] = [each for each in (*parts, *early) if each is not None]
 
     def watch(self) -> Watch:
         model, batches, step = self._model, self._learner.batches, self._model.step

@@ -28,16 +28,16 @@ class Pooled:
     """
 
     def __init__(self, engine: Engine, model: FlatModel, unit: int) -> None:
-        self._engine, self._model, self.unit = engine, model, unit
+        self.engine, self._model, self.unit = engine, model, unit
 
     def gradients(self, thetas: Tensor, nodes: np.ndarray, number: int, rows: Tensor) -> np.ndarray:
         pool, parts = self._model.pool, self._split(GRADIENTS, thetas, rows, 1)
         if len(parts) < 2:
             with pool.timing(GRADIENTS, len(nodes)):
-                return self._engine.gradients(thetas, nodes, number, rows)
+                return self.engine.gradients(thetas, nodes, number, rows)
         out, tasks = pool.writable(rows), []
         for part in parts:
-            call = partial(self._engine.gradients, _of(thetas, part), nodes[part], number, out[part])
+            call = partial(self.engine.gradients, _of(thetas, part), nodes[part], number, out[part])
             tasks.append(Task(call, nodes[part].tolist(), len(nodes[part])))
         losses = np.concatenate(list(pool.map(GRADIENTS, tasks)))
         if out is not rows:
@@ -50,7 +50,7 @@ class Pooled:
         pool, parts = self._model.pool, self._split(UPDATES, theta, rows, len(numbers))
         if len(parts) < 2:
             with pool.timing(UPDATES, len(nodes) * len(numbers)):
-                return self._engine.updates(theta, nodes, numbers, training, rows)
+                return self.engine.updates(theta, nodes, numbers, training, rows)
         out, tasks = pool.writable(rows), []
         # A task that is repeated must find the optimizer's state unchanged, so it trains on a copy.
         after = {name: pool.writable(each.new_empty(each.shape)) for name, each in (training.state or {}).items()}
@@ -58,7 +58,7 @@ class Pooled:
             state = {name: each[part] for name, each in after.items()}
             arguments = _of(theta, part), nodes[part], numbers, training.at(part), out[part], state
             size = len(nodes[part]) * len(numbers)
-            tasks.append(Task(partial(_updates, self._engine, *arguments), nodes[part].tolist(), size))
+            tasks.append(Task(partial(_updates, self.engine, *arguments), nodes[part].tolist(), size))
         columns = list(pool.map(UPDATES, tasks))
         training.keep_state(after, slice(None))
         if out is not rows:
