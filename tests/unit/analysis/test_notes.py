@@ -91,12 +91,12 @@ def write_artifact(edit: str = "") -> None:
     Path("conf.yml").write_text("job_name: a" + edit)
 
 
-def tune(by: str) -> None:
+def tune(by: str, key: str = "lr") -> None:
     run("a")
-    cells = {f"lr={lr}": {"lr": lr} for lr in "12"}
+    cells = {f"lr={lr}": {key: lr} for lr in "12"}
     for name, cell in cells.items():
-        run(f"b/{name}", cell=cell, lr=int(cell["lr"]), scores={"validation_top_1": 50.0})
-    Path("logs/b/study.json").write_text(json.dumps({"axes": {"lr": ["1", "2"]}, "cells": cells, "tune": {"over": "lr", "by": by}}))
+        run(f"b/{name}", cell=cell, lr=int(cell[key]), scores={"validation_top_1": 50.0})
+    Path("logs/b/study.json").write_text(json.dumps({"axes": {key: ["1", "2"]}, "cells": cells, "tune": {"over": key, "by": by}}))
 
 
 CASES: dict[str, Callable[[], object]] = {
@@ -125,6 +125,7 @@ CASES: dict[str, Callable[[], object]] = {
     "identical": pair({"scores": {"digest": "same"}}, scores={"digest": "same"}),
     "tuning": partial(tune, "validation_top_1"),
     "tuned on test set": partial(tune, "top_1"),
+    "weak attack": partial(tune, "validation_top_1", "attack.z"),
     "tuning range": partial(tune, "validation_top_1"),
 }
 """For each code, a function that records the jobs `a` and `b` so that they get this note."""
