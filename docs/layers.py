@@ -35,12 +35,13 @@ TABLE = {
         "Anonymous archives of results", "agent cluster config files identity record.metrics record.perf results spec"
     ),
     "display": Layer(
-        "Progress in a terminal or notebook", "agent analysis.notes analysis.runs cluster results spec.study"
+        "Progress in a terminal or notebook",
+        "agent analysis.notes analysis.runs analysis.study analysis.tables cluster results spec.search_plan spec.study",
     ),
     "analysis": Layer(
         "Tables, statistics, plots and reports",
         "cluster.prepare.used_code cluster.runs cluster.study.search files identity record registry spec.job_conf "
-        "cluster.prepare.edits config.bounds.metrics results topology",
+        "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study topology",
     ),
     "cluster": Layer("Starts, watches and stops jobs", "agent config files identity registry results spec"),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry results spec topology"),
@@ -52,7 +53,7 @@ TABLE = {
     "runtime": Layer(
         "Builds, checks, runs and recovers a job",
         "agent algorithms config.bounds config.inferred config.instantiate config.sizes config.targets files identity "
-        f"learner link record registry results spec.job_conf {COMPONENTS}",
+        f"config.inline config.signatures learner link record registry results spec.job_conf {COMPONENTS}",
     ),
     "algorithms": Layer(
         "One skeleton per family, and short method files", f"learner link record registry results {COMPONENTS}"
