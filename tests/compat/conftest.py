@@ -32,6 +32,10 @@ def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         with pytest.raises(SystemExit) as end:
             run()
         out, call.stderr = capsys.readouterr()
+        if "--from-step" in line and line.startswith("run ") and end.value.code == 100:
+            replays = json.loads(out)  # Only another processor may round differently from the one that made the record.
+            fails = all(any("another CPU" in caveat for caveat in each["caveats"]) for each in replays)
+            assert all(score["difference"] < 1e-5 for each in replays for score in each["largest"].values())
         assert bool(end.value.code) == fails, (line, out, call.stderr)
         return json.JSONDecoder().raw_decode(out)[0]
 
