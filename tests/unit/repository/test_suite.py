@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,12 @@ def test_no_file_imports_a_test_file() -> None:
         if test_files.intersection(re.findall(r"\w+", statement))
     ]
     assert not wrong
+
+
+def test_no_two_test_files_have_one_module_name():
+    """pytest imports a file outside a package by its bare name, and cannot collect a second file of that name."""
+    names = Counter(path.name for path in TESTS.rglob("test_*.py") if not (path.parent / "__init__.py").exists())
+    assert [name for name, count in names.items() if count > 1] == []
 
 
 def test_every_recorded_time_is_of_a_test_that_exists():
