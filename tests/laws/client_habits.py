@@ -163,6 +163,10 @@ RESULTS = {
 }
 
 
+def countdown(model, batches, step):
+    return {"loss": train(model, batches), "left": 3 - step}
+
+
 def returning(model, batches, result):
     old = copy.deepcopy(model)
     train(model, batches)

@@ -11,6 +11,7 @@ from kuiper._base.score import ACCURACY, ATTACK_SUCCESS, REJECTED
 from kuiper._base.score.names import (
     BUILT_IN,
     NODES,
+    NUMBERS,
     SERVER_NUMBERS,
     TRAINING,
     TRAINING_LOSS,
@@ -135,7 +136,8 @@ def _unrecorded(conf: Mapping[str, Any], name: str) -> str:
         return "write `scores: [nodes]` in job_conf"
     if name == "epsilon" and not mechanism(conf) and conf.get("local_dp", {}).get("_name_", "none") == "none":
         return "it needs central_dp or local_dp"
-    is_own = name.startswith(TRAINING) and (conf["train_step"] or conf["local_update"] or conf["peer_update"])
+    returns_numbers = conf["train_step"] or conf["local_update"] or conf["peer_update"]
+    is_own = name.startswith((TRAINING, NUMBERS)) and returns_numbers
     is_own = is_own or (name.startswith(SERVER_NUMBERS) and conf["server_update"])
     if name in _BESIDE_SCORES or plain in ("", ATTACK_SUCCESS.name) or is_own:
         return ""
@@ -147,7 +149,7 @@ def private_reason(conf: Mapping[str, Any], name: str) -> str:
     """Return why the job's central_dp forbids a reaction to a metric, or an empty string."""
     if not mechanism(conf) or name == "epsilon":
         return ""
-    if name.startswith((TRAINING, NODES)) or (name in _BESIDE_SCORES and name != ATTACK_SUCCESS.name):
+    if name.startswith((TRAINING, NUMBERS, NODES)) or (name in _BESIDE_SCORES and name != ATTACK_SUCCESS.name):
         return "it depends on clients' data or on who takes part, and has no noise"
     if name.startswith(VALIDATION) and conf["validation"]:
         return "the validation set is held out of the clients' data, and its scores have no noise"

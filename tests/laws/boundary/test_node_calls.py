@@ -137,6 +137,16 @@ def test_only_an_attribute_that_carries_over_needs_an_algorithm_with_state(tmp_p
         run(tmp_path, conf | {"local_update": own("shrinking")})
 
 
+def test_stop_at_watches_a_returned_number_unless_the_job_is_private(tmp_path):
+    conf = {"local_update": own("countdown"), "stop_at": {"train_left": {"at_most": 1}}, "eval_interval": 1}
+    run(tmp_path, conf)
+    assert [each["train_left"] for each in events(tmp_path, "step")] == [2, 1]
+    private = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1, "weighting": "uniform"}},
+               "central_dp": {"gaussian": {"clip": 0.05, "noise": 0.3}}}
+    with pytest.raises(SpecError, match="train_left.*central_dp does not allow"):
+        configure(tmp_path, conf | private)
+
+
 @pytest.mark.parametrize("result", mine.RESULTS)
 def test_returned_weights_must_be_the_modules(result, tmp_path, caplog):
     conf = {"local_update": own("returning", result=result), "self_check": False}
